@@ -12,8 +12,8 @@ from typing import Any
 
 from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
-from valkeyctl.dataplane.info import directive, loadmodule_directive
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget
+from valkeyctl.dataplane.settings import directive, loadmodule_directive
 
 from ..args.cluster import ClusterSettings
 from ..args.modules import is_module_setting

@@ -27,8 +27,9 @@ from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
-from valkeyctl.kube.api.client import Api, connect, path_of
+from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import ApiConflictError
+from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, pods_in, slice_path, write_endpoints
 from valkeyctl.kube.labels import ROLE_LABEL, primary_service_name, replicas_service_name
 from valkeyctl.kube.leases.primary import ensure_primary_lease

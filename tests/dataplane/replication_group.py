@@ -29,7 +29,8 @@ from valkeyctl.dataplane.replication.apply import apply, reconcile_replication
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
-from valkeyctl.dataplane.replication.plan import Action, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import Phase
 
 DEADLINE_S = 30.0

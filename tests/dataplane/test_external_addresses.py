@@ -8,7 +8,8 @@ from typing import cast
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
-from valkeyctl.dataplane.cluster.state import ClusterState, StaleKind
+from valkeyctl.dataplane.cluster.stale_nodes import StaleKind
+from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import ExternalAddress, Member, Spec, client_announcement
 
 INTERNAL = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)

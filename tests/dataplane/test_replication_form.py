@@ -18,7 +18,7 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.replication.apply import apply
 from valkeyctl.dataplane.replication.conditions import report
-from valkeyctl.dataplane.replication.plan import Promote, SetAnnounceIp, Switchover
+from valkeyctl.dataplane.replication.steps import Promote, SetAnnounceIp, Switchover
 from valkeyctl.dataplane.view import Phase, Unreachable, UnreachableReason
 
 

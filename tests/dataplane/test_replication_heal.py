@@ -19,7 +19,7 @@ from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.replication.apply import reconcile_replication
-from valkeyctl.dataplane.replication.plan import Demote, Promote
+from valkeyctl.dataplane.replication.steps import Demote, Promote
 
 RDB = {"save": "3600 1000000"}
 AOF = {"appendonly": "yes", "appendfsync": "always"}

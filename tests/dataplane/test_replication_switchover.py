@@ -11,7 +11,8 @@ from tests.dataplane.servers import PORT
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.replication.apply import apply
 from valkeyctl.dataplane.replication.model import SwitchoverState
-from valkeyctl.dataplane.replication.plan import AbortSwitchover, Switchover, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.steps import AbortSwitchover, Switchover
 
 
 @pytest.mark.core

@@ -10,7 +10,7 @@ from tests.core import core_on
 from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.sentinels import NAME, PARAMETERS, WATCHER, ReplicationGroup
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.replication.conditions import report_sentinels
+from valkeyctl.dataplane.sentinel.conditions import report_sentinels
 
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 

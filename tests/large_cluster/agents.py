@@ -27,7 +27,7 @@ from valkeyctl.agent.status.cluster import ClusterStatusReporter
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.agent.topology.cluster import cluster_hooks
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.api.client import path_of
+from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import status_name
 from valkeyctl.kube.records import desired_state
 

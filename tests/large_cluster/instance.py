@@ -21,8 +21,10 @@ from tests.unit.kube.fake_api import FakeApi, Object
 from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, equal_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.kube.api.client import Api, ApiConnection, path_of
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.connection import ApiConnection
 from valkeyctl.kube.api.kubeconfig import resolve
+from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import system_secret_name
 from valkeyctl.kube.leases.reconcile import ensure_lease
 from valkeyctl.kube.records.desired_state import write_desired_state

@@ -35,9 +35,9 @@ class PodEvents:
 
     def record(self, reason: str, message: str) -> None:
         """Record an Event."""
-        from valkeyctl.kube.api.client import path_of  # noqa: PLC0415 - slow import
         from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
-        from valkeyctl.kube.records.status import WARNING, record_event  # noqa: PLC0415
+        from valkeyctl.kube.api.objects import path_of  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.records.events import WARNING, record_event  # noqa: PLC0415
 
         path = path_of("v1", "pods", self._environment.namespace, self._environment.pod)
         try:

@@ -16,8 +16,9 @@ from rich.text import Text
 
 from valkeyctl.backup.dataset import format_keys
 from valkeyctl.dataplane.model import pluralize
-from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import backup_name, job_selector
 from valkeyctl.kube.records.status import LastBackup
 from valkeyctl.operations.backup.commands import Backups, describe_contents

@@ -37,8 +37,9 @@ from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Condition, Phase, Status
-from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, DesiredStateError, KubeError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import (
     CLUSTER,
@@ -65,17 +66,15 @@ from valkeyctl.kube.pods.diagnosis import (
     suggest_fixes,
 )
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, running_pods
-from valkeyctl.kube.pods.state import PodState, mark_lost_nodes, mark_orphans, read_nodes, read_pod_states, zones_of
+from valkeyctl.kube.pods.orphans import mark_orphans
+from valkeyctl.kube.pods.placement import read_nodes, zones_of
+from valkeyctl.kube.pods.state import PodState, mark_lost_nodes, read_pod_states
 from valkeyctl.kube.pods.workloads import list_workloads, requested_members
 from valkeyctl.kube.records.desired_state import CONFIGURATION_WARNING, DesiredState, GroupMembers, read_desired_state
 from valkeyctl.kube.records.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
-from valkeyctl.kube.replication import (
-    ReplicationObservation,
-    observe_replication_group,
-    sentinel_access_of,
-    trusted_sentinel_config,
-)
+from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
+from valkeyctl.kube.sentinels import sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.memory.limits import PodLimits, read_limits
 
 _MAX_PARALLEL = 4

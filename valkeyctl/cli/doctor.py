@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 
-from valkeyctl.kube.api.client import Api, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
+from valkeyctl.kube.api.objects import path_of
 
 _MAX_PARALLEL = 8
 _MANAGE = ("get", "list", "create", "patch", "delete")

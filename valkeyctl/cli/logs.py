@@ -11,8 +11,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from typing import Any
 
-from valkeyctl.kube.api.client import READ_TIMEOUT_S, Api, Object, path_of
+from valkeyctl.kube.api.client import READ_TIMEOUT_S, Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SENTINEL_NAME
 
 _MAX_PARALLEL = 8

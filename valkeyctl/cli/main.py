@@ -416,7 +416,7 @@ def _not_found_message(
 
 
 def _namespace_missing(api: Api, namespace: str) -> bool:
-    from valkeyctl.kube.api.client import path_of
+    from valkeyctl.kube.api.objects import path_of
 
     with suppress(ValkeyctlError):
         return api.find(path_of("v1", "namespaces", None, namespace)) is None

@@ -9,8 +9,9 @@ from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.dataplane.connection.tls import verify_certificates
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member, Spec
-from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
+from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ServerView
+from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.view import Absent, Condition, NodeView, Role, Status, View

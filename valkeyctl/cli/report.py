@@ -25,8 +25,9 @@ from valkeyctl.cli.tables import as_json
 from valkeyctl.dataplane.connection.client import Client
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.kube.pods.discovery import MemberDiscovery

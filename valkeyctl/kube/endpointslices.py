@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from valkeyctl.dataplane.model import Endpoint
-from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import (
     MANAGED_LABEL,
     MANAGER,

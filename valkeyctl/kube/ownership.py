@@ -9,8 +9,9 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundError, OwnershipError
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REVISION_ANNOTATION
 from valkeyctl.kube.pods.workloads import kind_of, workload_path
 

@@ -13,8 +13,9 @@ from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.auth.users import UserSpec, password_hashes
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
-from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, OwnershipError, SecretMissingError
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     OWNER_ANNOTATION,

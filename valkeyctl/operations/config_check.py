@@ -15,11 +15,12 @@ from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.connection.client import Client, Dialer
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
-from valkeyctl.dataplane.info import changed_settings, directive, loadmodule_directive, parse_config_get
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
 from valkeyctl.dataplane.model import Endpoint, Member, one_line
-from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.dataplane.settings import changed_settings, directive, loadmodule_directive, parse_config_get
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import (
     NAME_LABEL,

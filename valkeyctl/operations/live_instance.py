@@ -22,13 +22,9 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, requested_members, shard_of
 from valkeyctl.kube.records.desired_state import GroupMembers
 from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_primary
-from valkeyctl.kube.replication import (
-    ReplicationObservation,
-    SentinelAccess,
-    observe_replication_group,
-    previous_sentinel_access_of,
-)
+from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.secrets import read_credentials
+from valkeyctl.kube.sentinels import SentinelAccess, previous_sentinel_access_of
 from valkeyctl.operations.primary.switchover import SwitchoverStrategy, open_strategy
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout.plan import VersionedServer

@@ -9,8 +9,9 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.view import Phase
-from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiForbiddenError, ApiNotFoundError
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     MANAGED_BY_LABEL,

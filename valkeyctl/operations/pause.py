@@ -28,9 +28,10 @@ from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.apply import reconcile_replication
-from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
+from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
-from valkeyctl.dataplane.replication.plan import Action
+from valkeyctl.dataplane.replication.state import ReplicationState
+from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import DesiredStateError

@@ -18,8 +18,9 @@ from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.view import Absent, Unreachable
-from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError, KubeError
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.api.portforward import open_tunnel
 from valkeyctl.kube.labels import AGENT_CONTAINER, WorkloadKind
 from valkeyctl.kube.pods.diagnosis import (

@@ -23,9 +23,11 @@ from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import Wait, format_slots
 from valkeyctl.dataplane.replication.apply import reconcile_replication
-from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
+from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
-from valkeyctl.dataplane.replication.plan import Action, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.state import ReplicationState
+from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
 from valkeyctl.dataplane.view import JobState, NodeView, Role, View
 from valkeyctl.kube.api.client import Api
@@ -38,8 +40,8 @@ from valkeyctl.kube.pods.state import read_failover_modes
 from valkeyctl.kube.pods.workloads import name_of, shard_of
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig, read_desired_state, write_desired_state
 from valkeyctl.kube.records.status import InstanceStatus, read_status
-from valkeyctl.kube.replication import sentinel_access_of
 from valkeyctl.kube.secrets import read_credentials
+from valkeyctl.kube.sentinels import sentinel_access_of
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
 from valkeyctl.operations.memory.limits import settings_by_shard
 from valkeyctl.operations.output.progress import Engine, log_step

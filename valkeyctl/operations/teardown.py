@@ -13,8 +13,9 @@ from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize, pod_name
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.sentinel.model import UNKNOWN_NAME_ERROR
-from valkeyctl.kube.api.client import Api, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError, DesiredStateError
+from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.endpointslices import pods_in, slice_path
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, primary_service_name, selector, status_name
 from valkeyctl.kube.leases.primary import read_primary_lease
@@ -22,8 +23,8 @@ from valkeyctl.kube.ownership import ObjectRef, find_objects
 from valkeyctl.kube.pods.discovery import member_of
 from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig, read_desired_state
 from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, read_status
-from valkeyctl.kube.replication import previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.kube.secrets import read_credentials
+from valkeyctl.kube.sentinels import previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.output.progress import Engine
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import (

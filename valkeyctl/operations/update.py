@@ -13,8 +13,9 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status, View
-from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.ownership import prune_stale_managed_fields
 from valkeyctl.kube.pods.diagnosis import (
     as_remedy,
@@ -27,7 +28,8 @@ from valkeyctl.kube.pods.diagnosis import (
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import TERMINATING, read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
-from valkeyctl.kube.records.status import EventRecorder, FailureDetails, InstanceStatus, read_status, write_status
+from valkeyctl.kube.records.events import EventRecorder
+from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status, write_status
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.config_check import verify_config, verify_modules
 from valkeyctl.operations.memory.eviction import prepare_lower_limit

@@ -30,7 +30,7 @@ from valkeyctl.providers.base import Connection, Props, Provider, with_secret_ou
 from valkeyctl.providers.pulumi_compat import engine
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Object
+    from valkeyctl.kube.api.objects import Object
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Selection and stripping of the Python sources that go into the agent bundle.
@@ -329,7 +329,7 @@ class AgentCodeProvider(Provider):
 
     def on_delete(self, props: Props) -> None:
         """Delete the ConfigMap unless it has another owner. Idempotent."""
-        from valkeyctl.kube.api.client import path_of
+        from valkeyctl.kube.api.objects import path_of
         from valkeyctl.kube.ownership import owner_of
         from valkeyctl.operations.session import kube_client
 

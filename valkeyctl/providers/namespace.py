@@ -59,7 +59,7 @@ class NamespaceProvider(Provider):
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
         from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-        from valkeyctl.kube.api.client import path_of  # noqa: PLC0415
+        from valkeyctl.kube.api.objects import path_of  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
         ref = instance_ref_of(props)

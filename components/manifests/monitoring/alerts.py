@@ -12,7 +12,7 @@ from typing import Any, Literal
 
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.connection.tls import EXPIRY_WARNING_FRACTION, EXPIRY_WARNING_S
-from valkeyctl.dataplane.replication.conditions import QUORUM
+from valkeyctl.dataplane.sentinel.conditions import QUORUM
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, monitored_name
 
 #: The target label with the instance's name. Prometheus uses `instance` for the target's address.

@@ -38,7 +38,8 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.kube.api.errors import ApiError
 from valkeyctl.kube.labels import ROLE_LABEL
-from valkeyctl.kube.leases.reconcile import RELEASE_REQUEST_ANNOTATION, LeaseRequest, LockTiming, acquire, this_process
+from valkeyctl.kube.leases.holder import this_process
+from valkeyctl.kube.leases.reconcile import RELEASE_REQUEST_ANNOTATION, LeaseRequest, LockTiming, acquire
 from valkeyctl.kube.records.status import mark_destroying
 
 SPEC = Spec("sessions", 3, 1, planned_layout(3), node_timeout_ms=NODE_TIMEOUT_MS)

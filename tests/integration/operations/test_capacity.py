@@ -18,7 +18,8 @@ from valkeyctl.dataplane.cluster.slots.layout import SlotSet, describe_layout
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.api.client import connect, path_of
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import desired_state_name
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.output.preview import has_more_memory

@@ -12,7 +12,7 @@ from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode
 from tests.unit.operations.test_config_dry_run import GOOD, dry_run_of, ignore_progress
-from valkeyctl.dataplane.info import loadmodule_directive
+from valkeyctl.dataplane.settings import loadmodule_directive
 from valkeyctl.kube.api.client import Api
 from valkeyctl.operations.config_check import DryRunResult, run_dry_run_job
 

@@ -24,7 +24,7 @@ from components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
 from tests.dataplane.servers import VERSIONS, binary
 from tools.generate_catalog import TARGET, VersionCatalog, probe, render, running
 from valkeyctl.agent.config.live import read_directives
-from valkeyctl.dataplane.info import changed_settings, directive
+from valkeyctl.dataplane.settings import changed_settings, directive
 
 pytestmark = pytest.mark.core
 

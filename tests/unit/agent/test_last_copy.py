@@ -18,8 +18,9 @@ from valkeyctl.agent.shutdown import last_copy
 from valkeyctl.agent.shutdown.last_copy import LastCopyGuard
 from valkeyctl.agent.shutdown.teardown import TeardownShutdown
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiUnreachableError
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import DATA_VOLUME, STILL_SERVING_ANNOTATION, status_name
 
 OWN, OTHER, WORKLOAD = "sessions-s0-0", "sessions-s0-1", "sessions-s0"

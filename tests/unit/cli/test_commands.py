@@ -17,8 +17,9 @@ from valkeyctl.cli.members import MemberOverview
 from valkeyctl.cli.report import REDACTED, redact, sanitized, secret_names
 from valkeyctl.cli.tables import print_log, print_overviews
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     PrimaryChange,

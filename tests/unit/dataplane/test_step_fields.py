@@ -14,8 +14,8 @@ from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile import steps
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.replication.plan import Demote
 from valkeyctl.dataplane.replication.plan import plan as plan_replication
+from valkeyctl.dataplane.replication.steps import Demote
 
 
 def wait_reasons(planned: object) -> dict[Member, WaitReason]:

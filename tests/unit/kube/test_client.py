@@ -12,7 +12,7 @@ import urllib3
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.kube.api import client
-from valkeyctl.kube.api.client import Api, connect, path_of
+from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import (
     ApiBusyError,
     ApiConflictError,
@@ -24,6 +24,7 @@ from valkeyctl.kube.api.errors import (
     KubeError,
 )
 from valkeyctl.kube.api.kubeconfig import ApiTarget
+from valkeyctl.kube.api.objects import path_of
 
 PATH = "/api/v1/namespaces/valkey/configmaps/one"
 

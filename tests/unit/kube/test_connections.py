@@ -4,7 +4,7 @@ import ssl
 
 import pytest
 
-from valkeyctl.kube.api.client import ThreadSafeSslContext, proxy_of
+from valkeyctl.kube.api.connection import ThreadSafeSslContext, proxy_of
 from valkeyctl.kube.api.kubeconfig import ApiTarget
 
 

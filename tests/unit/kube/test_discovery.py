@@ -14,7 +14,8 @@ from valkeyctl.kube.api.errors import ApiBusyError
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SHARD_LABEL, STILL_SERVING_ANNOTATION, bus_port
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions, pod_remarks, suggest_fixes
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.state import PodState, mark_lost_nodes, mark_orphans, pod_state_of, read_pod_states
+from valkeyctl.kube.pods.orphans import mark_orphans
+from valkeyctl.kube.pods.state import PodState, mark_lost_nodes, pod_state_of, read_pod_states
 
 MEMBERS = [Member(shard, ordinal) for shard in range(2) for ordinal in range(2)]
 

@@ -9,7 +9,8 @@ from tests.unit.dataplane.cluster.views import S00, S21, absent
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.dataplane.model import Spec
-from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.discovery import MemberDiscovery, NamedMemberDiscovery, mark_members_without_data
 
 SPEC = replace(views.SPEC, formed=True)

@@ -8,7 +8,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import ApiBusyError, ApiForbiddenError
-from valkeyctl.kube.pods.state import delete_pod, evict
+from valkeyctl.kube.pods.eviction import delete_pod, evict
 
 PATH = f"{PODS}/sessions-s0-1"
 

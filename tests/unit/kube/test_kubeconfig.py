@@ -11,8 +11,9 @@ import pytest
 import yaml
 
 from valkeyctl.kube.api import kubeconfig
+from valkeyctl.kube.api.credentials import CredentialCache, credentials_of
 from valkeyctl.kube.api.errors import KubeconfigError
-from valkeyctl.kube.api.kubeconfig import CredentialCache, credentials_of, in_cluster, resolve
+from valkeyctl.kube.api.kubeconfig import in_cluster, resolve
 
 
 def config(

@@ -15,12 +15,12 @@ from tests.unit.kube.test_lock_holder import holder_process
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiNotFoundError, LeaseHeldError
+from valkeyctl.kube.leases.holder import Holder, this_process
 from valkeyctl.kube.leases.reconcile import (
     AGENT_ANNOTATION,
     HOLDER_ANNOTATION,
     RELEASE_REQUEST_ANNOTATION,
     AgentLock,
-    Holder,
     Lease,
     LeaseRequest,
     LockTiming,
@@ -28,7 +28,6 @@ from valkeyctl.kube.leases.reconcile import (
     ensure_lease,
     hold,
     is_held_by_agent,
-    this_process,
 )
 
 PATH = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"

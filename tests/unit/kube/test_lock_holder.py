@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 
-from valkeyctl.kube.leases import reconcile as holder_module
-from valkeyctl.kube.leases.reconcile import Holder, locked_holder, parse_holder, this_process
+from valkeyctl.kube.leases import holder as holder_module
+from valkeyctl.kube.leases.holder import Holder, locked_holder, parse_holder, this_process
 
 ROOT = Path(__file__).resolve().parents[3]
 HOLD_FOREVER = """
 import sys, tempfile
-from valkeyctl.kube.leases.reconcile import locked_holder
+from valkeyctl.kube.leases.holder import locked_holder
 tempfile.tempdir = sys.argv[1]
 with locked_holder("up") as holder:
     print(holder.as_json(), flush=True)

@@ -7,7 +7,8 @@ from tests.unit.kube.pod_builders import Object, pod, unschedulable
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError
-from valkeyctl.kube.pods.state import Placement, PodState, placement_of, pod_state_of
+from valkeyctl.kube.pods.placement import Placement, placement_of
+from valkeyctl.kube.pods.state import PodState, pod_state_of
 
 ZONE = "topology.kubernetes.io/zone"
 NODES = {Member(0, 0): "node1", Member(1, 0): "node2", Member(2, 0): "node3"}

@@ -13,16 +13,14 @@ from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiError, OwnershipError, SecretMissingError
 from valkeyctl.kube.ownership import ForeignObject, ObjectRef, check_ownership, delete_owned, foreign_objects, plural_of
-from valkeyctl.kube.records import status
 from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState
+from valkeyctl.kube.records.events import EventRecorder, record_event
 from valkeyctl.kube.records.status import (
-    EventRecorder,
     InstanceStatus,
     delete_runtime_objects,
     mark_destroying,
     parse_status,
     read_status,
-    record_event,
     write_status,
 )
 from valkeyctl.kube.secrets import ALPHABET, ensure_passwords, generate_password, read_credentials
@@ -155,7 +153,7 @@ def test_step_events_go_to_given_shards(api: Api, fake: FakeApi) -> None:
 def test_step_events_are_capped_and_failures_do_not_raise(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(status, "MAX_EVENTS", 3)
+    monkeypatch.setattr("valkeyctl.kube.records.events.MAX_EVENTS", 3)
     recorder = EventRecorder(api, "valkey", "sessions", [stateful_set(0)])
     for number in range(10):
         recorder.step(f"s0-0: step {number}")

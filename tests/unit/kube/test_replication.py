@@ -21,7 +21,7 @@ from valkeyctl.kube.api.errors import SecretMissingError, UntrustedStatusError
 from valkeyctl.kube.pods.discovery import SentinelDiscovery, SentinelHosts
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig
 from valkeyctl.kube.records.serialization import encode
-from valkeyctl.kube.replication import previous_sentinel_access_of, sentinel_spec, trusted_sentinel_config
+from valkeyctl.kube.sentinels import previous_sentinel_access_of, sentinel_spec, trusted_sentinel_config
 from valkeyctl.operations.props import parse_sentinel_config
 
 LABELS = {"app.kubernetes.io/name": "valkey-sentinel", "app.kubernetes.io/instance": "sessions"}

@@ -9,8 +9,9 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.kube.api.client import ObjectWatch, connect
+from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiUnreachableError, KubeError
+from valkeyctl.kube.api.watch import ObjectWatch
 
 COLLECTION = "/api/v1/namespaces/valkey/configmaps"
 PATH = f"{COLLECTION}/one"

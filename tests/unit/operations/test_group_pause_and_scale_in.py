@@ -7,7 +7,7 @@ from dataclasses import replace
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, change, formed, gone
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
-from valkeyctl.dataplane.replication.plan import Switchover
+from valkeyctl.dataplane.replication.steps import Switchover
 from valkeyctl.operations.pause import group_in_sync, plan_group_pause
 from valkeyctl.operations.rollout.plan import serving_primary
 from valkeyctl.operations.scale_in import plan_group_scale_in

@@ -16,7 +16,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.reconcile.steps import ClusterSwitchover
 from valkeyctl.dataplane.view import ReplicaLink
-from valkeyctl.kube.pods.state import Placement
+from valkeyctl.kube.pods.placement import Placement
 from valkeyctl.operations.primary.placement import ShardRoles, spread, with_spread_primaries
 
 Table = dict[int, list[str]]

@@ -16,7 +16,7 @@ from valkeyctl.dataplane.reconcile.steps import AssignSlots
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.records.status import EventRecorder
+from valkeyctl.kube.records.events import EventRecorder
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.providers.pulumi_compat import PulumiEngine

@@ -32,7 +32,8 @@ from valkeyctl.kube.api.errors import ApiBusyError
 from valkeyctl.kube.pods import state as pods
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes, unreachable_reason
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.state import PodState, evict
+from valkeyctl.kube.pods.eviction import evict
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status
 from valkeyctl.operations import update
 from valkeyctl.operations.output.progress import ProgressReporter

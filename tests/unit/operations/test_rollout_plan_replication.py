@@ -13,7 +13,8 @@ from tests.unit.dataplane.replication.world import World
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
-from valkeyctl.dataplane.replication.plan import Switchover, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.steps import Switchover
 from valkeyctl.dataplane.view import Role
 from valkeyctl.operations.rollout.plan import (
     Await,

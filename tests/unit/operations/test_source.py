@@ -17,7 +17,8 @@ from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
-from valkeyctl.dataplane.replication.plan import Replicate, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.steps import Replicate
 from valkeyctl.dataplane.view import Phase, ReplicaLink, Role
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state

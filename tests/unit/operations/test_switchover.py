@@ -15,7 +15,8 @@ from tests.unit.dataplane.sentinel.world import address
 from tests.unit.dataplane.sentinel.world import formed as watched
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.replication.plan import Demote, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.steps import Demote
 from valkeyctl.dataplane.sentinel.model import SentinelOutcome, SentinelsView
 from valkeyctl.dataplane.sentinel.state import primary_reported_by
 from valkeyctl.operations.primary.switchover import SentinelStrategy, spec_with_fresh_primary

@@ -9,7 +9,8 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.kube.api.client import Api, path_of
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.endpointslices import DesiredEndpoints, ensure_endpoints, write_endpoints
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
 from valkeyctl.kube.leases.primary import (

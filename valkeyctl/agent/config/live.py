@@ -13,13 +13,9 @@ from typing import TypeAlias
 
 from valkeyctl.agent.config.files import read_consistent
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_fields
-from valkeyctl.dataplane.info import (
-    changed_settings,
-    is_partly_reported,
-    listed_replicas,
-    parse_config_get,
-)
+from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
+from valkeyctl.dataplane.settings import changed_settings, is_partly_reported, parse_config_get
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Directives. They are applied in a single `CONFIG SET`, so either all of them change or none does.

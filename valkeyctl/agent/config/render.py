@@ -14,8 +14,8 @@ from valkeyctl.agent.config.files import AppliedConfig, read_shared, replace_fil
 from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.env import SOCKET, Environment
 from valkeyctl.agent.server.datadir import loads_aof, persistence
-from valkeyctl.dataplane.info import changed_settings, directive
 from valkeyctl.dataplane.model import Address, Endpoint, ExternalAddress, client_announcement
+from valkeyctl.dataplane.settings import changed_settings, directive
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 SERVER_FILE = "valkey.conf"

@@ -36,10 +36,12 @@ from valkeyctl.agent.metrics import counters
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
-from valkeyctl.dataplane.info import changed_settings
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.api.client import Api, ObjectWatch, connect, path_of
+from valkeyctl.dataplane.settings import changed_settings
+from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
+from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import CLUSTER, DRIFT_REASON, REFUSED_REASON, config_name, system_secret_name
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -21,7 +21,9 @@ from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, Re
 from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.auth.users import UserSpec, dry_run_commands, password_hashes
 from valkeyctl.dataplane.model import one_line
-from valkeyctl.kube.api.client import Api, Object, ObjectWatch, path_of
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import DRIFT_REASON, REFUSED_REASON, SECRET_MISSING_REASON
 
 _LIST = ("ACL", "LIST")

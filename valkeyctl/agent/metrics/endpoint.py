@@ -19,7 +19,8 @@ from valkeyctl.kube.labels import status_name
 if TYPE_CHECKING:
     from prometheus_client.registry import Collector
 
-    from valkeyctl.kube.api.client import Api, Object
+    from valkeyctl.kube.api.client import Api
+    from valkeyctl.kube.api.objects import Object
     from valkeyctl.kube.records.status import InstanceStatus
 
 SOURCE = "metrics"
@@ -63,8 +64,9 @@ class StatusWatch:
         return self._status
 
     def _run(self) -> None:
-        from valkeyctl.kube.api.client import ObjectWatch, path_of  # noqa: PLC0415 - slow import
         from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
+        from valkeyctl.kube.api.objects import path_of  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.api.watch import ObjectWatch  # noqa: PLC0415 - slow import
         from valkeyctl.kube.records.status import parse_status  # noqa: PLC0415
 
         def on_change(config_map: Object | None) -> None:

@@ -27,13 +27,8 @@ from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.status import (
-    EventRecorder,
-    FailureDetails,
-    InstanceStatus,
-    read_status,
-    write_observed_status,
-)
+from valkeyctl.kube.records.events import EventRecorder
+from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status, write_observed_status
 
 DESIRED_STATE_CHECK_S = 2.0
 """Seconds between checks that the desired state is unchanged. It disappears when the instance is destroyed."""

@@ -20,12 +20,15 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, Steps, merge_blocked
 from valkeyctl.dataplane.replication.apply import reconcile_replication
-from valkeyctl.dataplane.replication.conditions import SentinelReport, report
 from valkeyctl.dataplane.replication.conditions import combine_reports as combined_report
-from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
+from valkeyctl.dataplane.replication.conditions import report
+from valkeyctl.dataplane.replication.election import decide_primary, settled_primary
 from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S, ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
-from valkeyctl.dataplane.replication.plan import Action, Demote, Promote, Switchover, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.state import ReplicationState
+from valkeyctl.dataplane.replication.steps import Action, Demote, Promote, Switchover
+from valkeyctl.dataplane.sentinel.conditions import SentinelReport
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints

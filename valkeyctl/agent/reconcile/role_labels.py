@@ -11,8 +11,9 @@ from valkeyctl.agent.log import Log
 from valkeyctl.agent.reconcile.health import HealthResult
 from valkeyctl.dataplane.model import pod_name
 from valkeyctl.dataplane.view import Role
-from valkeyctl.kube.api.client import Api, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import ROLE_LABEL
 
 FIRST_LABEL_DELAY_S = 3.0

@@ -24,8 +24,9 @@ from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replica
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.view import Role
-from valkeyctl.kube.api.client import Api, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError
+from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.endpointslices import (
     EndpointSlices,
     desired_endpoints,

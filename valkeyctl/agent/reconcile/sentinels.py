@@ -13,8 +13,8 @@ from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.reconcile.progress import Progress
-from valkeyctl.dataplane.replication.conditions import SentinelReport, report_sentinels
 from valkeyctl.dataplane.sentinel.apply import reconcile_sentinels
+from valkeyctl.dataplane.sentinel.conditions import SentinelReport, report_sentinels
 from valkeyctl.dataplane.sentinel.model import SentinelSpec, sentinel
 from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig

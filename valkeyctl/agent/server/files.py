@@ -17,8 +17,8 @@ from valkeyctl.agent.server.datadir import (
 )
 from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.auth.acl import OPERATOR
-from valkeyctl.dataplane.info import directive
 from valkeyctl.dataplane.ranking import DataState
+from valkeyctl.dataplane.settings import directive
 
 
 class ServerFiles:

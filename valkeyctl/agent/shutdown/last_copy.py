@@ -27,7 +27,8 @@ from valkeyctl.kube.labels import DATA_VOLUME, FAILOVER, STILL_SERVING_ANNOTATIO
 from valkeyctl.kube.records.desired_state import read_desired_state
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api, Object
+    from valkeyctl.kube.api.client import Api
+    from valkeyctl.kube.api.objects import Object
 
 
 RESERVE_S = 20.0
@@ -130,7 +131,7 @@ class LastCopyGuard:
 
         Without the annotation, no replica would be attached to a terminating Pod of a StatefulSet.
         """
-        from valkeyctl.kube.api.client import path_of  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.api.objects import path_of  # noqa: PLC0415 - slow import
 
         env = self._environment
         if not env.may_patch_pods:
@@ -149,7 +150,7 @@ class LastCopyGuard:
 
     def _query_shard(self, known: ShardPods) -> ShardPods:
         """Query the API server for the state of the shard's Pods. Return `known` if the API server is unavailable."""
-        from valkeyctl.kube.api.client import path_of, terminating  # noqa: PLC0415 - slow import, rarely needed
+        from valkeyctl.kube.api.objects import path_of, terminating  # noqa: PLC0415 - slow import, rarely needed
 
         env = self._environment
         try:
@@ -182,7 +183,7 @@ class LastCopyGuard:
 
     def _other_members(self, api: Api) -> dict[Member, Object | None]:
         """Return the other members that the shard's workloads request, each with its Pod if any. Raises KubeError."""
-        from valkeyctl.kube.api.client import terminating  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.api.objects import terminating  # noqa: PLC0415 - slow import
         from valkeyctl.kube.pods.workloads import requested_members  # noqa: PLC0415 - slow import
 
         env = self._environment

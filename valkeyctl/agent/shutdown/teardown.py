@@ -54,7 +54,7 @@ class TeardownShutdown:
 
         The mark alone is not enough: an interrupted or targeted destroy leaves it on an instance that keeps serving.
         """
-        from valkeyctl.kube.api.client import terminating  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.api.objects import terminating  # noqa: PLC0415 - slow import
         from valkeyctl.kube.records.status import read_status  # noqa: PLC0415 - slow import
 
         env, api = self._environment, self._api().with_timeout(QUERY_S)

@@ -11,7 +11,8 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards
 from valkeyctl.dataplane.cluster.slots.layout import Layout, union
-from valkeyctl.dataplane.cluster.state import ClusterState, StaleKind
+from valkeyctl.dataplane.cluster.stale_nodes import StaleKind
+from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member, Spec, pod_name
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.view import (

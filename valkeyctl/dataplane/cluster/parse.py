@@ -20,13 +20,13 @@ from valkeyctl.dataplane.info import (
     is_rewriting_aof,
     key_count,
     keys_by_database,
-    parse_config_get,
     parse_info,
     parse_memory,
     redirect_count,
     server_version,
 )
 from valkeyctl.dataplane.model import Endpoint
+from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.view import Job, JobState, NodeView, Peer, ReplicaLink, Role
 
 if TYPE_CHECKING:

@@ -4,14 +4,10 @@ from __future__ import annotations
 
 from typing import TypeAlias
 
-from valkeyctl.dataplane.cluster.membership import (
-    announce_slots,
-    forget_gone_nodes,
-    meet_members,
-    remove_drained_members,
-    separate_from_foreign,
-)
+from valkeyctl.dataplane.cluster.foreign_nodes import separate_from_foreign
+from valkeyctl.dataplane.cluster.membership import announce_slots, forget_gone_nodes, meet_members
 from valkeyctl.dataplane.cluster.replicas import attach_replicas, plan_switchovers
+from valkeyctl.dataplane.cluster.scale_in import remove_drained_members
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.slots.layout import union
 from valkeyctl.dataplane.cluster.slots.open_slots import close_open_slots

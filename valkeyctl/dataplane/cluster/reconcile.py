@@ -7,9 +7,9 @@ from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.apply import apply_all
-from valkeyctl.dataplane.cluster.membership import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
 from valkeyctl.dataplane.cluster.observe import observe_over
 from valkeyctl.dataplane.cluster.plan import WAIT_FOR_BAN_EXPIRY, ClusterPlan, plan
+from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.cluster.slots.large_keys import LargeKeyCheck
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union

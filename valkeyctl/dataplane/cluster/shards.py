@@ -7,7 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 from itertools import chain
 
-from valkeyctl.dataplane.cluster.state import ClusterState, StaleKind, StaleNode
+from valkeyctl.dataplane.cluster.stale_nodes import StaleKind, StaleNode
+from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked
 from valkeyctl.dataplane.view import NodeView, Outcome, Role

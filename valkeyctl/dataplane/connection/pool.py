@@ -11,8 +11,9 @@ from typing import Generic, Protocol, Self, TypeVar
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Client, Credentials, Dialer
-from valkeyctl.dataplane.info import DiskProblem, parse_config_get
+from valkeyctl.dataplane.info import DiskProblem
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
+from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -16,10 +16,19 @@ from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile.plan import Plan, StepT
 from valkeyctl.dataplane.reconcile.progress import Progress
-from valkeyctl.dataplane.replication import plan as replication_plan
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, failover_to
 from valkeyctl.dataplane.replication.observe import query_members
-from valkeyctl.dataplane.replication.plan import Action, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.steps import (
+    SWITCHOVER_TIMEOUT_MS,
+    AbortSwitchover,
+    Action,
+    Demote,
+    Promote,
+    Replicate,
+    SetAnnounceIp,
+    Switchover,
+)
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Execution of steps on the servers.
@@ -29,8 +38,8 @@ ACK_POLL_S, ACK_INTERVAL_S = 0.5, 0.005
 
 # Error replies that mean that the step has already taken effect, and so are not failures.
 _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
-    replication_plan.Switchover: ("FAILOVER is not valid when server is a replica", "FAILOVER already in progress"),
-    replication_plan.AbortSwitchover: ("No failover in progress",),
+    Switchover: ("FAILOVER is not valid when server is a replica", "FAILOVER already in progress"),
+    AbortSwitchover: ("No failover in progress",),
 }
 
 
@@ -50,7 +59,7 @@ def apply_all(
 ) -> Mapping[Action, errors.ValkeyctlError]:
     """Execute the steps of one pass, and return the error of each step that failed."""
     failed = send_steps(pool, steps, endpoints, commands_of=_commands, took_effect=_took_effect)
-    targets = {step.target for step in steps if isinstance(step, replication_plan.Switchover) and step not in failed}
+    targets = {step.target for step in steps if isinstance(step, Switchover) and step not in failed}
     # Errors are ignored here, because they only make the switchover slower.
     pool.each({target: endpoints[target] for target in targets if target in endpoints}, _request_acks)
     return failed
@@ -95,20 +104,20 @@ def send_steps(
 
 def _commands(step: Action, at: Endpoint) -> list[Command]:
     match step:
-        case replication_plan.SetAnnounceIp(external=external):
+        case SetAnnounceIp(external=external):
             own = external or Address(at.host, at.port)
             # The primary learns the address when the replica reconnects, which needs only a partial resynchronization.
             return [
                 ("CONFIG", "SET", "replica-announce-ip", own.host, "replica-announce-port", own.port),
                 ("CLIENT", "KILL", "TYPE", "primary"),
             ]
-        case replication_plan.Promote():
+        case Promote():
             return [("REPLICAOF", "NO", "ONE")]
-        case replication_plan.Replicate(to=to) | replication_plan.Demote(to=to):
+        case Replicate(to=to) | Demote(to=to):
             return [("REPLICAOF", to.host, to.port)]
-        case replication_plan.Switchover(to=to):
-            return [failover_to(to, replication_plan.SWITCHOVER_TIMEOUT_MS)]
-        case replication_plan.AbortSwitchover():
+        case Switchover(to=to):
+            return [failover_to(to, SWITCHOVER_TIMEOUT_MS)]
+        case AbortSwitchover():
             return [("FAILOVER", "ABORT")]
 
 

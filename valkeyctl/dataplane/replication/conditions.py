@@ -1,19 +1,19 @@
-"""The phase and conditions of a replication group: of its servers, of its Sentinels, and of both combined."""
+"""The phase and conditions of a replication group: of its servers, and combined with those of its Sentinels."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.cluster.conditions import MemberReport
 from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan
-from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
+from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
-from valkeyctl.dataplane.replication.plan import Action, plan
-from valkeyctl.dataplane.sentinel import plan as sentinel_plan
-from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView
-from valkeyctl.dataplane.sentinel.state import SentinelState
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.state import ReplicationState
+from valkeyctl.dataplane.replication.steps import Action
+from valkeyctl.dataplane.sentinel.conditions import SentinelReport
 from valkeyctl.dataplane.view import (
     PERSISTENCE_HEALTHY,
     Absent,
@@ -21,7 +21,6 @@ from valkeyctl.dataplane.view import (
     Phase,
     Role,
     Status,
-    Unreachable,
     disks_written,
     join_truncated,
     not_ready,
@@ -180,139 +179,6 @@ def _member(state: ReplicationState, member: Member, primary: ServerView | None)
         in_sync=in_sync,
         version=outcome.version,
     )
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The report on the Sentinels.
-
-PRESENT, AGREE, QUORUM = "SentinelsPresent", "SentinelsAgree", "Quorum"
-
-
-@dataclass(frozen=True)
-class SentinelReport:
-    """The health of Sentinel monitoring.
-
-    Attributes:
-        ready: Whether `plan` returns `Done`, in which case all conditions are True.
-        primary: The primary according to the Sentinels and the servers; None while that is uncertain.
-        conditions: `SentinelsPresent`, `SentinelsAgree` and `Quorum`.
-    """
-
-    ready: bool
-    primary: Member | None
-    conditions: tuple[Condition, ...]
-
-    def condition(self, kind: str) -> Condition:
-        """Return the condition of type `kind`. Raises KeyError for an unknown type."""
-        return {condition.type: condition for condition in self.conditions}[kind]
-
-
-def report_sentinels(spec: SentinelSpec, view: SentinelsView) -> SentinelReport:
-    """Derive readiness, the primary and the conditions from an observation. Pure."""
-    state = SentinelState(spec, view)
-    return SentinelReport(
-        ready=isinstance(sentinel_plan.plan(spec, view), Done),
-        primary=state.primary.member if state.primary else None,
-        conditions=(_sentinels_present(state), _sentinels_agree(state), _quorum(state)),
-    )
-
-
-def _sentinels_present(state: SentinelState) -> Condition:
-    outcomes = [state.view.outcomes[member] for member in state.spec.members]
-    absent = [str(outcome.member) for outcome in outcomes if isinstance(outcome, Absent)]
-    silent = [outcome.detail for outcome in outcomes if isinstance(outcome, Unreachable)]
-    if not absent and not silent:
-        return Condition(PRESENT, Status.TRUE, "AllReachable")
-    parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
-    return Condition(PRESENT, Status.FALSE, "PodAbsent" if absent else "NoReply", join_truncated([*parts, *silent]))
-
-
-def _sentinels_agree(state: SentinelState) -> Condition:
-    if state.failing_over:
-        return Condition(AGREE, Status.FALSE, "FailingOver", f"led by {', '.join(map(str, state.failing_over))}")
-    if state.primary is None:
-        return Condition(AGREE, Status.UNKNOWN, "NoPrimary", "the primary cannot be determined")
-    reasons: list[tuple[str, Iterable[str]]] = [
-        (
-            "WrongPrimary",
-            [f"{m} monitors {state.monitoring[m].address}, not {state.primary.member}" for m in state.disagreeing],
-        ),
-        ("NotMonitoring", [f"{m} does not monitor {state.spec.name}" for m in state.not_monitoring]),
-        (
-            "ParametersDiffer",
-            [f"{m} has parameters that differ from the spec" for m in state.agreeing if not _matches_spec(state, m)],
-        ),
-        (
-            "DiscoveryPending",
-            [
-                f"{m} has not discovered {', '.join(lacking)}"
-                for m in state.agreeing
-                if (lacking := state.undiscovered(m))
-            ],
-        ),
-        (
-            "StaleEntries",
-            [
-                f"{m} has stale entries: {', '.join(s)}"
-                for m in state.agreeing
-                if (s := sentinel_plan.stale_entries(state, state.sentinels[m]))
-            ],
-        ),
-        (
-            "PrimaryDown",
-            [f"{m} cannot reach {state.primary.member}" for m in state.agreeing if not state.monitoring[m].is_healthy],
-        ),
-        (
-            "RejectedByReplica",
-            [f"{m} is rejected by {server}" for m in state.agreeing for server in state.rejected_by(m)],
-        ),
-        (
-            "WrongServer",
-            [
-                f"{m} is connected to the wrong server for {server}"
-                for m in state.monitoring
-                for server in state.misdirected(m)
-            ],
-        ),
-        ("StaleConfigEpoch", [f"{m} has an older config epoch" for m in state.agreeing if _is_behind(state, m)]),
-    ]
-    for reason, messages in reasons:
-        if texts := list(messages):
-            return Condition(AGREE, Status.FALSE, reason, join_truncated(texts))
-    return _unless_missing(state, AGREE, "AllAgree")
-
-
-def _quorum(state: SentinelState) -> Condition:
-    failing = [
-        f"{m}: {state.sentinels[m].quorum_error or 'no quorum'}"
-        for m in state.monitoring
-        if not state.sentinels[m].reaches_quorum
-    ]
-    if failing:
-        return Condition(QUORUM, Status.FALSE, "NoQuorum", join_truncated(failing))
-    if not state.monitoring:
-        return Condition(QUORUM, Status.UNKNOWN, "NotMonitoring", f"no reachable Sentinel monitors {state.spec.name}")
-    return Condition(QUORUM, Status.TRUE, "Reachable")
-
-
-def _matches_spec(state: SentinelState, member: Member) -> bool:
-    monitored = next(entry for watching, entry in state.monitoring.items() if watching == member)
-    return monitored.parameters == state.spec.parameters and monitored.quorum == state.spec.quorum
-
-
-def _is_behind(state: SentinelState, member: Member) -> bool:
-    return (
-        next(entry for watching, entry in state.monitoring.items() if watching == member).config_epoch
-        != state.newest_epoch
-    )
-
-
-def _unless_missing(state: SentinelState, kind: str, reason: str) -> Condition:
-    """Return a True condition if every desired Sentinel answered, and an Unknown one otherwise."""
-    missing = [str(member) for member in state.spec.members if member not in state.sentinels]
-    if not missing:
-        return Condition(kind, Status.TRUE, reason)
-    return Condition(kind, Status.UNKNOWN, "SentinelsMissing", f"state unknown for {', '.join(missing)}")
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -1,141 +1,25 @@
-"""The replication planner and its steps: attach replicas and switch over. Pure."""
+"""The replication planner: promote, attach replicas and switch over. Pure."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import dataclass, field
-from typing import ClassVar, TypeAlias
 
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import WAIT_FOR_REPLACEMENT, Plan, PlanBuilder
-from valkeyctl.dataplane.reconcile.steps import BaseStep
-from valkeyctl.dataplane.replication.election import (
-    NEEDS_INTERVENTION,
-    PrimaryChoice,
-    ReplicationState,
-    decide_primary,
-)
+from valkeyctl.dataplane.replication.election import PrimaryChoice, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, SwitchoverState
+from valkeyctl.dataplane.replication.state import NEEDS_INTERVENTION, ReplicationState
+from valkeyctl.dataplane.replication.steps import (
+    AbortSwitchover,
+    Action,
+    Demote,
+    Promote,
+    Replicate,
+    SetAnnounceIp,
+    Switchover,
+)
 from valkeyctl.dataplane.view import Absent, Role, Unreachable
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The steps: immutable records of one action on one member.
-
-SWITCHOVER_TIMEOUT_MS = 5000
-"""The `TIMEOUT` of `FAILOVER`. If the target has not caught up by then, the primary aborts and resumes writes."""
-
-
-@dataclass(frozen=True)
-class SetAnnounceIp(BaseStep):
-    """A step that sets `replica-announce-ip` to a stable address: `external`, or else the server's DNS name."""
-
-    external: Address | None = None
-    retry_after_s: ClassVar[float] = 1.0
-
-    def describe(self) -> str:
-        """Return a one-line description for the user."""
-        return f"{self.member}: set replica-announce-ip to {self.external or 'its DNS name'}"
-
-
-@dataclass(frozen=True)
-class Promote(BaseStep):
-    """A step that promotes a replica with `REPLICAOF NO ONE` when there is no primary.
-
-    A second observation must confirm it. Members respond at slightly different times, so a single observation during a
-    switchover can show no primary. `data_lost` means that no member has any data left.
-    """
-
-    data_lost: bool = False
-    retry_after_s: ClassVar[float] = 1.0
-    confirm_after_s: ClassVar[float] = 0.2
-
-    def describe(self) -> str:
-        """Return a one-line description for the user."""
-        text = f"{self.member}: promote to primary (REPLICAOF NO ONE)"
-        return f"{text}; DATA LOSS: no member has any data left" if self.data_lost else text
-
-
-@dataclass(frozen=True)
-class Replicate(BaseStep):
-    """A step that points a replica or an empty server at `primary` with `REPLICAOF`.
-
-    `to` is the primary's stable address: the external one, or else its DNS name.
-    """
-
-    primary: Member
-    to: Address
-    retry_after_s: ClassVar[float] = 1.0
-
-    def describe(self) -> str:
-        """Return a one-line description for the user."""
-        return f"{self.member}: replicate {self.primary}"
-
-
-@dataclass(frozen=True)
-class Demote(BaseStep):
-    """A step that makes a second primary a replica of `primary`, which discards the writes that only it has.
-
-    The step is delayed, so that it is reported beforehand and confirmed by another observation. `discarded_bytes` is
-    the size of those writes. It is excluded from equality because it can grow between observations.
-    """
-
-    primary: Member
-    to: Address
-    discarded_bytes: int = field(default=0, compare=False)
-    retry_after_s: ClassVar[float] = 1.0
-    confirm_after_s: ClassVar[float] = 1.0
-
-    @property
-    def discards_writes(self) -> bool:
-        """Whether this server accepted writes after it diverged from the primary that stays."""
-        return bool(self.discarded_bytes)
-
-    def describe(self) -> str:
-        """Return a one-line description for the user."""
-        text = f"{self.member}: demote extra primary to a replica of {self.primary}"
-        if not self.discarded_bytes:
-            return text
-        return (
-            f"{text}; DATA LOSS: discards {self.discarded_bytes:,} bytes of writes that it accepted after they diverged"
-        )
-
-
-@dataclass(frozen=True)
-class Switchover(BaseStep):
-    """A step that transfers the primary role from `member` to the in-sync replica `target` with `FAILOVER TO`.
-
-    The primary pauses writes until the replica has caught up, so no acknowledged write is lost. `to` is the replica's
-    address as the primary lists it.
-    """
-
-    target: Member
-    to: Address
-    retry_after_s: ClassVar[float] = 1.0 + SWITCHOVER_TIMEOUT_MS / 1000
-
-    def describe(self) -> str:
-        """Return a one-line description for the user."""
-        return f"{self.member}: switch over to {self.target} (FAILOVER TO)"
-
-
-@dataclass(frozen=True)
-class AbortSwitchover(BaseStep):
-    """A step that ends a stuck switchover with `FAILOVER ABORT`, so that the primary accepts writes again.
-
-    A switchover with a timeout normally ends before `confirm_after_s` has passed. It gets stuck if it has no timeout,
-    or if the target disappears at the last moment.
-    """
-
-    retry_after_s: ClassVar[float] = 1.0
-    confirm_after_s: ClassVar[float] = 3.0 + SWITCHOVER_TIMEOUT_MS / 1000
-
-    def describe(self) -> str:
-        """Return a one-line description for the user."""
-        return f"{self.member}: abort a stuck switchover (FAILOVER ABORT)"
-
-
-Action: TypeAlias = SetAnnounceIp | Promote | Replicate | Demote | Switchover | AbortSwitchover
-
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Protection of foreign servers.

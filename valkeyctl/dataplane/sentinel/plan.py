@@ -7,92 +7,32 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
-from dataclasses import dataclass
 
-from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Plan, PlanBuilder
 from valkeyctl.dataplane.reconcile.steps import Wait
+from valkeyctl.dataplane.sentinel.deadlock import stop_monitoring
 from valkeyctl.dataplane.sentinel.model import (
-    KnownReplica,
-    KnownSentinel,
-    MonitoredServerView,
     Sentinel,
     SentinelSpec,
     SentinelsView,
-    SentinelView,
     majority,
 )
-from valkeyctl.dataplane.sentinel.state import SentinelState, eligible
+from valkeyctl.dataplane.sentinel.stale_entries import prune, release_leaving
+from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import (
     Action,
-    CoordinatedSwitchover,
     FollowPrimary,
     Monitor,
     Reconnect,
     Remonitor,
-    Remove,
     RemoveWrongPrimary,
-    Reset,
-    SentinelFailover,
     SetAuth,
-    SetInfoPeriod,
     SetParameters,
-    SetPriority,
     SetQuorum,
-    StopMonitoring,
 )
+from valkeyctl.dataplane.sentinel.switchover import Preference, plan_switchover, set_info_period, set_priorities
 from valkeyctl.dataplane.view import Absent, Role, Unreachable
-
-# ----------------------------------------------------------------------------------------------------------------------
-# `replica-priority`: the desired value, except while the Sentinels must select a particular replica.
-#
-# The other replicas are deprioritized rather than the target preferred, because Sentinels cannot read the priority of a
-# target that is already a primary. No priority is set to 0, so that a real failover remains possible meanwhile.
-#
-# Sentinels read priorities with `INFO` every 10 s, so that interval is shortened for the duration.
-#
-# A replica starts with priority 0, and its agent raises it when it may be promoted. The planner leaves that 0 alone
-# until the replica is in sync.
-
-DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS = 10_000, 1000
-"""Milliseconds between a Sentinel's `INFO` requests: by default, and while a particular replica must be selected."""
-
-
-@dataclass(frozen=True)
-class Preference:
-    """The member that the Sentinels should select, and the priority that they have recorded for it."""
-
-    member: Member
-    priority: int
-
-
-def set_priorities(state: SentinelState, builder: PlanBuilder[Action], preference: Preference | None) -> None:
-    """Set each priority that differs from the required value. This also repairs what an interrupted run left."""
-    for server in state.servers.values():
-        wanted = state.spec.priority(server.member)
-        is_rival = preference is not None and server.role is Role.REPLICA and server.member != preference.member
-        if preference is not None and is_rival and 0 < wanted <= preference.priority:
-            wanted = preference.priority + 1
-        is_starting = server.priority == 0 and server.role is Role.REPLICA and not state.is_in_sync(server)
-        if server.priority != wanted and not is_starting:
-            builder.add(SetPriority(server.member, wanted))
-
-
-def set_info_period(state: SentinelState, builder: PlanBuilder[Action], *, fast: bool) -> None:
-    """Shorten the Sentinels' `INFO` interval if `fast` is set, and restore it otherwise.
-
-    Nothing changes in a pass that runs a switchover or a `FollowPrimary`: the Sentinel already has the priorities. An
-    interval other than `DEFAULT_INFO_PERIOD_MS` or `FAST_INFO_PERIOD_MS` was set by the user and is left alone.
-    """
-    if any(isinstance(step, CoordinatedSwitchover | SentinelFailover | FollowPrimary) for step in builder.actions):
-        return
-    before, after = (
-        (DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS) if fast else (FAST_INFO_PERIOD_MS, DEFAULT_INFO_PERIOD_MS)
-    )
-    for member in state.agreeing:
-        if state.sentinels[member].info_period_ms == before:
-            builder.add(SetInfoPeriod(member, after))
-
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Availability, identity and mutual discovery.
@@ -291,277 +231,6 @@ def may_set_quorum(state: SentinelState, member: Sentinel) -> bool:
     if new > old:
         return new <= majority(voters) or voters >= state.spec.sentinels
     return new >= majority(voters) or voters <= state.spec.sentinels or old > state.voters
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Removal of stale entries: Sentinels that are leaving or were replaced, and replicas that no longer exist.
-#
-# An entry for a Sentinel that answers only with errors is also removed, so that it is rediscovered.
-#
-# Only `SENTINEL RESET` removes entries. It removes all of them and aborts a failover that the Sentinel leads. It
-# therefore runs on one Sentinel at a time and only while everything is healthy. The next reset waits until that
-# Sentinel has rediscovered all its peers.
-
-SILENT_MS = 7_000
-"""Milliseconds without a hello message, sent every 2 s, after which a Sentinel no longer monitors the name."""
-
-
-def release_leaving(state: SentinelState, builder: PlanBuilder[Action]) -> None:
-    """Remove the name from leaving Sentinels once the others are healthy, or if they monitor the wrong server."""
-    for member in state.spec.leaving:
-        view = state.view.sentinels.get(member)
-        if view is None or view.monitored is None:
-            continue
-        blocker = _why_unsafe(state)
-        if member in state.leaving_disagreeing:
-            builder.add(RemoveWrongPrimary(member, state.spec.name))
-        elif blocker or builder.actions:
-            builder.symptom(member, f"it can be removed safely{f' ({blocker})' if blocker else ''}")
-        else:
-            builder.add(Remove(member, state.spec.name))
-
-
-def prune(state: SentinelState, builder: PlanBuilder[Action]) -> None:
-    """Reset at most one Sentinel that has entries for peers that are permanently gone."""
-    stale = {member: names for member in state.agreeing if (names := stale_entries(state, state.sentinels[member]))}
-    for member, names in stale.items():
-        builder.symptom(member, f"it forgets {', '.join(names)}")
-    ready = {member: names for member, names in stale.items() if has_removable_entries(state, state.sentinels[member])}
-    if not ready or builder.actions:
-        return
-    for member, names in ready.items():
-        if not _why_unsafe(state, skip=member):
-            builder.add(Reset(member, state.spec.name, names))
-            return
-
-
-def stale_entries(state: SentinelState, view: SentinelView) -> tuple[str, ...]:
-    """Return descriptions of a Sentinel's stale entries.
-
-    These are Sentinels that are not in the spec or that reject it, and replicas that are neither in the spec nor
-    connected to the primary.
-    """
-    sentinels = [f"Sentinel {other.address}" for other in _foreign_sentinels(state, view)]
-    sentinels += [
-        f"Sentinel {other.address}, which rejects its commands" for other in _rejecting_sentinels(state, view)
-    ]
-    return (*sentinels, *(f"replica {replica.address}" for replica in _foreign_replicas(state, view)))
-
-
-def has_removable_entries(state: SentinelState, view: SentinelView) -> bool:
-    """Return whether a reset would remove at least one stale entry rather than rediscover it.
-
-    That holds for a peer that is silent or no longer monitors the name, for a Sentinel that rejects this one, and for
-    an address that a member no longer announces. Sentinels treat the last as another replica, and after promoting the
-    member would make it replicate itself.
-    """
-    run_ids = {server.run_id for server in state.servers.values()} - {""}
-    if _rejecting_sentinels(state, view) or any(entry.run_id in run_ids for entry in _foreign_replicas(state, view)):
-        return True
-    released = {
-        other.sentinel_id
-        for member, other in state.view.sentinels.items()
-        if member in state.spec.leaving and other.monitored is None
-    }
-    return any(
-        other.hello_age_ms > SILENT_MS or other.sentinel_id in released for other in _foreign_sentinels(state, view)
-    ) or any(replica.down for replica in _foreign_replicas(state, view))
-
-
-def _foreign_sentinels(state: SentinelState, view: SentinelView) -> list[KnownSentinel]:
-    if any(member not in state.sentinels and member.ordinal not in state.spec.ids for member in state.spec.members):
-        return []  # any unknown ID may belong to the desired Sentinel that did not answer
-    own_ids = {other.sentinel_id for other in state.sentinels.values()} | set(state.spec.ids.values())
-    return [other for other in view.others if other.sentinel_id not in own_ids]
-
-
-def _rejecting_sentinels(state: SentinelState, view: SentinelView) -> list[KnownSentinel]:
-    own_ids = {other.sentinel_id for other in state.sentinels.values()}
-    return [other for other in view.others if other.rejects and other.sentinel_id in own_ids]
-
-
-def _foreign_replicas(state: SentinelState, view: SentinelView) -> list[KnownReplica]:
-    followers = state.primary.replicas if state.primary else ()
-    return [
-        replica
-        for replica in view.replicas
-        if state.member_at(replica.address) is None and not any(f.is_same(replica.address) for f in followers)
-    ]
-
-
-def _why_unsafe(state: SentinelState, *, skip: Sentinel | None = None) -> str:
-    """Return why a reset or removal is unsafe now, or "". `skip` is the Sentinel that is about to be reset."""
-    silent = [
-        *(m for m in state.spec.members if m not in state.sentinels),
-        *(m for m in state.spec.servers if m not in state.servers),
-    ]
-    if silent:
-        return f"{', '.join(map(str, silent))} must respond first"
-    if len(state.agreeing) < state.spec.sentinels:
-        return "all Sentinels must monitor the primary first"
-    if any(not state.monitoring[m].is_healthy or state.sentinels[m].in_tilt for m in state.agreeing):
-        return "all Sentinels must reach the primary first"
-    # If stale Sentinel entries are what prevents a quorum, the reset is what restores it.
-    if not all(view.reaches_quorum or _foreign_sentinels(state, view) for view in state.sentinels.values()):
-        return "a quorum must be reachable first"
-    if not all(state.is_in_sync(server) for server in state.servers.values() if server is not state.primary):
-        return "all replicas must be in sync first"
-    learning = [m for m in state.agreeing if m != skip and state.undiscovered(m)]
-    return f"{', '.join(map(str, learning))} must rediscover all peers first" if learning else ""
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Deadlock: Sentinels that can no longer fail over leave the choice of the primary to the replication planner.
-
-
-def stop_monitoring(state: SentinelState, builder: PlanBuilder[Action]) -> None:
-    """Remove the name from all Sentinels if there is no primary and none of them can promote one.
-
-    The replication planner promotes no server while the Sentinels monitor the name, so both would wait forever. A
-    Sentinel without the name neither fails over nor votes, so an interruption at any point cannot cause two promotions.
-    """
-    watching = [view for view in state.view.sentinels.values() if view.monitored is not None]
-    if _lacks_a_primary(state) and not any(_could_fail_over(state, view) for view in watching):
-        for view in watching:
-            builder.add(StopMonitoring(view.member, state.spec.name))
-
-
-def _lacks_a_primary(state: SentinelState) -> bool:
-    """Return whether it is certain that there is no primary and that no promotion is in progress."""
-    silent = state.view.servers.keys() - state.servers.keys()
-    if (
-        len(state.view.sentinels) < len(state.view.outcomes)
-        or state.failing_over
-        or not all(_is_lost(state, member) for member in silent)
-    ):
-        return False
-    # A server outside the spec that the Sentinels can reach may be the primary.
-    foreign = [
-        monitored
-        for monitored in state.monitoring.values()
-        if state.member_at(monitored.address) is None and monitored.is_reachable
-    ]
-    return not foreign and all(server.role is Role.REPLICA for server in state.servers.values())
-
-
-def _is_lost(state: SentinelState, member: Member) -> bool:
-    """Return whether an unresponsive server is the former primary and no Sentinel can replace it.
-
-    Every monitoring Sentinel must flag it as down, and no replica may still be linked to it.
-    """
-    flagged_down = all(entry.down and state.member_at(entry.address) == member for entry in state.monitoring.values())
-    # After `SENTINEL RESET`, a Sentinel knows no replicas and can learn them only from the primary. Eligibility is not
-    # checked here: a Sentinel that knows replicas and can win the vote waits until one is eligible.
-    may_fail_over = any(entry.replicas and _gets_votes(state, entry) for entry in state.view.sentinels.values())
-    return (
-        bool(state.monitoring and state.servers)
-        and flagged_down
-        and not may_fail_over
-        and not _is_followed(state, member)
-    )
-
-
-def _is_followed(state: SentinelState, member: Member) -> bool:
-    """Return whether any replica's link to `member` is up, which proves that it is running but partitioned."""
-    linked = [server.primary for server in state.servers.values() if server.link is not None and server.link.up]
-    return any(primary is not None and state.member_at(primary) == member for primary in linked)
-
-
-def _could_fail_over(state: SentinelState, view: SentinelView) -> bool:
-    """Return whether a Sentinel has an eligible replica and would win the vote."""
-    return bool(eligible(view)) and _gets_votes(state, view)
-
-
-def _gets_votes(state: SentinelState, view: SentinelView) -> bool:
-    """Return whether a Sentinel reaches enough others that monitor the same server. Only those can vote for it."""
-    monitored = view.monitored
-    if monitored is None:
-        return False
-    primary = state.member_at(monitored.address)
-    known = {entry.sentinel_id: entry.monitored for entry in state.view.sentinels.values()}
-    # A Sentinel that was not observed, such as one outside the spec, is assumed to vote for it.
-    peer_entries = [known.get(other.sentinel_id, monitored) for other in view.others if not other.down]
-    votes = 1 + sum(1 for entry in peer_entries if entry is not None and state.member_at(entry.address) == primary)
-    return votes >= max(monitored.quorum, majority(1 + len(view.others)))
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Switchover to the member that the spec requests, always with the Sentinels' involvement.
-
-MAX_LAG_BYTES = 16 * 1024 * 1024
-"""Maximum lag of a switchover target, in bytes. Any network transfers this in a fraction of a second."""
-
-
-def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Preference | None:
-    """Plan a switchover once the target has nearly caught up and a Sentinel is certain to select it.
-
-    Return the member that the priorities should favor, or None.
-    """
-    primary, wanted = state.primary, state.spec.requested_primary
-    if primary is None or wanted is None or primary.member == wanted:
-        return None
-    preference = Preference(wanted, state.spec.priority(wanted))
-    if preference.priority == 0:
-        builder.block(
-            f"{wanted} cannot be promoted: its replica-priority is 0",
-            "Choose another member, or raise its replica-priority.",
-        )
-        return None
-    replica = state.servers.get(wanted)
-    target = _announced_address(state, primary, replica) if replica is not None else None
-    healthy = [member for member in state.agreeing if state.monitoring[member].is_healthy]
-    ready = len(healthy) >= majority(state.spec.sentinels) and not state.disagreeing
-    if replica is None or target is None or not _is_caught_up(state, primary, replica) or not ready or builder.actions:
-        builder.symptom(wanted, f"it is ready for a switchover from {primary.member}")
-        # Keep the adjusted priorities while other steps run first.
-        return preference if ready and builder.actions else None
-    for member in sorted(healthy, key=lambda m: not state.sentinels[m].supports_coordinated):
-        if can_lead(state, member, replica):
-            builder.add(_switchover_step(state, member, primary, replica, target))
-            return preference
-    builder.symptom(wanted, "the Sentinels have read the replica priorities that select it")
-    return preference
-
-
-def can_lead(state: SentinelState, member: Sentinel, replica: MonitoredServerView) -> bool:
-    """Return whether a switchover led by this Sentinel would succeed and promote `replica`."""
-    view = state.sentinels[member]
-    return (
-        state.monitoring[member].config_epoch == state.newest_epoch
-        and view.reaches_quorum
-        and _can_be_elected(state, member)
-        and not view.in_tilt
-        and state.would_promote(member, replica.member)
-    )
-
-
-def _can_be_elected(state: SentinelState, member: Sentinel) -> bool:
-    """Return whether a Sentinel is connected to enough voters. It requests votes once, over open connections only."""
-    others = state.sentinels[member].others
-    reached = 1 + sum(1 for other in others if other.linked and not other.down)
-    return reached >= max(state.monitoring[member].quorum, majority(len(others) + 1))
-
-
-def _is_caught_up(state: SentinelState, primary: MonitoredServerView, replica: MonitoredServerView) -> bool:
-    """Return whether the target's lag is small enough for the write pause to be short."""
-    return state.is_in_sync(replica) and primary.offset - replica.offset <= MAX_LAG_BYTES
-
-
-def _switchover_step(
-    state: SentinelState, member: Sentinel, primary: MonitoredServerView, replica: MonitoredServerView, target: Address
-) -> Action:
-    if state.sentinels[member].supports_coordinated:
-        return CoordinatedSwitchover(member, state.spec.name, primary.member, replica.member)
-    return SentinelFailover(
-        primary.member, state.spec.name, replica.member, target, member, state.spec.switchover_timeout_ms
-    )
-
-
-def _announced_address(
-    state: SentinelState, primary: MonitoredServerView, replica: MonitoredServerView
-) -> Address | None:
-    """Return the address that the target announces, under which the primary lists it."""
-    return next((address for address in primary.replicas if state.is_at(address, replica)), None)
 
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -19,9 +19,11 @@ from urllib3 import make_headers
 
 from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDialer, client_over
 from valkeyctl.dataplane.model import Endpoint
-from valkeyctl.kube.api.client import SOCKS_SCHEMES, Api, path_of, proxy_tls_context
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.connection import SOCKS_SCHEMES, proxy_tls_context
 from valkeyctl.kube.api.errors import KubeconfigError, KubeError
 from valkeyctl.kube.api.kubeconfig import ApiTarget
+from valkeyctl.kube.api.objects import path_of
 
 # ----------------------------------------------------------------------------------------------------------------------
 # A byte stream to one port of one Pod.

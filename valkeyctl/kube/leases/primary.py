@@ -9,10 +9,12 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.model import Member, member_of_host, pod_name
+from valkeyctl.kube.api.errors import ApiConflictError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REPLICA, instance_labels, primary_lease_name
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api, Object
+    from valkeyctl.kube.api.client import Api
 
 # The Lease exists only with Lease failover, in which the agents elect the primary.
 #
@@ -88,8 +90,6 @@ def ensure_primary_lease(
     api: Api, namespace: str, instance: str, owner: str, *, duration_s: int = DEFAULT_DURATION_S
 ) -> None:
     """Create the Lease without a holder if it does not exist. Idempotent."""
-    from valkeyctl.kube.api.errors import ApiConflictError  # noqa: PLC0415 - imported on use, like the client
-
     if api.find(primary_lease_path(namespace, instance)) is not None:
         return
     with suppress(ApiConflictError):
@@ -181,8 +181,6 @@ def delete_primary_lease(api: Api, namespace: str, instance: str) -> None:
 
 def primary_lease_path(namespace: str, instance: str | None = None) -> str:
     """Return the API path of the instance's primary Lease, or of the namespace's Leases if `instance` is None."""
-    from valkeyctl.kube.api.client import path_of  # noqa: PLC0415 - keeps this module fast to import
-
     return path_of(API_VERSION, "leases", namespace, instance and primary_lease_name(instance))
 
 

@@ -1,148 +1,31 @@
-"""The reconcile Lease, which allows one reconcile per instance at a time, and the identity of its holder."""
+"""The reconcile Lease, which allows one reconcile per instance at a time.
+
+The holder renews the Lease every few seconds. A waiter considers it expired when it has not changed for its duration,
+measured on the waiter's monotonic clock, so expiry never compares the clocks of two machines. Acquisition is
+conditional on the resourceVersion that was read, so only one of two contenders succeeds. If the holder was killed on
+this machine, its lock file reveals that (see `holder`) and the Lease is acquired immediately.
+
+`pulumi up` preempts an agent by writing a release request to an annotation. The agent finds the request at its next
+renewal, stops before its next step and releases the Lease. Agents then leave the Lease to the requester for up to
+`RELEASE_REQUEST_TTL_S`.
+"""
 
 from __future__ import annotations
 
-import contextlib
 import datetime
-import getpass
-import json
-import os
-import socket
-import sys
-import tempfile
 import threading
 import time
-import uuid
 from collections.abc import Callable, Generator
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass
-from pathlib import Path
-from typing import Any, BinaryIO
+from dataclasses import dataclass
+from typing import Any
 
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
-from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundError, KubeError, LeaseHeldError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CLUSTER, OWNER_ANNOTATION, instance_labels
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The identity of a Lease holder, and detection of a holder that was killed on this machine.
-#
-# While `pulumi up` holds a Lease, it keeps an exclusive lock on an empty file in the temporary directory, named after
-# its token. The operating system releases the lock when the process dies. A waiter that finds the file unlocked
-# therefore knows that the holder ran here and is dead, and takes the Lease without waiting for it to expire (ADR 0004).
-# This works on Linux, macOS and Windows, and is not misled by reused PIDs or equal host names.
-
-if sys.platform == "win32":
-    import msvcrt
-else:
-    import fcntl
-
-
-@dataclass(frozen=True)
-class Holder:
-    """A process that holds or requests a Lease.
-
-    `purpose` is for people, such as "up of acme/valkey/prod". `token` is unique and names the lock file.
-    """
-
-    user: str
-    host: str
-    pid: int
-    purpose: str
-    token: str
-
-    @property
-    def identity(self) -> str:
-        """The Lease's `holderIdentity`."""
-        return f"{self.user}@{self.host} pid {self.pid}, {self.purpose} [{self.token}]"
-
-    def as_json(self) -> str:
-        """Serialize the holder for the Lease's annotation."""
-        return json.dumps(asdict(self), sort_keys=True)
-
-    def is_dead(self) -> bool:
-        """Return True only if the holder is certainly dead: its lock file exists here and is not locked."""
-        # The token comes from an annotation, so it must not be able to name an arbitrary path.
-        if not str(self.token).isalnum():
-            return False
-        try:
-            with _lock_path(self.token).open("r+b") as file:
-                _lock(file)
-        except OSError:
-            return False
-        return True
-
-
-def this_process(purpose: str) -> Holder:
-    """Return this process as a holder with a new token. It has no lock file, so its Lease can only expire."""
-    return Holder(_user(), socket.gethostname(), os.getpid(), purpose, uuid.uuid4().hex[:12])
-
-
-@contextlib.contextmanager
-def locked_holder(purpose: str) -> Generator[Holder, None, None]:
-    """Yield this process as a holder whose death during the block is detectable on this machine.
-
-    If the lock file cannot be created or locked, the holder works without one. A killed process leaves its file behind.
-    """
-    holder = this_process(purpose)
-    with contextlib.ExitStack() as cleanup:
-        try:
-            path = _lock_path(holder.token)
-            file = path.open("xb")
-            # Callbacks run in reverse order. Windows cannot delete a file that is still open.
-            cleanup.callback(_remove, path)
-            cleanup.enter_context(file)
-            _lock(file)
-        except OSError:
-            cleanup.close()  # An unlocked file would make a live holder appear dead.
-        yield holder
-
-
-def parse_holder(annotation: str | None) -> Holder | None:
-    """Parse the Lease's holder annotation. Returns None if it is absent or malformed."""
-    if not annotation:
-        return None
-    with contextlib.suppress(ValueError, TypeError):
-        return Holder(**json.loads(annotation))
-    return None
-
-
-def _user() -> str:
-    try:
-        return getpass.getuser()
-    except (ImportError, KeyError, OSError):  # A container's UID often has no entry in /etc/passwd.
-        return "unknown" if sys.platform == "win32" else str(os.getuid())
-
-
-def _lock_path(token: str) -> Path:
-    return Path(tempfile.gettempdir()) / f"valkeyctl-lease-{token}.lock"
-
-
-def _lock(file: BinaryIO) -> None:
-    """Lock the file exclusively until it is closed. Raises OSError immediately if it is already locked."""
-    if sys.platform == "win32":
-        msvcrt.locking(file.fileno(), msvcrt.LK_NBLCK, 1)
-    else:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-
-
-def _remove(path: Path) -> None:
-    # On Windows this fails while a waiter has the file open. A leftover empty file is harmless.
-    with contextlib.suppress(OSError):
-        path.unlink()
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The reconcile Lease.
-#
-# The holder renews the Lease every few seconds. A waiter considers it expired when it has not changed for its duration,
-# measured on the waiter's monotonic clock, so expiry never compares the clocks of two machines. Acquisition is
-# conditional on the resourceVersion that was read, so only one of two contenders succeeds. If the holder was killed on
-# this machine, its lock file reveals that (see above) and the Lease is acquired immediately.
-#
-# `pulumi up` preempts an agent by writing a release request to an annotation. The agent finds the request at its next
-# renewal, stops before its next step and releases the Lease. Agents then leave the Lease to the requester for up to
-# `RELEASE_REQUEST_TTL_S`.
+from valkeyctl.kube.leases.holder import Holder, locked_holder, parse_holder, this_process
 
 HOLDER_ANNOTATION = "valkeyctl/holder"
 #: The identity of a process that requests the release of the Lease. Removed whenever the Lease is acquired.

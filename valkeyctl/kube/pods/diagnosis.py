@@ -11,7 +11,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, Unreachable, UnreachableReason
-from valkeyctl.kube.api.client import age_s
+from valkeyctl.kube.api.objects import age_s
 from valkeyctl.kube.labels import CONTAINER_KEYS, CORE_CONTAINERS, DATA_VOLUME, SENTINEL_CONTAINER, SERVER_CONTAINER
 from valkeyctl.kube.pods.state import (
     DATA_DAMAGED,

@@ -15,8 +15,9 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, Spec, member_of_host, pod_name
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.api.client import Api, Object, age_s, path_of, terminating
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.objects import Object, age_s, path_of, terminating
 from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
     SENTINEL_CONTAINER,

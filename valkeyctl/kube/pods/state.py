@@ -1,23 +1,19 @@
-"""An instance's Pods according to Kubernetes: their state, their placement on nodes, and their eviction."""
+"""The state of an instance's Pods according to Kubernetes, and the reason why one is not running."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from http import HTTPStatus
 from typing import Any, NamedTuple
 
 from valkeyctl.dataplane.model import Member, one_line, pluralize
-from valkeyctl.kube.api.client import Api, Object, age_s, path_of, terminating
-from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiForbiddenError, ApiNotFoundError
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.objects import Object, age_s, path_of, terminating
 from valkeyctl.kube.labels import (
     CORE_CONTAINERS,
-    INSTANCE_LABEL,
     MAX_FAILED_STARTS,
-    NAME_LABEL,
-    SENTINEL_NAME,
     SERVER_CONTAINER,
     ZONE_LABEL,
     WorkloadKind,
@@ -488,159 +484,3 @@ def _describe_exit(terminated: Object) -> str:
 
 def _one_line(text: object) -> str:
     return one_line(str(text or ""), _MAX_MESSAGE_LENGTH)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Pod replacement: by eviction, which respects PodDisruptionBudgets, or by direct deletion.
-
-
-def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False) -> str:
-    """Evict the Pod if it still has this UID, or with `dry_run` only check that it could be evicted. Idempotent.
-
-    Returns "" if the eviction was accepted or the Pod is already gone. Otherwise returns the API server's reason for
-    refusing it for now. Raises ApiForbiddenError without `create` on `pods/eviction`, or another KubeError.
-    """
-    body: Object = {
-        "apiVersion": "policy/v1",
-        "kind": "Eviction",
-        "metadata": {"name": pod, "namespace": namespace},
-        "deleteOptions": {"preconditions": {"uid": uid}, **({"dryRun": ["All"]} if dry_run else {})},
-    }
-    try:
-        api.create(f"{path_of('v1', 'pods', namespace, pod)}/eviction", body)
-    except (ApiNotFoundError, ApiConflictError):
-        return ""  # The Pod is gone or has been replaced.
-    except ApiBusyError as error:
-        if error.status != HTTPStatus.TOO_MANY_REQUESTS:
-            raise
-        return error.server_message or error.problem
-    return ""
-
-
-def delete_pod(api: Api, namespace: str, pod: str, *, uid: str) -> None:
-    """Delete the Pod if it still has this UID, bypassing PodDisruptionBudgets. Idempotent.
-
-    Use this only if its server is not running, or a plan has established that the deletion is safe.
-    """
-    try:
-        api.delete(path_of("v1", "pods", namespace, pod), uid=uid)
-    except ApiConflictError:
-        return  # The Pod has been replaced.
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Orphaned Pods, left by `kubectl delete statefulset --cascade=orphan`.
-#
-# They keep running with their data. They are neither treated as members nor deleted until their StatefulSet is back.
-
-
-@dataclass(frozen=True, order=True)
-class Orphan:
-    """An orphaned Pod. `workload` is the name of the StatefulSet that created it."""
-
-    workload: str
-    ordinal: int
-    uid: str
-
-    @property
-    def pod(self) -> str:
-        """The Pod's name."""
-        return f"{self.workload}-{self.ordinal}"
-
-
-def find_orphans(api: Api, namespace: str, name: str, is_ours: Callable[[str], bool]) -> list[Orphan]:
-    """List the orphaned Pods of the instance or Sentinel set `name`, sorted. Read-only.
-
-    `is_ours` selects the relevant StatefulSets by name. Raises KubeError if a request fails.
-    """
-    pods = api.items(
-        path_of("v1", "pods", namespace), {"labelSelector": f"{INSTANCE_LABEL}={name}"}, metadata_only=True
-    )
-    unowned = [orphan for orphan in map(_as_orphan, pods) if orphan is not None and is_ours(orphan.workload)]
-    # If the StatefulSet exists, it has either released a Pod that lost a label or is about to adopt the Pod.
-    deleted = {
-        workload
-        for workload in {orphan.workload for orphan in unowned}
-        if api.find(path_of("apps/v1", "statefulsets", namespace, workload)) is None
-    }
-    return sorted(orphan for orphan in unowned if orphan.workload in deleted)
-
-
-def mark_orphans(api: Api, namespace: str, instance: str, states: Sequence[PodState]) -> list[PodState]:
-    """Return the states with `orphaned` set for Pods that outlived their StatefulSet. Raises KubeError on failure."""
-    deleted = {state.pod.rpartition("-")[0] for state in states if state.reason == NO_STATEFULSET}
-    orphaned = (
-        {orphan.pod for orphan in find_orphans(api, namespace, instance, deleted.__contains__)}
-        if deleted
-        else set[str]()
-    )
-    return [
-        replace(state, orphaned=True, message=f"{state.message}; the Pod is orphaned and is not queried")
-        if state.pod in orphaned
-        else state
-        for state in states
-    ]
-
-
-def _as_orphan(pod: Object) -> Orphan | None:
-    """Return an Orphan for a non-terminating server or Sentinel Pod that a StatefulSet created and nothing owns."""
-    metadata = pod["metadata"]
-    workload, _, ordinal = str(metadata["name"]).rpartition("-")
-    if metadata.get("ownerReferences") or terminating(pod) or not created_by(pod, workload):
-        return None
-    recognized = (metadata.get("labels") or {}).get(NAME_LABEL) in ("valkey", SENTINEL_NAME) and ordinal.isdecimal()
-    return Orphan(workload, int(ordinal), str(metadata.get("uid") or "")) if recognized else None
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The placement of an instance's Pods on Kubernetes nodes and in zones.
-
-_MAX_PARALLEL = 8
-
-
-@dataclass(frozen=True)
-class Placement:
-    """The Kubernetes nodes and zones of an instance's members.
-
-    Attributes:
-        nodes: The node of each scheduled member.
-        zones: The zone of each node whose zone is known.
-        can_read_nodes: False if a zone had to be read from a Node object and RBAC forbade that.
-    """
-
-    nodes: Mapping[Member, str] = field(default_factory=dict[Member, str])
-    zones: Mapping[str, str] = field(default_factory=dict[str, str])
-    can_read_nodes: bool = True
-
-
-def placement_of(api: Api, states: Sequence[PodState], *, with_zones: bool = True) -> Placement:
-    """Return the nodes of these Pods, and their zones unless `with_zones` is false.
-
-    Since Kubernetes 1.35, Pods carry their node's zone label. On older versions the zone is read from the Node, and
-    stays unknown if RBAC forbids that. Raises KubeError for other API failures.
-    """
-    nodes = {state.member: state.node for state in states if state.node}
-    if not with_zones:
-        return Placement(nodes)
-    zones = {state.node: state.zone for state in states if state.node and state.zone}
-    try:
-        zones |= zones_of(read_nodes(api, (name for name in nodes.values() if name not in zones)))
-    except ApiForbiddenError:
-        return Placement(nodes, zones, can_read_nodes=False)
-    return Placement(nodes, zones)
-
-
-def read_nodes(api: Api, names: Iterable[str]) -> list[Object]:
-    """Read the named Nodes that exist, in parallel.
-
-    Raises ApiForbiddenError without permission, or another KubeError.
-    """
-    with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
-        found = pool.map(api.find, [path_of("v1", "nodes", None, name) for name in sorted(set(names))])
-        return [node for node in found if node is not None]
-
-
-def zones_of(nodes: Iterable[Object]) -> dict[str, str]:
-    """Return the zone of each Node that has a zone label, by node name."""
-    pairs = ((str(node["metadata"]["name"]), (node["metadata"].get("labels") or {}).get(ZONE_LABEL)) for node in nodes)
-    return {name: str(zone) for name, zone in pairs if zone}

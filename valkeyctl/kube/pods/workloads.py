@@ -13,8 +13,9 @@ from collections.abc import Collection, Iterable, Iterator
 from http import HTTPStatus
 from typing import NamedTuple
 
-from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import INSTANCE_LABEL, ORDINAL_LABEL, REVISION_ANNOTATION, SHARD_LABEL, WorkloadKind
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -30,6 +30,7 @@ from valkeyctl.dataplane.model import (
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, DesiredStateError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import (
     CLUSTER,
     FAILOVER,
@@ -42,7 +43,7 @@ from valkeyctl.kube.labels import (
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api, Object
+    from valkeyctl.kube.api.client import Api
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The record. It contains no secrets, and no consent that applies to a single run (`allowDataLoss`).
@@ -486,7 +487,4 @@ def upsert_config_map(
 
 
 def _path(namespace: str, name: str | None = None) -> str:
-    # Agents parse the mounted document before their server starts, and need no HTTP client for that.
-    from valkeyctl.kube.api.client import path_of  # noqa: PLC0415
-
     return path_of("v1", "configmaps", namespace, name)

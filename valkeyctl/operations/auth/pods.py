@@ -10,8 +10,9 @@ from valkeyctl.dataplane.connection.client import Client, Dialer
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, fan_out
 from valkeyctl.dataplane.errors import ReplyTimeoutError, ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint
-from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError, SecretMissingError
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SECRET_VERSION_ANNOTATION, system_secret_name
 from valkeyctl.kube.pods.discovery import endpoint_of, is_server_running

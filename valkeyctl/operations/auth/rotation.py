@@ -39,7 +39,8 @@ from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, Connect
 from valkeyctl.dataplane.errors import DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
-from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
 from valkeyctl.kube.pods.discovery import SentinelDiscovery, is_ready

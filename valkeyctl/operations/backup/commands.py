@@ -10,7 +10,8 @@ from typing import Any
 from valkeyctl.backup.dataset import format_keys
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.reconcile.progress import format_bytes
-from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import backup_name, verify_name
 from valkeyctl.operations.backup.jobs import job_from, read_template
 from valkeyctl.operations.backup.runner import run_job

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from valkeyctl.backup.report import RecordType, parse_record
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member, one_line
-from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import JOB_CONTAINER, SCRATCH_CONTAINER
 from valkeyctl.kube.pods.diagnosis import IMAGE_REASONS, Rejection, rejection_of
 from valkeyctl.kube.pods.state import NODE_LOST, PodState, pod_state_of

@@ -8,7 +8,8 @@ from collections.abc import Mapping, Sequence
 from enum import Enum
 from hashlib import sha256
 
-from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import OWNER_ANNOTATION
 
 #: On a Job: a hash of the manifest from which it was created. The API server adds defaults, so specs do not compare.

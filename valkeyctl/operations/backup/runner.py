@@ -13,8 +13,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from valkeyctl.backup.report import Record, RecordType, parse_record
-from valkeyctl.kube.api.client import READ_TIMEOUT_S, Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import READ_TIMEOUT_S, Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, KubeError
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.operations.backup.diagnosis import (
     JobFailedError,
     JobStalledError,

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 from hashlib import sha256
 
 from valkeyctl.dataplane.model import member_of_host
-from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import SERVER_CONTAINER, VERSION_LABEL, backup_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, replicas_of, shard_of, template_of

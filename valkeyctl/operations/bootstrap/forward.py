@@ -9,8 +9,9 @@ from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.model import Address
-from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.api.portforward import SocketLike, open_tunnel
 from valkeyctl.kube.labels import SERVICE_LABEL
 

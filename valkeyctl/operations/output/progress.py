@@ -19,7 +19,7 @@ from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.reconcile import steps as cluster
 from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import BaseStep, CompletedStep
-from valkeyctl.dataplane.replication import plan as replication
+from valkeyctl.dataplane.replication import steps as replication
 from valkeyctl.dataplane.sentinel import steps as sentinel
 from valkeyctl.dataplane.view import Condition, Phase, View
 from valkeyctl.kube.api.client import Api
@@ -27,7 +27,8 @@ from valkeyctl.kube.api.errors import KubeError, LeaseHeldError
 from valkeyctl.kube.pods.diagnosis import as_remedy, describe_pod_problems, suggest_fixes
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.status import EventRecorder, FailureDetails, InstanceStatus, write_status
+from valkeyctl.kube.records.events import EventRecorder
+from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, write_status
 from valkeyctl.operations.props import InstanceRef
 
 # ----------------------------------------------------------------------------------------------------------------------

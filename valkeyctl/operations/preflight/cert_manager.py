@@ -9,8 +9,9 @@ import time
 from contextlib import suppress
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CERT_MANAGER_API
 from valkeyctl.operations.output.progress import Engine
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError

@@ -9,8 +9,9 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
-from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, KubeError, SecretMissingError
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
@@ -30,7 +31,8 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.ownership import ObjectRef, check_ownership, find_objects, owner_of
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
-from valkeyctl.kube.pods.state import Orphan, delete_pod, find_orphans
+from valkeyctl.kube.pods.eviction import delete_pod
+from valkeyctl.kube.pods.orphans import Orphan, find_orphans
 from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of, shard_of
 from valkeyctl.kube.records.desired_state import SentinelConfig, published_architecture
 from valkeyctl.kube.records.status import InstanceStatus, parse_status, read_status

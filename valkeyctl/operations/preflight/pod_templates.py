@@ -13,8 +13,9 @@ from contextlib import suppress
 from typing import Any, NamedTuple, cast
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiInvalidError, ApiNotFoundError
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import DATA_VOLUME
 from valkeyctl.kube.pods.diagnosis import Rejection, quota_advice, rejection_of
 from valkeyctl.operations.output.progress import Engine

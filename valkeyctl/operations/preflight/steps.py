@@ -10,7 +10,7 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member, pluralize
-from valkeyctl.kube.api.client import Object
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.leases.reconcile import ensure_lease
 from valkeyctl.kube.ownership import ObjectRef, delete_owned, release_fields, wait_for_deletion
 from valkeyctl.kube.pods.workloads import shard_of

@@ -8,8 +8,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from valkeyctl.dataplane.model import member_of_host
-from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiInvalidError
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import sentinel_set_name, status_name, workload_name
 from valkeyctl.kube.ownership import PLURALS, ObjectRef, find_objects
 from valkeyctl.kube.records.status import read_status

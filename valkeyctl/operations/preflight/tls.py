@@ -8,8 +8,8 @@ from enum import StrEnum
 
 from valkeyctl.dataplane.connection.tls import Certificates, verify_certificates
 from valkeyctl.dataplane.view import join_truncated
-from valkeyctl.kube.api.client import Object
 from valkeyctl.kube.api.errors import SecretMissingError
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import service_host
 from valkeyctl.kube.secrets import mounted_certificates, read_certificates
 from valkeyctl.operations.output.progress import Engine

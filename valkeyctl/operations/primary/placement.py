@@ -13,7 +13,8 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.pods.state import Placement, PodState, placement_of
+from valkeyctl.kube.pods.placement import Placement, placement_of
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.session import ClusterSession
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -18,9 +18,10 @@ from valkeyctl.dataplane.reconcile.loop import run as run_loop
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
-from valkeyctl.dataplane.replication.election import ReplicationState
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, SwitchoverState
-from valkeyctl.dataplane.replication.plan import Action, Promote, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.state import ReplicationState
+from valkeyctl.dataplane.replication.steps import Action, Promote
 from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
 from valkeyctl.dataplane.sentinel.model import SentinelOutcome, SentinelSpec, SentinelsView, SentinelView
 from valkeyctl.dataplane.sentinel.observe import query_sentinels
@@ -44,7 +45,8 @@ from valkeyctl.kube.leases.primary import (
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_failover_modes, read_pod_states
 from valkeyctl.kube.records.status import InstanceStatus, recorded_primary
-from valkeyctl.kube.replication import SentinelAccess, with_lease_holder, with_sentinel_primary
+from valkeyctl.kube.replication import with_lease_holder, with_sentinel_primary
+from valkeyctl.kube.sentinels import SentinelAccess
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef
 
 # ----------------------------------------------------------------------------------------------------------------------

@@ -22,21 +22,15 @@ from valkeyctl.dataplane.reconcile.loop import SETTLE_S
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps, StepT
 from valkeyctl.dataplane.reconcile.steps import Action, CompletedStep, Wait
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
-from valkeyctl.dataplane.replication.plan import Action as GroupAction
 from valkeyctl.dataplane.replication.plan import plan as plan_group
+from valkeyctl.dataplane.replication.steps import Action as GroupAction
 from valkeyctl.dataplane.view import View, join_truncated
-from valkeyctl.kube.api.client import Api, Object, path_of, terminating
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.state import (
-    DATA_DAMAGED,
-    START_HELD,
-    PodState,
-    delete_pod,
-    evict,
-    pod_state_of,
-    read_pod_states,
-)
+from valkeyctl.kube.pods.eviction import delete_pod, evict
+from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_state_of, read_pod_states
 from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY
 from valkeyctl.operations.pod_wait import SidecarWatch, has_failing_sidecar

@@ -24,9 +24,10 @@ from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.ranking import Candidate, switchover_target
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanStep, StepT
-from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
+from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import plan as plan_group
+from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.view import NodeView, Role, View
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.pods.workloads import ChangedImage

@@ -31,7 +31,8 @@ from valkeyctl.dataplane.reconcile.plan import Done, PlanLine, Steps
 from valkeyctl.dataplane.reconcile.progress import Progress, SlotSizes
 from valkeyctl.dataplane.reconcile.steps import ClusterSwitchover, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.api.client import Api, Object
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import mark_members_without_data
 from valkeyctl.kube.pods.state import PodState, read_pod_states

@@ -13,7 +13,8 @@ from dataclasses import replace
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.model import ExternalAddress, pluralize
 from valkeyctl.dataplane.view import join_truncated
-from valkeyctl.kube.api.client import Api, Object, path_of
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CLUSTER, INSTANCE_LABEL, external_service_name
 from valkeyctl.operations.output.progress import Engine, UpdateFailedError
 from valkeyctl.operations.props import AssignmentInputs, ExternalAccess

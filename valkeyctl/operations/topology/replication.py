@@ -16,9 +16,11 @@ from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.conditions import GroupReport
-from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary, settled_primary
+from valkeyctl.dataplane.replication.election import decide_primary, settled_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
-from valkeyctl.dataplane.replication.plan import Action, Promote, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.state import ReplicationState
+from valkeyctl.dataplane.replication.steps import Action, Promote
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, KubeError, SecretMissingError
@@ -31,11 +33,10 @@ from valkeyctl.kube.records.status import InstanceStatus, recorded_primary, writ
 from valkeyctl.kube.replication import (
     EndpointUpdater,
     ReplicationObservation,
-    SentinelAccess,
     desired_endpoints_of,
     observe_replication_group,
-    sentinel_access_of,
 )
+from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
 from valkeyctl.operations.output.progress import Engine, Health
 from valkeyctl.operations.pod_wait import check_overloaded
 from valkeyctl.operations.primary.switchover import (

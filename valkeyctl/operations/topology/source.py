@@ -22,7 +22,7 @@ from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
 from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, ReplicationSpec, ReplicationView, ServerView
-from valkeyctl.dataplane.replication.plan import Action
+from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import DesiredStateError, KubeError

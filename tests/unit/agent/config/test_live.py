@@ -11,7 +11,7 @@ from valkeyctl.agent.config.live import (
     read_directives,
     unsupported_directives,
 )
-from valkeyctl.dataplane.info import changed_settings, directive, same_value
+from valkeyctl.dataplane.settings import changed_settings, directive, same_value
 
 DEFAULTS = {"hz": "10", "maxmemory": "0", "save": "3600 1 300 100 60 10000"}
 

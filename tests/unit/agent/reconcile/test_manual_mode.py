@@ -11,7 +11,8 @@ from valkeyctl.agent.reconcile.replication import block_unfenced_promotion
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
-from valkeyctl.dataplane.replication.plan import Promote, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.steps import Promote
 
 
 def partitioned(view: ReplicationView, member: Member) -> ReplicationView:

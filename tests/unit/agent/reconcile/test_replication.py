@@ -12,7 +12,7 @@ from valkeyctl.agent.reconcile.replication import ReplicationHealer
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Plan, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
-from valkeyctl.dataplane.replication.plan import Action, Demote, Promote
+from valkeyctl.dataplane.replication.steps import Action, Demote, Promote
 from valkeyctl.dataplane.view import Role
 
 

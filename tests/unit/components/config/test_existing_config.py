@@ -9,7 +9,7 @@ from components.args.instance import config_warnings
 from components.config.render import config_data, settings_input
 from components.config.validate import fixed_values
 from valkeyctl.agent.config.files import BASE, LIVE
-from valkeyctl.dataplane.info import directive, is_partly_reported, same_value
+from valkeyctl.dataplane.settings import directive, is_partly_reported, same_value
 
 TLS = {"networking": {"tls": {"certificate": {"secretName": "tls"}}}}
 

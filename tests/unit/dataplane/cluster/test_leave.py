@@ -12,8 +12,8 @@ from tests.unit.dataplane.cluster.test_properties import advance, finish
 from tests.unit.dataplane.cluster.test_rebalance import formed, target
 from tests.unit.dataplane.cluster.views import actions, add_peer, change, change_all, change_peers, endpoint
 from tests.unit.dataplane.cluster.world import World
-from valkeyctl.dataplane.cluster.membership import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, planned_layout
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S
 from valkeyctl.dataplane.model import Member, Spec

@@ -10,7 +10,8 @@ from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, chan
 from tests.unit.dataplane.sentinel.views import SPEC as SENTINEL_SPEC
 from tests.unit.dataplane.sentinel.views import monitoring
 from tests.unit.dataplane.sentinel.world import formed as formed_sentinels
-from valkeyctl.dataplane.replication.conditions import ENDPOINTS, combine_reports, report, report_sentinels
+from valkeyctl.dataplane.replication.conditions import ENDPOINTS, combine_reports, report
+from valkeyctl.dataplane.sentinel.conditions import report_sentinels
 from valkeyctl.dataplane.view import Condition, Phase, Status
 
 SERVERS = report(SPEC, formed().view())

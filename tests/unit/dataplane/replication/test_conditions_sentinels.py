@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from tests.unit.dataplane.sentinel.views import FOREIGN_ADDRESS, SPEC, monitoring, unreachable_sentinel, with_sentinel
 from tests.unit.dataplane.sentinel.world import formed
-from valkeyctl.dataplane.replication.conditions import AGREE, PRESENT, QUORUM, report_sentinels
+from valkeyctl.dataplane.sentinel.conditions import AGREE, PRESENT, QUORUM, report_sentinels
 from valkeyctl.dataplane.sentinel.model import SentinelsView, sentinel
 from valkeyctl.dataplane.view import Absent
 

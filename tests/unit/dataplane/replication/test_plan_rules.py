@@ -10,7 +10,7 @@ from tests.unit.dataplane.replication.world import PORT, World
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
-from valkeyctl.dataplane.replication.election import MAX_LAG_BYTES, ReplicationState, settled_primary
+from valkeyctl.dataplane.replication.election import settled_primary
 from valkeyctl.dataplane.replication.model import (
     History,
     Lineage,
@@ -19,7 +19,9 @@ from valkeyctl.dataplane.replication.model import (
     ReplicationView,
     SwitchoverState,
 )
-from valkeyctl.dataplane.replication.plan import (
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.state import MAX_LAG_BYTES, ReplicationState
+from valkeyctl.dataplane.replication.steps import (
     AbortSwitchover,
     Action,
     Demote,
@@ -27,7 +29,6 @@ from valkeyctl.dataplane.replication.plan import (
     Replicate,
     SetAnnounceIp,
     Switchover,
-    plan,
 )
 from valkeyctl.dataplane.view import Absent, Phase, ReplicaLink, Role, Unreachable, UnreachableReason
 

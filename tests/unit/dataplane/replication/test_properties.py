@@ -17,7 +17,8 @@ from tests.unit.dataplane.replication.world import World
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.replication.plan import Action, Promote, plan
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.steps import Action, Promote
 from valkeyctl.dataplane.view import Phase, Role
 
 MAX_PASSES = 20

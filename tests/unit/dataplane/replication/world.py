@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
-from valkeyctl.dataplane.replication import plan
+from valkeyctl.dataplane.replication import steps
 from valkeyctl.dataplane.replication.model import (
     History,
     Lineage,
@@ -21,7 +21,7 @@ from valkeyctl.dataplane.replication.model import (
     ServerView,
     SwitchoverState,
 )
-from valkeyctl.dataplane.replication.plan import Action
+from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable, UnreachableReason
 
 PORT = 6379
@@ -189,14 +189,14 @@ class World:
         """Apply a step as a server would. Raises `Unsafe` if it violates an invariant."""
         server = self.current[step.member]
         match step:
-            case plan.SetAnnounceIp():
+            case steps.SetAnnounceIp():
                 server.announces = True
-            case plan.Promote():
+            case steps.Promote():
                 self._promote(server)
-            case plan.Replicate(primary=primary, to=to) | plan.Demote(primary=primary, to=to):
+            case steps.Replicate(primary=primary, to=to) | steps.Demote(primary=primary, to=to):
                 _ensure(to == self.address(primary), "the address must be that of the named primary")
-                self._replicate(server, self.current[primary], announced=isinstance(step, plan.Demote))
-            case plan.Switchover(target=target):
+                self._replicate(server, self.current[primary], announced=isinstance(step, steps.Demote))
+            case steps.Switchover(target=target):
                 other = self.current[target]
                 _ensure(
                     server.role is Role.PRIMARY and other.linked and other.upstream == server.member,
@@ -207,7 +207,7 @@ class World:
                 other.role, other.upstream, other.linked = Role.PRIMARY, None, False
                 server.role, server.upstream, server.linked = Role.REPLICA, other.member, False
                 self._sync(server)
-            case plan.AbortSwitchover():
+            case steps.AbortSwitchover():
                 raise Unsafe("there is no switchover to abort")
 
     def _promote(self, server: Server) -> None:

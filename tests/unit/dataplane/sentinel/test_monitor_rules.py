@@ -17,8 +17,8 @@ from tests.unit.dataplane.sentinel.views import (
 from tests.unit.dataplane.sentinel.world import NAME, address, formed, member, spec_of
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
-from valkeyctl.dataplane.replication.conditions import AGREE, report_sentinels
 from valkeyctl.dataplane.sentinel import steps
+from valkeyctl.dataplane.sentinel.conditions import AGREE, report_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, SentinelsView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 from valkeyctl.dataplane.sentinel.state import SentinelState

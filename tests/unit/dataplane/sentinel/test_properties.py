@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from tests.unit.dataplane.sentinel.world import MonitorState, Server, World, address, member, spec_of
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.replication.conditions import report_sentinels
+from valkeyctl.dataplane.sentinel.conditions import report_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 

@@ -10,9 +10,9 @@ from tests.unit.dataplane.sentinel.views import SPEC, actions, monitoring, with_
 from tests.unit.dataplane.sentinel.world import NAME, formed, spec_of
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.replication.conditions import report_sentinels
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.apply import commands_of
+from valkeyctl.dataplane.sentinel.conditions import report_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, SentinelsView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 

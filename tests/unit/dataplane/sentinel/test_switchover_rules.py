@@ -9,8 +9,8 @@ import pytest
 from tests.unit.dataplane.sentinel.views import actions, monitoring, with_cached_replica, with_sentinel, with_server
 from tests.unit.dataplane.sentinel.world import NAME, formed, member, spec_of
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
-from valkeyctl.dataplane.replication.conditions import AGREE, report_sentinels
 from valkeyctl.dataplane.sentinel import steps
+from valkeyctl.dataplane.sentinel.conditions import AGREE, report_sentinels
 from valkeyctl.dataplane.sentinel.model import SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 from valkeyctl.dataplane.view import ReplicaLink

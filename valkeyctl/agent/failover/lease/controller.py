@@ -38,8 +38,8 @@ from valkeyctl.agent.status.replication import ReplicationStatusReporter
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState
-from valkeyctl.dataplane.replication.election import MAX_LAG_BYTES
 from valkeyctl.dataplane.replication.model import INFO
+from valkeyctl.dataplane.replication.state import MAX_LAG_BYTES
 from valkeyctl.kube.leases.primary import PrimaryLease, with_holder, with_unreachable_report
 
 POLL_TIMEOUT_S = 0.3

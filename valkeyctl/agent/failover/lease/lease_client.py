@@ -23,8 +23,9 @@ from valkeyctl.kube.leases.primary import (
 )
 
 if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api, Object
+    from valkeyctl.kube.api.client import Api
     from valkeyctl.kube.api.errors import KubeError
+    from valkeyctl.kube.api.objects import Object
 
 
 API_TIMEOUT_S = 2.0
@@ -140,7 +141,7 @@ class LeaseClient:
 
     def follow(self, stopping: threading.Event) -> None:
         """Watch the Lease until `stopping` is set. Raises RuntimeError if the watch thread dies."""
-        from valkeyctl.kube.api.client import ObjectWatch  # noqa: PLC0415 - deferred so that the server starts first
+        from valkeyctl.kube.api.watch import ObjectWatch  # noqa: PLC0415 - deferred so that the server starts first
 
         while (api := self._connected()) is None:
             if stopping.wait(POLL_S):

@@ -10,8 +10,9 @@ from typing import TypeAlias
 from valkeyctl.agent.status.member import LeaseSection
 from valkeyctl.dataplane.info import StillLoadingError, is_database, is_replica_entry
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.replication.election import ReplicationState, decide_primary
+from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import Outcome, ReplicationSpec, ReplicationView, ServerView, server_view
+from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.view import ReplicaLink, Unreachable, UnreachableReason
 from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease
 

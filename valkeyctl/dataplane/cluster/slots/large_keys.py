@@ -27,7 +27,7 @@ from valkeyctl.dataplane.cluster.slots.migrate import (
 from valkeyctl.dataplane.connection.client import Client, Command
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.info import keys_by_database, parse_config_get, parse_info
+from valkeyctl.dataplane.info import keys_by_database, parse_info
 from valkeyctl.dataplane.memory_budget import (
     DIRECTIVES,
     MAX_BULK_LENGTH,
@@ -43,6 +43,7 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, PlanBuilder, Steps
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.reconcile.steps import Action, MigrateKeys, MigrateSlots
+from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.view import NodeView, View
 
 # ----------------------------------------------------------------------------------------------------------------------

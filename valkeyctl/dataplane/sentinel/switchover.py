@@ -1,0 +1,149 @@
+"""Rules for a switchover to the member that the spec requests, always with the Sentinels' involvement. Pure.
+
+`replica-priority` has the desired value, except while the Sentinels must select a particular replica.
+
+The other replicas are deprioritized rather than the target preferred, because Sentinels cannot read the priority of a
+target that is already a primary. No priority is set to 0, so that a real failover remains possible meanwhile.
+
+Sentinels read priorities with `INFO` every 10 s, so that interval is shortened for the duration.
+
+A replica starts with priority 0, and its agent raises it when it may be promoted. The planner leaves that 0 alone
+until the replica is in sync.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.reconcile.plan import PlanBuilder
+from valkeyctl.dataplane.sentinel.model import (
+    MonitoredServerView,
+    Sentinel,
+    majority,
+)
+from valkeyctl.dataplane.sentinel.state import SentinelState
+from valkeyctl.dataplane.sentinel.steps import (
+    Action,
+    CoordinatedSwitchover,
+    FollowPrimary,
+    SentinelFailover,
+    SetInfoPeriod,
+    SetPriority,
+)
+from valkeyctl.dataplane.view import Role
+
+DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS = 10_000, 1000
+"""Milliseconds between a Sentinel's `INFO` requests: by default, and while a particular replica must be selected."""
+
+
+@dataclass(frozen=True)
+class Preference:
+    """The member that the Sentinels should select, and the priority that they have recorded for it."""
+
+    member: Member
+    priority: int
+
+
+def set_priorities(state: SentinelState, builder: PlanBuilder[Action], preference: Preference | None) -> None:
+    """Set each priority that differs from the required value. This also repairs what an interrupted run left."""
+    for server in state.servers.values():
+        wanted = state.spec.priority(server.member)
+        is_rival = preference is not None and server.role is Role.REPLICA and server.member != preference.member
+        if preference is not None and is_rival and 0 < wanted <= preference.priority:
+            wanted = preference.priority + 1
+        is_starting = server.priority == 0 and server.role is Role.REPLICA and not state.is_in_sync(server)
+        if server.priority != wanted and not is_starting:
+            builder.add(SetPriority(server.member, wanted))
+
+
+def set_info_period(state: SentinelState, builder: PlanBuilder[Action], *, fast: bool) -> None:
+    """Shorten the Sentinels' `INFO` interval if `fast` is set, and restore it otherwise.
+
+    Nothing changes in a pass that runs a switchover or a `FollowPrimary`: the Sentinel already has the priorities. An
+    interval other than `DEFAULT_INFO_PERIOD_MS` or `FAST_INFO_PERIOD_MS` was set by the user and is left alone.
+    """
+    if any(isinstance(step, CoordinatedSwitchover | SentinelFailover | FollowPrimary) for step in builder.actions):
+        return
+    before, after = (
+        (DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS) if fast else (FAST_INFO_PERIOD_MS, DEFAULT_INFO_PERIOD_MS)
+    )
+    for member in state.agreeing:
+        if state.sentinels[member].info_period_ms == before:
+            builder.add(SetInfoPeriod(member, after))
+
+
+MAX_LAG_BYTES = 16 * 1024 * 1024
+"""Maximum lag of a switchover target, in bytes. Any network transfers this in a fraction of a second."""
+
+
+def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Preference | None:
+    """Plan a switchover once the target has nearly caught up and a Sentinel is certain to select it.
+
+    Return the member that the priorities should favor, or None.
+    """
+    primary, wanted = state.primary, state.spec.requested_primary
+    if primary is None or wanted is None or primary.member == wanted:
+        return None
+    preference = Preference(wanted, state.spec.priority(wanted))
+    if preference.priority == 0:
+        builder.block(
+            f"{wanted} cannot be promoted: its replica-priority is 0",
+            "Choose another member, or raise its replica-priority.",
+        )
+        return None
+    replica = state.servers.get(wanted)
+    target = _announced_address(state, primary, replica) if replica is not None else None
+    healthy = [member for member in state.agreeing if state.monitoring[member].is_healthy]
+    ready = len(healthy) >= majority(state.spec.sentinels) and not state.disagreeing
+    if replica is None or target is None or not _is_caught_up(state, primary, replica) or not ready or builder.actions:
+        builder.symptom(wanted, f"it is ready for a switchover from {primary.member}")
+        # Keep the adjusted priorities while other steps run first.
+        return preference if ready and builder.actions else None
+    for member in sorted(healthy, key=lambda m: not state.sentinels[m].supports_coordinated):
+        if can_lead(state, member, replica):
+            builder.add(_switchover_step(state, member, primary, replica, target))
+            return preference
+    builder.symptom(wanted, "the Sentinels have read the replica priorities that select it")
+    return preference
+
+
+def can_lead(state: SentinelState, member: Sentinel, replica: MonitoredServerView) -> bool:
+    """Return whether a switchover led by this Sentinel would succeed and promote `replica`."""
+    view = state.sentinels[member]
+    return (
+        state.monitoring[member].config_epoch == state.newest_epoch
+        and view.reaches_quorum
+        and _can_be_elected(state, member)
+        and not view.in_tilt
+        and state.would_promote(member, replica.member)
+    )
+
+
+def _can_be_elected(state: SentinelState, member: Sentinel) -> bool:
+    """Return whether a Sentinel is connected to enough voters. It requests votes once, over open connections only."""
+    others = state.sentinels[member].others
+    reached = 1 + sum(1 for other in others if other.linked and not other.down)
+    return reached >= max(state.monitoring[member].quorum, majority(len(others) + 1))
+
+
+def _is_caught_up(state: SentinelState, primary: MonitoredServerView, replica: MonitoredServerView) -> bool:
+    """Return whether the target's lag is small enough for the write pause to be short."""
+    return state.is_in_sync(replica) and primary.offset - replica.offset <= MAX_LAG_BYTES
+
+
+def _switchover_step(
+    state: SentinelState, member: Sentinel, primary: MonitoredServerView, replica: MonitoredServerView, target: Address
+) -> Action:
+    if state.sentinels[member].supports_coordinated:
+        return CoordinatedSwitchover(member, state.spec.name, primary.member, replica.member)
+    return SentinelFailover(
+        primary.member, state.spec.name, replica.member, target, member, state.spec.switchover_timeout_ms
+    )
+
+
+def _announced_address(
+    state: SentinelState, primary: MonitoredServerView, replica: MonitoredServerView
+) -> Address | None:
+    """Return the address that the target announces, under which the primary lists it."""
+    return next((address for address in primary.replicas if state.is_at(address, replica)), None)

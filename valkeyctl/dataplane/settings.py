@@ -1,0 +1,75 @@
+"""Server settings: rendering valkey.conf directives and comparing them with `CONFIG GET`."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+
+from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits
+
+#: Settings that take several arguments in valkey.conf, so their value must not be quoted as a whole.
+MULTI_ARG_SETTINGS = frozenset({"bind", "save", OUTPUT_BUFFER_LIMIT, "latency-tracking-info-percentiles"})
+#: The event classes that `A` stands for in `notify-keyspace-events`.
+_ALL_EVENTS = "g$lshzxetd"
+
+
+def directive(name: str, value: str) -> str:
+    """Return the valkey.conf line for a setting. The value is quoted and escaped, except for `MULTI_ARG_SETTINGS`."""
+    if name in MULTI_ARG_SETTINGS and value:
+        return f"{name} {value}"
+    return f"{name} {_quoted(value)}"
+
+
+def loadmodule_directive(words: Iterable[str]) -> str:
+    """Return the valkey.conf line that loads a module. `words` are its path and its arguments."""
+    return " ".join(("loadmodule", *map(_quoted, words)))
+
+
+def _quoted(value: str) -> str:
+    escaped = value.replace("\\", "\\\\").replace('"', '\\"')
+    return f'"{escaped}"'
+
+
+def same_value(name: str, desired: str, actual: str) -> bool:
+    """Return whether `actual`, from `CONFIG GET`, equals `desired`, which must use the same units.
+
+    Settings with their own syntax are normalized first, because the server may reorder or respell them.
+    """
+    normalize = _NORMALIZERS.get(name)
+    return desired == actual if normalize is None else normalize(desired) == normalize(actual)
+
+
+def changed_settings(desired: Mapping[str, str], actual: Mapping[str, str]) -> dict[str, str]:
+    """Return the entries of `desired` whose value in `actual` is different or missing."""
+    return {
+        name: value
+        for name, value in desired.items()
+        if name not in actual or not same_value(name, value, actual[name])
+    }
+
+
+def parse_config_get(reply: list[object]) -> dict[str, str]:
+    """Convert a `CONFIG GET` reply to a map from name to value."""
+    texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in reply]
+    return dict(zip(texts[::2], texts[1::2], strict=True))
+
+
+def is_partly_reported(name: str, value: str) -> bool:
+    """Return whether `CONFIG GET` cannot confirm the value: with all event classes, it omits the class `n`."""
+    return name == "notify-keyspace-events" and set(value.replace("A", _ALL_EVENTS)) >= set(_ALL_EVENTS)
+
+
+def _parse_events(value: str) -> object:
+    flags = frozenset(value.replace("A", _ALL_EVENTS))
+    return flags - {"n"} if flags >= set(_ALL_EVENTS) else flags
+
+
+def _parse_numbers(value: str) -> object:
+    return [round(float(word), 6) for word in value.split()]  # The server reports six decimal places.
+
+
+_NORMALIZERS: dict[str, Callable[[str], object]] = {
+    "notify-keyspace-events": _parse_events,
+    OUTPUT_BUFFER_LIMIT: buffer_limits,
+    "latency-tracking-info-percentiles": _parse_numbers,
+    "save": _parse_numbers,
+}

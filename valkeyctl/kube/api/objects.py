@@ -1,0 +1,29 @@
+"""Kubernetes objects as JSON: their API paths and timestamps. Importing this module loads no HTTP client."""
+
+from __future__ import annotations
+
+import datetime
+from typing import Any
+from urllib.parse import quote
+
+Object = dict[str, Any]
+
+
+def terminating(item: Object) -> bool:
+    """Return whether the object has a `deletionTimestamp`."""
+    return bool(item["metadata"].get("deletionTimestamp"))
+
+
+def age_s(at: object) -> float:
+    """Return the seconds elapsed since an API timestamp, or 0 if it is missing or invalid."""
+    try:
+        return (datetime.datetime.now(tz=datetime.UTC) - datetime.datetime.fromisoformat(str(at))).total_seconds()
+    except ValueError:
+        return 0.0
+
+
+def path_of(api_version: str, plural: str, namespace: str | None = None, name: str | None = None) -> str:
+    """Return the API path of an object, or of its collection if `name` is None."""
+    root = f"/api/{api_version}" if "/" not in api_version else f"/apis/{api_version}"
+    scope = f"/namespaces/{quote(namespace, safe='')}" if namespace else ""
+    return f"{root}{scope}/{plural}" + (f"/{quote(name, safe='')}" if name else "")

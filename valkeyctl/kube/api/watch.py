@@ -1,0 +1,154 @@
+"""A watch on one named object.
+
+RBAC can grant `watch` on a single name if the request selects that name, so `list` is not needed. Each request ends
+after a few minutes, and the next one resumes from the last resourceVersion. If that version has expired, the watch
+restarts with the object's current state.
+"""
+
+from __future__ import annotations
+
+import json
+import random
+import threading
+import time
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from valkeyctl.kube.api.client import Api, ResponseStream
+from valkeyctl.kube.api.errors import (
+    ApiError,
+    ApiForbiddenError,
+    ApiUnreachableError,
+    KubeError,
+)
+from valkeyctl.kube.api.objects import Object
+
+#: The range of a watch request's duration in seconds. Randomized so that agents do not all reconnect at once.
+WATCH_DURATION_S = (300, 600)
+#: The read timeout of a watch. The API server sends a bookmark about once a minute.
+WATCH_READ_TIMEOUT_S = 150.0
+#: The initial and maximum delay of the exponential backoff after a failure, in seconds.
+WATCH_BACKOFF_S = (1.0, 30.0)
+#: The delay after a 401 or 403, which usually needs an administrator to fix.
+FORBIDDEN_BACKOFF_S = 60.0
+_GONE = 410
+
+
+class ObjectWatch:
+    """A reconnecting watch on the object `name` under the API path `collection`. Call `run` in a dedicated thread.
+
+    The callbacks run in that thread:
+
+    - `on_change` receives the object initially and after every change, and None after a deletion. It may receive the
+      same state twice.
+    - `failed` receives each error that ends a request early.
+    - `on_recovery` is called when a request is accepted after a failure.
+
+    `access_pending` retries a forbidden request as soon as any other, for a permission that is about to be granted.
+    """
+
+    def __init__(
+        self,
+        api: Api,
+        collection: str,
+        name: str,
+        *,
+        on_change: Callable[[Object | None], None],
+        on_error: Callable[[KubeError], None],
+        on_recovery: Callable[[], None] = lambda: None,
+        duration_s: tuple[int, int] = WATCH_DURATION_S,
+        backoff_s: tuple[float, float] = WATCH_BACKOFF_S,
+        access_pending: bool = False,
+    ) -> None:
+        self._api, self._collection, self._name = api, collection, name
+        self._access_pending = access_pending
+        self._on_change, self._on_error, self._on_recovery = on_change, on_error, on_recovery
+        self._request_duration_s, self._backoff_range_s = duration_s, backoff_s
+        self._version = ""
+        self._stopped = threading.Event()
+        self._stream: ResponseStream | None = None
+        self._failures = 0
+
+    def run(self) -> None:
+        """Watch until `stop` is called. API errors go to `failed`; other exceptions from the callbacks propagate."""
+        while not self._stopped.is_set():
+            started_at = time.monotonic()
+            try:
+                self._request()
+            except KubeError as error:
+                if self._stopped.is_set():
+                    return
+                self._failures += 1
+                self._on_error(error)
+                self._stopped.wait(self._backoff_s(error))
+            else:
+                # Limit the request rate in case a proxy closes every request immediately.
+                self._stopped.wait(max(0.0, started_at + self._backoff_range_s[0] - time.monotonic()))
+
+    def stop(self) -> None:
+        """Make `run` return soon. Thread-safe and idempotent."""
+        self._stopped.set()
+        stream = self._stream
+        if stream is not None:
+            stream.close()
+
+    def _request(self) -> None:
+        query: dict[str, Any] = {
+            "watch": "true",
+            "fieldSelector": f"metadata.name={self._name}",
+            "allowWatchBookmarks": "true",
+            "timeoutSeconds": random.randint(*self._request_duration_s),  # noqa: S311 - jitter, not cryptography
+        }
+        if self._version:
+            query["resourceVersion"] = self._version
+        with self._api.stream(self._collection, query, read_timeout_s=WATCH_READ_TIMEOUT_S) as stream:
+            self._stream = stream
+            if self._failures:
+                self._on_recovery()
+            for event in _events(stream):
+                if self._stopped.is_set():
+                    return
+                self._failures = 0
+                if not self._handle_event(event):
+                    return
+
+    def _handle_event(self, event: Object) -> bool:
+        """Handle one watch event, and return whether to keep reading this request."""
+        kind, payload = event.get("type"), event.get("object") or {}
+        if kind == "ERROR":
+            # After any error, the resourceVersion is unreliable. Without one, the next request sends the current state.
+            self._version = ""
+            if int(payload.get("code") or 0) == _GONE:
+                return False
+            raise ApiError(
+                f"the API server ended the watch on {self._name}",
+                cause=str(payload.get("message") or payload.get("reason") or ""),
+                status=int(payload.get("code") or 0),
+                reason=str(payload.get("reason") or ""),
+            )
+        self._version = str((payload.get("metadata") or {}).get("resourceVersion") or self._version)
+        if kind in ("ADDED", "MODIFIED"):
+            self._on_change(payload)
+        elif kind == "DELETED":
+            self._on_change(None)
+        return True
+
+    def _backoff_s(self, error: KubeError) -> float:
+        if isinstance(error, ApiError) and error.status == _GONE:
+            self._version = ""
+        if isinstance(error, ApiForbiddenError) and not self._access_pending:
+            return FORBIDDEN_BACKOFF_S
+        first, longest = self._backoff_range_s
+        delay: float = min(longest, first * 2 ** min(self._failures - 1, 10))
+        return delay * random.uniform(0.75, 1.25)  # noqa: S311 - jitter, not cryptography
+
+
+def _events(stream: ResponseStream) -> Iterator[Object]:
+    """Yield the events of a watch, one JSON object per line. Raises ApiUnreachableError for invalid JSON."""
+    for line in stream.lines():
+        if not line.strip():
+            continue
+        try:
+            yield dict(json.loads(line))
+        except ValueError as error:
+            raise ApiUnreachableError("the API server sent a watch event that is not JSON") from error

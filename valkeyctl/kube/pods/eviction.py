@@ -1,0 +1,43 @@
+"""Pod replacement: by eviction, which respects PodDisruptionBudgets, or by direct deletion."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiNotFoundError
+from valkeyctl.kube.api.objects import Object, path_of
+
+
+def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False) -> str:
+    """Evict the Pod if it still has this UID, or with `dry_run` only check that it could be evicted. Idempotent.
+
+    Returns "" if the eviction was accepted or the Pod is already gone. Otherwise returns the API server's reason for
+    refusing it for now. Raises ApiForbiddenError without `create` on `pods/eviction`, or another KubeError.
+    """
+    body: Object = {
+        "apiVersion": "policy/v1",
+        "kind": "Eviction",
+        "metadata": {"name": pod, "namespace": namespace},
+        "deleteOptions": {"preconditions": {"uid": uid}, **({"dryRun": ["All"]} if dry_run else {})},
+    }
+    try:
+        api.create(f"{path_of('v1', 'pods', namespace, pod)}/eviction", body)
+    except (ApiNotFoundError, ApiConflictError):
+        return ""  # The Pod is gone or has been replaced.
+    except ApiBusyError as error:
+        if error.status != HTTPStatus.TOO_MANY_REQUESTS:
+            raise
+        return error.server_message or error.problem
+    return ""
+
+
+def delete_pod(api: Api, namespace: str, pod: str, *, uid: str) -> None:
+    """Delete the Pod if it still has this UID, bypassing PodDisruptionBudgets. Idempotent.
+
+    Use this only if its server is not running, or a plan has established that the deletion is safe.
+    """
+    try:
+        api.delete(path_of("v1", "pods", namespace, pod), uid=uid)
+    except ApiConflictError:
+        return  # The Pod has been replaced.

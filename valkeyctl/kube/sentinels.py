@@ -1,0 +1,130 @@
+"""Connections to the Sentinels that monitor a replication group."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from valkeyctl.dataplane.connection.client import Credentials, Dialer
+from valkeyctl.dataplane.model import EndpointSource as MemberDirectory
+from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelSpec
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import SecretMissingError, UntrustedStatusError
+from valkeyctl.kube.api.portforward import DIRECT, dialer_for
+from valkeyctl.kube.labels import (
+    monitored_name,
+    status_name,
+    system_secret_name,
+)
+from valkeyctl.kube.pods.discovery import SentinelDiscovery, SentinelHosts
+from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig
+from valkeyctl.kube.secrets import read_credentials
+
+
+def trusted_sentinel_config(config: SentinelConfig | None, namespace: str, instance: str) -> SentinelConfig | None:
+    """Validate and return the Sentinel configuration that was read from an instance's status.
+
+    Agents can write the status. A compromised agent could name any Secret in the namespace and a host that the attacker
+    controls, and a user with wider permissions would then read that Secret and send it there. So only the Sentinel
+    set's own system Secret is accepted.
+
+    Raises:
+        UntrustedStatusError: The master name, the namespace or a Secret is not the expected one.
+    """
+    if config is None:
+        return None
+    secrets = {
+        reference.get("secretName") for reference in (config.credentials, config.monitor_as) if reference is not None
+    }
+    is_own = (config.name, config.namespace) == (monitored_name(instance, namespace), namespace)
+    if not is_own or secrets - {config.set_name and system_secret_name(config.set_name)}:
+        raise UntrustedStatusError(
+            f"ConfigMap {status_name(instance)} references Sentinels or a Secret that do not belong to the instance",
+            where=instance,
+            remedy="Find out who modified the ConfigMap, then delete it. `pulumi up` recreates it.",
+        )
+    return config
+
+
+@dataclass(frozen=True)
+class SentinelAccess:
+    """Everything needed to reconcile a group's Sentinels: spec, discovery, dialer and monitoring credentials."""
+
+    config: SentinelConfig
+    spec: SentinelSpec
+    discovery: MemberDirectory
+    dialer: Dialer
+    monitor_as: Credentials
+
+
+def sentinel_access_of(
+    config: SentinelConfig, members: GroupMembers, api: Api, transport: str, servers: Credentials
+) -> SentinelAccess:
+    """Read the Sentinels' credentials, and set up their discovery and dialer.
+
+    `servers` is this program's credentials for the servers. Raises SecretMissingError if a Secret is missing, and
+    KubeError if a request fails.
+    """
+    credentials = _sentinel_credentials(config, api, members.namespace, servers)
+    monitor_as = servers if config.monitor_as is None else read_credentials(api, members.namespace, config.monitor_as)
+    discovery: MemberDirectory = SentinelHosts(config.hosts)
+    # Sentinels without a known StatefulSet cannot be port-forwarded, so they must be reachable directly.
+    sentinel_transport, leaving = DIRECT, ()
+    if config.set_name:
+        discovery = pods = SentinelDiscovery(api, config.namespace, config.set_name, config.port)
+        sentinel_transport, leaving = (
+            transport,
+            tuple(member for member in pods.existing_members() if member.ordinal >= config.replicas),
+        )
+    return SentinelAccess(
+        config=config,
+        spec=sentinel_spec(config, members, monitor_as, leaving),
+        discovery=discovery,
+        dialer=dialer_for(sentinel_transport, api, config.namespace, credentials),
+        monitor_as=monitor_as,
+    )
+
+
+def _sentinel_credentials(watch: SentinelConfig, api: Api, namespace: str, servers: Credentials) -> Credentials:
+    """Read the credentials for authenticating to the Sentinels and verifying their certificates.
+
+    If their TLS Secret was deleted after `watch` was recorded, use the servers' certificates, which have the same CA.
+    """
+    try:
+        return read_credentials(api, namespace, watch.credentials, "sentinel")
+    except SecretMissingError:
+        if servers.certificates is None or watch.credentials is None or not watch.credentials.get("tls"):
+            raise
+        credentials = read_credentials(api, namespace, {**watch.credentials, "tls": None}, "sentinel")
+        return replace(credentials, certificates=servers.certificates)
+
+
+def previous_sentinel_access_of(
+    config: SentinelConfig | None, members: GroupMembers, api: Api, transport: str, servers: Credentials
+) -> SentinelAccess | None:
+    """Call `sentinel_access_of` for the Sentinels that previously monitored the group.
+
+    Returns None if there were none, or if they have been deleted, in which case their Secret may be gone too.
+    """
+    if config is None or (
+        config.set_name and not SentinelDiscovery(api, config.namespace, config.set_name).existing_members()
+    ):
+        return None
+    return sentinel_access_of(config, members, api, transport, servers)
+
+
+def sentinel_spec(
+    config: SentinelConfig, members: GroupMembers, monitor_as: Credentials, leaving: tuple[Sentinel, ...] = ()
+) -> SentinelSpec:
+    """Build the data plane's spec for the Sentinels."""
+    return SentinelSpec(
+        name=config.name,
+        servers=members.addresses,
+        sentinels=config.replicas,
+        quorum=config.quorum,
+        parameters=config.parameters,
+        user=monitor_as.user,
+        authenticated=bool(monitor_as.password),
+        allow_minority_quorum=config.any_quorum,
+        ids=config.ids,
+        leaving=leaving,
+    )
