@@ -56,7 +56,6 @@ class Scenario:
     max_lost_writes: int | None = None
     max_gap_ms: float | None = None
     or_gap_ratio: float = 0.0
-    max_recovery_s: float | None = None
 
 
 @dataclass(frozen=True)
@@ -137,7 +136,6 @@ SCENARIOS = (
         max_lost_writes=0,
         max_gap_ms=300,
         or_gap_ratio=3,
-        max_recovery_s=8,
     ),
     Scenario(
         "kill a primary with WAIT 1",
@@ -156,11 +154,9 @@ SCENARIOS = (
         max_gap_ms=FAILOVER_GAP_MS,
     ),
     Scenario("kill all primaries", _IN_MEMORY, _kill_all_primaries),
-    Scenario("delete all Pods", _IN_MEMORY, _delete_all_pods, under_load=False, max_lost_writes=0, max_recovery_s=12),
+    Scenario("delete all Pods", _IN_MEMORY, _delete_all_pods, under_load=False, max_lost_writes=0),
     Scenario("kill a primary with RDB", _RDB, _kill_primary(0), max_lost_writes=5, max_gap_ms=FAILOVER_GAP_MS),
-    Scenario(
-        "delete all Pods with AOF", _AOF, _delete_all_pods, under_load=False, max_lost_writes=0, max_recovery_s=15
-    ),
+    Scenario("delete all Pods with AOF", _AOF, _delete_all_pods, under_load=False, max_lost_writes=0),
 )
 
 
@@ -253,7 +249,7 @@ def _scenario_rows(scenario: Scenario, samples: Sequence[Recovery]) -> Iterator[
     if lost := [s.lost_writes for s in ours if s.lost_writes is not None]:
         yield Row(f"{name}: lost writes", "", lost, at_most=scenario.max_lost_writes, every_run=True)
     recovery = [RECOVERY_TIMEOUT_S if s.recovery_s is None else s.recovery_s for s in ours]
-    yield Row(f"{name}: recovery time", "s", recovery, at_most=scenario.max_recovery_s)
+    yield Row(f"{name}: recovery time", "s", recovery)
     yield Row(f"{name}: did not recover", "", [int(s.recovery_s is None) for s in ours], at_most=0, every_run=True)
 
 

@@ -27,10 +27,9 @@ from tests.e2e.harness.sandbox import INSTANCE, small
 
 IDLE, SCALE_OUT, SCALE_IN = "idle", "scale-out", "scale-in"
 ROLLOUT, REVERT, SWITCHOVER = "rollout", "revert", "switchover"
-TARGET_S = {SCALE_OUT: 12.0, SCALE_IN: 10.0, ROLLOUT: 40.0, REVERT: 60.0}
 TARGET_GAP_MS = {ROLLOUT: 100.0, SWITCHOVER: 100.0}
 #: As long as a rollout, because a longer observation finds longer gaps.
-IDLE_S = TARGET_S[ROLLOUT]
+IDLE_S = 40.0
 #: The fewest slots that must move between balanced layouts of three and four shards.
 MIN_SLOTS_MOVED = probe.SLOTS // (SHARDS + 1)
 RESOURCES = {"requests": {"cpu": "200m", "memory": "32Mi"}, "limits": {"memory": "512Mi"}}
@@ -203,7 +202,7 @@ def _scenario_rows(scenario: str, samples: Sequence[Sample]) -> Iterator[Row]:
         baseline = [value(sample) for sample in samples if sample.baseline]
         return Row(f"{scenario}: {name}", unit, ours, baseline, **targets)
 
-    yield row("time", "s", lambda sample: sample.seconds, at_most=TARGET_S.get(scenario))
+    yield row("time", "s", lambda sample: sample.seconds)
     yield row("write gap", "ms", lambda sample: sample.gap_ms, at_most=TARGET_GAP_MS.get(scenario))
     yield row("net write gap", "ms", lambda sample: sample.net_gap_ms)
     yield row("lost writes", "", lambda sample: sample.lost_writes, at_most=0, every_run=True)

@@ -24,7 +24,7 @@ from tests.e2e.harness.sandbox import Sandbox, small
 from tests.sizes import CONFIG_MAP_LIMIT, data_bytes, written_config_maps
 from tests.unit.components.recording import Program
 
-MAX_RATIO = 2.0
+MAX_RATIO = 1.5
 DESTROYED, LARGEST = (3, 1), (128, 5)
 TIMEOUT_S = 600.0
 #: The default limit of etcd for one request.
@@ -58,13 +58,14 @@ def _timed(command: str, shape: Shape, ours_s: float, bare_s: float | None = Non
 
 
 def measure_no_op(sandbox: Sandbox, product: Stack, written: Manifests, shape: Shape, runs: int) -> Iterator[Sample]:
-    """Time an `up` with refresh of the deployed `product`, and of a bare stack that adopts the same objects."""
+    """Time an `up` and a preview of the deployed `product`, and of a bare stack that adopts the same objects."""
     bare = bare_stack(sandbox, product, written)
     # The first `up` adopts the objects, and the second one records their new field manager.
     bare.up()
     product.up()
     for _ in range(runs):
         yield _timed("no-op up", shape, *(stack.up("--expect-no-changes").seconds for stack in (product, bare)))
+        yield _timed("no-op preview", shape, *(stack.run("preview").seconds for stack in (product, bare)))
 
 
 def measure_previews(kube: Kube, shape: Shape, written: Manifests, runs: int) -> Iterator[Sample]:
@@ -120,14 +121,15 @@ def extrapolate_state(state: Sequence[dict[str, Any]], deployed: Program, target
     return sum(len(json.dumps(entry, separators=(",", ":"))) * growth.get(entry["type"], 1.0) for entry in state)
 
 
-def measure(kube: Kube, runs: int, no_op: Shape, previews: Sequence[Shape]) -> Iterator[Sample]:
-    """Take all samples. The cluster for the no-op `up` is deployed once, and is gone before anything else is timed."""
-    with temporary_sandbox(kube, "no-op") as sandbox:
-        product = _product_stack(sandbox, no_op)
-        product.up(timeout_s=TIMEOUT_S)
-        written, deployed, state = written_objects(sandbox), render(product), product.resources()
-        yield from measure_no_op(sandbox, product, written, no_op, runs)
-        product.destroy()
+def measure(kube: Kube, runs: int, no_ops: Sequence[Shape], previews: Sequence[Shape]) -> Iterator[Sample]:
+    """Take all samples. Each cluster for a no-op `up` is deployed once, and is gone before anything else is timed."""
+    for shape in no_ops:
+        with temporary_sandbox(kube, "no-op") as sandbox:
+            product = _product_stack(sandbox, shape)
+            product.up(timeout_s=TIMEOUT_S)
+            written, deployed, state = written_objects(sandbox), render(product), product.resources()
+            yield from measure_no_op(sandbox, product, written, shape, runs)
+            product.destroy()
     for _ in range(runs):
         yield measure_destroy(kube)
     for shape in previews:
@@ -151,7 +153,7 @@ def main() -> int:
     """Run the benchmark. Returns 1 if a target is missed."""
     parser = argument_parser("pulumi_overhead", __doc__)
     shapes = "SHARDSxREPLICAS (default: %(default)s)"
-    parser.add_argument("--no-op", type=lambda text: parse_shapes(text)[0], default="12x1", help=shapes)
+    parser.add_argument("--no-op", type=parse_shapes, default="3x1,12x1", help=shapes)
     parser.add_argument("--previews", type=parse_shapes, default="3x2,32x2,128x2", help=shapes)
     arguments = parser.parse_args()
     samples: list[Sample] = []

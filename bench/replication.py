@@ -32,7 +32,7 @@ CREATE, SWITCHOVER, ROLLOUT, KILL, FREEZE = "create", "switchover", "rollout", "
 FAULTS = (KILL, FREEZE)
 REPLICAS, SENTINELS = 2, 3
 LEASE_S = 10.0
-TARGET_S = {(REPLICA, CREATE): 12.0, (FAILOVER, CREATE): 20.0}
+MAX_CREATE_RATIO = 1.6
 #: Targets for the median write gap. The Sentinels' `down-after-milliseconds` is 2000.
 TARGET_GAP_MS = {
     **{(architecture, scenario): 1000.0 for architecture in ARCHITECTURES for scenario in (SWITCHOVER, ROLLOUT)},
@@ -189,7 +189,8 @@ def _scenario_rows(architecture: str, scenario: str, samples: Sequence[Sample]) 
     key = (architecture, scenario)
     if scenario not in FAULTS:
         # Both clients observe the same update, so only the creation has a baseline with its own duration.
-        yield row("time", "s", lambda s: s.seconds, compare=scenario == CREATE, at_most=TARGET_S.get(key))
+        max_ratio = MAX_CREATE_RATIO if any(s.baseline and s.scenario == CREATE for s in samples) else None
+        yield row("time", "s", lambda s: s.seconds, compare=scenario == CREATE, max_ratio=max_ratio)
     if scenario != CREATE:
         yield row("write gap", "ms", lambda s: s.gap_ms, at_most=TARGET_GAP_MS.get(key))
         yield row("lost writes", "", lambda s: s.lost_writes, at_most=MAX_LOST_WRITES[scenario], every_run=True)

@@ -21,8 +21,8 @@ from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Result
 from tests.e2e.harness.sandbox import INSTANCE, small
 
-#: (shards, replicas) -> target for the first `up`.
-TARGET_S = {(3, 1): 10.0, (6, 1): 15.0}
+#: Target for the first `up`.
+MAX_RATIO = 1.2
 
 
 @dataclass(frozen=True)
@@ -92,7 +92,7 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
     for shape in sorted({(sample.shards, sample.replicas) for sample in samples}):
         runs = [sample for sample in samples if (sample.shards, sample.replicas) == shape]
         name, ours, baseline = f"{shape[0]}x{shape[1]}", [run.up_s for run in runs], [run.baseline_s for run in runs]
-        table.append(Row(f"{name}: first up", "s", ours, baseline, at_most=TARGET_S.get(shape)))
+        table.append(Row(f"{name}: first up", "s", ours, baseline, max_ratio=MAX_RATIO))
         table.append(Row(f"{name}: no-op up", "s", [run.noop_up_s for run in runs]))
     return table
 

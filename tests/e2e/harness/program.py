@@ -34,20 +34,20 @@ PROVIDER = "pulumi.dynamic"
 
 
 @cache
-def sources() -> Path:
+def sources(checkout: Path = CHECKOUT) -> Path:
     """Copy the program once per test process, so that edits to the checkout do not affect a running test."""
     folder = Path(tempfile.mkdtemp(prefix="valkey-e2e-"))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
     for name in ("components", "valkeyctl"):
-        shutil.copytree(CHECKOUT / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
+        shutil.copytree(checkout / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("Pulumi.yaml", "settings.py", "__main__.py"):
-        shutil.copy(CHECKOUT / name, folder)
+        shutil.copy(checkout / name, folder)
     # Compile once here, because the pulumi runs may not be allowed to write bytecode.
     assert compileall.compile_dir(folder, quiet=2)
     return folder
 
 
-def create_project(folder: Path, main: str | None = None) -> Path:
+def create_project(folder: Path, main: str | None = None, checkout: Path = CHECKOUT) -> Path:
     """Create a Pulumi project in `folder`, with the checkout's program or with `main` as its `__main__.py`.
 
     The checkout's packages are symlinked. Files that Pulumi may modify are copied.
@@ -55,9 +55,9 @@ def create_project(folder: Path, main: str | None = None) -> Path:
     (folder / "stacks").mkdir(parents=True)
     if main is None:
         for name in ("components", "valkeyctl"):
-            (folder / name).symlink_to(sources() / name)
+            (folder / name).symlink_to(sources(checkout) / name)
         for name in ("Pulumi.yaml", "settings.py", "__main__.py"):
-            shutil.copy(sources() / name, folder)
+            shutil.copy(sources(checkout) / name, folder)
     else:
         project = {**yaml.safe_load((CHECKOUT / "Pulumi.yaml").read_text()), "name": "other", "config": {}}
         (folder / "Pulumi.yaml").write_text(yaml.safe_dump(project))

@@ -53,9 +53,9 @@ def tiny(**changes: Any) -> dict[str, Any]:
 class Sandbox:
     """The resources of one test or module, created by the fixtures in conftest.py. `namespace` is not created here."""
 
-    def __init__(self, kube: Kube, folder: Path, label: str) -> None:
+    def __init__(self, kube: Kube, folder: Path, label: str, checkout: Path = CHECKOUT) -> None:
         slug = "".join(letter if letter.isalnum() else "-" for letter in label.lower()).strip("-")[:30].rstrip("-")
-        self.kube, self.folder, self.label = kube, folder, label
+        self.kube, self.folder, self.label, self.checkout = kube, folder, label, checkout
         self.namespace = f"{PREFIX}{slug}-{uuid.uuid4().hex[:6]}"
         self.stacks: list[Stack] = []
         self._namespaces = {self.namespace}
@@ -76,7 +76,7 @@ class Sandbox:
         Reusing a `name` simulates another checkout of the same program on another machine.
         """
         number = len(self.stacks)
-        project = create_project(self.folder / f"project{number}", main)
+        project = create_project(self.folder / f"project{number}", main, self.checkout)
         stack = Stack(project, name, backend=self.folder / f"backend{number}", namespace=namespace or self.namespace)
         self._namespaces.add(stack.namespace)
         self.stacks.append(stack)
