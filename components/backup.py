@@ -12,7 +12,7 @@ import pulumi_kubernetes as kubernetes
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.providers import AgentCode
-from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE, bundle_digest
+from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, bundle_digest
 
 from .args.backup import JobSettings
 from .args.deferred import Derive
@@ -63,7 +63,6 @@ def create_job_resources(
             name,
             connection=access.connection,
             namespace=identity.namespace,
-            config_map=name,
             file=JOB_BUNDLE_FILE,
             digest=bundle_digest(JOB_BUNDLE_FILE),
             owner=identity.owner,

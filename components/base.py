@@ -34,7 +34,7 @@ from valkeyctl.providers import (
     SystemPasswords,
     UpgradeBackup,
 )
-from valkeyctl.providers.agent_bundle import bundle_digest
+from valkeyctl.providers.bundle.archive import bundle_digest
 
 from .args.backup import JobSettings
 from .args.cluster import ClusterArgs
@@ -555,7 +555,6 @@ class ValkeyInstance(pulumi.ComponentResource):
                 names.agent,
                 connection=self._access.connection,
                 namespace=args.namespace,
-                config_map=names.agent,
                 digest=bundle_digest(),
                 owner=self._owner,
                 labels=self._identity.labels(),

@@ -10,7 +10,7 @@ from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions,
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import KEY, render_desired_state
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, render_status
-from valkeyctl.providers.agent_bundle import BUNDLE_FILE, JOB_BUNDLE_FILE, agent_bundle
+from valkeyctl.providers.bundle.archive import BUNDLE_FILE, JOB_BUNDLE_FILE, agent_bundle
 
 CONFIG_MAP_LIMIT = 1 << 20
 LONGEST_NAME = "n" * 47

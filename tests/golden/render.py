@@ -14,7 +14,7 @@ import yaml
 from components import ManagedProvider, Namespace, create_instances
 from settings import Settings, parse
 from tests.unit.components.recording import STACK, Program, record
-from valkeyctl.providers.agent_bundle import Bundle
+from valkeyctl.providers.bundle.archive import Bundle
 
 SPECS = Path(__file__).parent / "specs"
 MANIFESTS = Path(__file__).parent / "manifests"

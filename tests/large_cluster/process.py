@@ -20,7 +20,7 @@ from tests.large_cluster.servers import INSTANCE, NAMESPACE, formed, with_failed
 from tests.passwords import mount_secret
 from valkeyctl.agent.env import METRICS_PORT
 from valkeyctl.kube.labels import secret_name
-from valkeyctl.providers.agent_bundle import agent_bundle
+from valkeyctl.providers.bundle.archive import agent_bundle
 
 #: The watches of a scraped agent: the configuration, the two Secrets and the status.
 WATCHES = 4

@@ -27,7 +27,7 @@ from valkeyctl.kube.labels import (
     job_selector,
 )
 from valkeyctl.operations.bootstrap.spec import NAMESPACE_REFERENCE
-from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE
+from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE
 
 from ...args.backup import S3, Backup, Destination, JobSettings, Pvc
 from ...args.instance import InstanceSettings

@@ -21,7 +21,7 @@ from valkeyctl.kube.labels import (
     SYSTEM_VOLUME,
     pod_host,
 )
-from valkeyctl.providers.agent_bundle import BUNDLE_FILE
+from valkeyctl.providers.bundle.archive import BUNDLE_FILE
 
 from ...args.instance import Agent
 from ...args.pod import PodSettings

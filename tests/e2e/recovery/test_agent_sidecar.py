@@ -13,7 +13,7 @@ from tests.e2e.harness import pod_processes, probe
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.program import sources
 from tests.e2e.harness.sandbox import INSTANCE
-from valkeyctl.providers.agent_bundle import build
+from valkeyctl.providers.bundle.archive import build
 
 pytestmark = pytest.mark.xdist_group("agent_sidecar")
 

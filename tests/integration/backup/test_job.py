@@ -35,7 +35,7 @@ from valkeyctl.kube.records.status import (
     read_status,
     write_bootstrap,
 )
-from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE, agent_bundle
+from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, agent_bundle
 
 TIMEOUT_S = 120.0
 MODULE = (sys.executable, "-m", "valkeyctl.backup")

@@ -13,7 +13,7 @@ from components.args.validation import format_errors
 from local.toolchain import rclone
 from tests.unit.components.recording import Program, record
 from tests.unit.components.test_networking import ARCHITECTURES, rules_for, selects
-from valkeyctl.providers.agent_bundle import JOB_BUNDLE_FILE, agent_bundle
+from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, agent_bundle
 
 PVC = {"pvc": {"claimName": "backups"}}
 NIGHTLY = {"schedule": "0 3 * * *", "destination": PVC}

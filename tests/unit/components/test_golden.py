@@ -5,7 +5,7 @@ import difflib
 import pytest
 
 from tests.golden.render import AGENT_DIGEST, MANIFESTS, render, spec_names, stale_manifests
-from valkeyctl.providers.agent_bundle import agent_bundle
+from valkeyctl.providers.bundle.archive import agent_bundle
 
 
 @pytest.mark.parametrize("name", spec_names())

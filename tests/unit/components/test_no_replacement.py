@@ -13,7 +13,7 @@ from pulumi.runtime import MockResourceArgs
 from components import Connection, create_instance
 from components.args.defaults import INSTANCE_MODELS, to_args
 from tests.unit.components.recording import Engine, Program, Registered, record
-from valkeyctl.providers.agent_bundle import Bundle
+from valkeyctl.providers.bundle.archive import Bundle
 
 # Fields, besides name and namespace, that make pulumi-kubernetes replace an object (see its provider/diff.go).
 # ConfigMap data is one of them unless `enableConfigMapMutable` is set.

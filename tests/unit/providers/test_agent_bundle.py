@@ -16,7 +16,7 @@ import pytest
 
 import valkeyctl
 from valkeyctl.agent.bootstrap import MAIN_MODULE
-from valkeyctl.providers.agent_bundle import (
+from valkeyctl.providers.bundle.archive import (
     BUNDLE_FILE,
     JOB_BUNDLE_FILE,
     LIBRARIES,

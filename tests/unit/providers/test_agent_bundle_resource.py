@@ -13,7 +13,8 @@ from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OTHER, OWNER, props
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.errors import OwnershipError
-from valkeyctl.providers.agent_bundle import BUNDLE_FILE, AgentCodeProvider, agent_bundle
+from valkeyctl.providers.agent_bundle import AgentCodeProvider
+from valkeyctl.providers.bundle.archive import BUNDLE_FILE, agent_bundle
 
 CONFIG_MAP = "/api/v1/namespaces/valkey/configmaps/sessions-agent"
 

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from valkeyctl.providers.agent_bundle import collect, strip
+from valkeyctl.providers.bundle.sources import collect, strip
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from components.manifests.rbac import rules
 from tests.unit.components.manifests.test_pod import server, template
 from tests.unit.components.test_cluster import program
 from valkeyctl.agent.env import read_environment
-from valkeyctl.providers.agent_bundle import Bundle, agent_bundle
+from valkeyctl.providers.bundle.archive import Bundle, agent_bundle
 
 CREDENTIALS = "/var/run/secrets/kubernetes.io/serviceaccount"
 
