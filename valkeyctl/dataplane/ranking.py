@@ -1,18 +1,19 @@
-"""The ranking of candidates for the primary role, for every topology. Pure.
+"""The ranking of candidates for the primary role, for every topology and failover mode. Pure.
 
-Callers decide which members are eligible; this module decides which of them is best. There are two orderings:
+Callers decide which members are eligible; this module decides which of them is best:
 
+- `tier_of` ranks copies of the data by their origin, because an AOF has no offset to compare. `CandidateRanking`
+  applies it to what agents report, even of stopped servers, and `replication.election` to what servers report.
 - `best_first` orders running servers whose offsets are comparable, for a failover or a switchover.
-- `CandidateRanking` orders the data of members whose servers may be stopped, by what they would load from disk.
 
-Both are deterministic, so agents that have the same information choose the same candidate without coordination.
+The ranking is deterministic, so agents that have the same information choose the same candidate without coordination.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
-from enum import StrEnum
+from enum import IntEnum, StrEnum
 from typing import Protocol, TypeAlias, TypeVar
 
 from valkeyctl.dataplane.model import Member
@@ -170,14 +171,41 @@ class DataState:
 
 AOF_KINDS = frozenset({DataKind.AOF, DataKind.COMPLETE_AOF})
 
-DataRank: TypeAlias = tuple[int, float]
+
+class Tier(IntEnum):
+    """How new a copy of the data is, judged by its origin. A copy in a greater tier is newer, whatever its offset."""
+
+    NO_DATA = 0
+    STALE_AOF = 1
+    """The AOF of a replica that is not known to have been in sync."""
+    OTHER_STREAM = 2
+    """Live data or an RDB that is not known to be from the primary's last run."""
+    RECENT_AOF = 3
+    """The AOF of the primary or of a replica that was in sync. It can lack the last two seconds of writes."""
+    CURRENT_STREAM = 4
+    """Live data or an RDB from the primary's last run. A replica's data of unknown kind may be that."""
+    COMPLETE = 5
+    """The primary's live data, its `appendfsync always` AOF, or its data of unknown kind. No replica has more."""
+
+
+def tier_of(kind: DataKind, *, of_primary: bool = False, current: bool = False) -> Tier:
+    """Rank a copy of the data. `of_primary` marks the last primary's own copy, and `current` one from its last run."""
+    if kind is DataKind.NONE:
+        return Tier.NO_DATA
+    if of_primary and kind in (DataKind.IN_MEMORY, DataKind.COMPLETE_AOF, DataKind.UNKNOWN):
+        return Tier.COMPLETE
+    if kind in AOF_KINDS:
+        return Tier.RECENT_AOF if of_primary or current else Tier.STALE_AOF
+    return Tier.CURRENT_STREAM if current or kind is DataKind.UNKNOWN else Tier.OTHER_STREAM
+
+
+DataRank: TypeAlias = tuple[Tier, float]
 """A sort key for data: (tier, offset or modification time). Greater is newer.
 
 Two keys are comparable only if the same `CandidateRanking` produced them.
 """
 
-NO_DATA_RANK: DataRank = (0, 0.0)
-_STALE_AOF, _OTHER_STREAM, _RECENT_AOF, _CURRENT_STREAM, _COMPLETE = range(1, 6)
+NO_DATA_RANK: DataRank = (Tier.NO_DATA, 0.0)
 
 CLOCK_SKEW_S = 1.0
 """Seconds by which one member's file must be more recent than another's to count as newer.
@@ -208,16 +236,8 @@ class RankedMember(Protocol):
 class CandidateRanking:
     """The ranking of the data of a primary and its replicas, which are given as `members`.
 
-    From newest to oldest:
-
-    1. A primary's live data, its `appendfsync always` AOF, or its data of unknown kind.
-    2. Live data or an RDB from the primary's last run, that is, with the replication ID of an in-sync replica. The
-       higher offset wins. A replica's data of unknown kind ranks at the top of this tier.
-    3. The AOF of the primary or of a replica that was in sync. An AOF has no offset, so the later modification time
-       wins. It ranks below an in-sync replica because it can lack the last two seconds of writes.
-    4. Live data or an RDB with another replication ID. The higher offset wins here too, because offsets continue across
-       IDs when a replica is promoted or a primary loads an RDB.
-    5. The AOF of any other replica.
+    Data is from the primary's last run if it has the replication ID of an in-sync replica. Within a `Tier`, the later
+    AOF or the higher offset wins. Offsets continue across IDs when a replica is promoted or a primary loads an RDB.
 
     `is_ahead` makes exceptions. In particular, a replica that lagged while its link was up is not ahead of the
     primary's AOF, which contains the writes that were still waiting to be sent.
@@ -248,35 +268,24 @@ class CandidateRanking:
 
     def primary(self, status: RankedMember) -> DataRank:
         """Return the sort key of a primary's data."""
-        data = status.data
-        match data.kind:
-            case DataKind.NONE:
-                return NO_DATA_RANK
-            case DataKind.RDB:
-                return self._at_offset(data)
-            case DataKind.AOF:
-                return (_RECENT_AOF, (data.written_at or 0.0) + CLOCK_SKEW_S)
-            case DataKind.COMPLETE_AOF | DataKind.IN_MEMORY | DataKind.UNKNOWN:
-                return (_COMPLETE, 0.0)
+        return self._rank(status, of_primary=True)
 
     def replica(self, status: RankedMember) -> DataRank:
         """Return the sort key of a replica's data."""
-        data = status.data
-        match data.kind:
-            case DataKind.NONE:
-                return NO_DATA_RANK
-            case DataKind.UNKNOWN:
-                # Unknown data may be the newest, so give it the highest rank that a replica can have.
-                return (_CURRENT_STREAM, float("inf"))
-            case DataKind.RDB | DataKind.IN_MEMORY:
-                return self._at_offset(data)
-            case DataKind.AOF | DataKind.COMPLETE_AOF:
-                return (_RECENT_AOF if status.synced else _STALE_AOF, data.written_at or 0.0)
+        return self._rank(status, of_primary=False)
 
-    def _at_offset(self, data: DataState) -> DataRank:
+    def _rank(self, status: RankedMember, *, of_primary: bool) -> DataRank:
+        data = status.data
+        current = bool(status.synced) if data.kind in AOF_KINDS else data.replication_id in self._streams
+        tier = tier_of(data.kind, of_primary=of_primary, current=current)
+        if tier in (Tier.NO_DATA, Tier.COMPLETE):
+            return (tier, 0.0)
+        if data.kind is DataKind.UNKNOWN:
+            return (tier, float("inf"))
+        if data.kind in AOF_KINDS:
+            return (tier, (data.written_at or 0.0) + (CLOCK_SKEW_S if of_primary else 0.0))
         # An RDB has no offset if no replica attached to its server since that started or was promoted.
-        offset = float(-1 if data.offset is None else data.offset)
-        return (_CURRENT_STREAM if data.replication_id in self._streams else _OTHER_STREAM, offset)
+        return (tier, float(-1 if data.offset is None else data.offset))
 
 
 def _fell_behind(replica: DataState, aof: DataState) -> bool:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.ranking import failover_target, initial_primary, least_data_loss
+from valkeyctl.dataplane.ranking import DataKind, Tier, failover_target, initial_primary, least_data_loss, tier_of
 from valkeyctl.dataplane.reconcile.plan import Blocked
 from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, ServerView
 from valkeyctl.dataplane.replication.state import NEEDS_INTERVENTION, ReplicationState
@@ -144,28 +144,26 @@ def _contains(state: ReplicationState, one: ServerView, other: ServerView) -> bo
 # --- No primary with data exists --------------------------------------------------------------------------------------
 
 
+def _tier(state: ReplicationState, node: ServerView, old_primary: ServerView | None) -> Tier:
+    """Rank the data of a server. `old_primary` is the former primary, if it has restarted without an offset."""
+    if node.has_offset:
+        current = old_primary is None or state.replicated_until_restart(node, old_primary)
+        return tier_of(DataKind.IN_MEMORY, current=current)
+    if node is not old_primary:
+        return tier_of(DataKind.AOF)  # An RDB without an offset reveals no more about its age than an AOF does.
+    aof = DataKind.COMPLETE_AOF if state.spec.aof_is_complete else DataKind.AOF
+    return tier_of(aof if node.aof_enabled else DataKind.RDB, of_primary=True)
+
+
 def _most_advanced(state: ReplicationState, with_data: Sequence[ServerView]) -> ServerView | Blocked:
-    """Return the server with the most data, or Blocked if that cannot be determined.
-
-    The former primary's AOF may lack its last two seconds of writes. The order of preference is therefore:
-
-    1. The former primary with a complete AOF (`appendfsync always`). No replica can have more.
-    2. A replica that ran continuously and replicated the former primary to the end.
-    3. The former primary with its AOF. A replica that was disconnected earlier may have much less.
-    4. Servers with a replication offset, compared by it.
-    5. Servers that have only data from their disk.
-
-    If the former primary loaded an RDB file without an offset, its data may be older or newer than that of group 4, so
-    the two cannot be ranked.
-    """
-    placed = [node for node in with_data if node.has_offset]
-    old_primary = [node for node in with_data if state.restarted_without_offset(node)]
-    if old_primary:
-        if state.spec.aof_is_complete and state.restarted_from_aof(old_primary[0]):
-            return old_primary[0]
-        placed = [node for node in placed if state.replicated_until_restart(node, old_primary[0])]
-        if not placed and state.restarted_from_aof(old_primary[0]):
-            return old_primary[0]
+    """Return the server with the newest data, by `Tier` and then by lineage, or Blocked if that is undecidable."""
+    old_primary = next(filter(state.restarted_without_offset, with_data), None)
+    best_tier = max(_tier(state, node, old_primary) for node in with_data)
+    newest = [node for node in with_data if _tier(state, node, old_primary) is best_tier]
+    # The former primary's RDB without an offset may be older than any other copy, so its tier decides nothing.
+    if len(newest) == 1 and best_tier > Tier.OTHER_STREAM:
+        return newest[0]
+    placed = newest if best_tier is Tier.CURRENT_STREAM else []
     leading = [node for node in placed if not any(state.has_more_data(other, node) for other in placed)]
     candidates = leading or with_data
     if len(candidates) == 1 or (leading and all(_contains(state, a, b) for a in leading for b in leading)):
@@ -194,22 +192,16 @@ def _newest_history(state: ReplicationState, leading: Sequence[ServerView]) -> S
     """
     recorded = [node for node in leading if state.spec.last_primary == node.member.ordinal]
     copies = [node for r in recorded for node in leading if node.history.replication_id == r.history.replication_id]
-    groups = [copies] if copies else []
-    groups.append(
-        [
-            node
-            for node in leading
-            if all(
-                state.lineage.continues(node.history, other.history)
-                or node.history.replication_id == other.history.replication_id
-                for other in leading
-            )
-        ]
-    )
-    for group in groups:
-        if group:
-            return failover_target(group, state.candidate)
-    return None
+    newest = copies or [
+        node
+        for node in leading
+        if all(
+            state.lineage.continues(node.history, other.history)
+            or node.history.replication_id == other.history.replication_id
+            for other in leading
+        )
+    ]
+    return failover_target(newest, state.candidate) if newest else None
 
 
 def _promotion_blockers(

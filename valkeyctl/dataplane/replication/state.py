@@ -9,7 +9,8 @@ from functools import cached_property
 from valkeyctl.dataplane.info import candidate_disk_problem
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import Candidate
-from valkeyctl.dataplane.replication.model import Lineage, ReplicationSpec, ReplicationView, ServerView
+from valkeyctl.dataplane.replication.lineage import Lineage
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.view import Absent, Role, Unreachable, UnreachableReason
 
 MAX_LAG_BYTES = 1 << 20

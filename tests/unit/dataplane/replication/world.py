@@ -12,9 +12,9 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication import steps
+from valkeyctl.dataplane.replication.lineage import Lineage
 from valkeyctl.dataplane.replication.model import (
     History,
-    Lineage,
     Outcome,
     ReplicationSpec,
     ReplicationView,
