@@ -33,6 +33,14 @@ class Member:
     def __str__(self) -> str:
         return f"s{self.shard}-{self.ordinal}"
 
+    @staticmethod
+    def parse(text: str) -> Member:
+        """Parse a name such as "s0-1". Raises ValueError."""
+        match = re.fullmatch(r"s(\d{1,9})-(\d{1,9})", text)
+        if match is None:
+            raise ValueError("invalid member name")
+        return Member(int(match[1]), int(match[2]))
+
 
 @dataclass(frozen=True)
 class Endpoint:

@@ -3,20 +3,18 @@
 from __future__ import annotations
 
 import json
-import re
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, fields, is_dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field, fields
 from enum import StrEnum
-from functools import cache, cached_property, lru_cache
-from types import UnionType
-from typing import Any, get_args, get_origin, get_type_hints
+from functools import cached_property
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.ranking import DataKind, DataState
+from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.replication.model import History
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.leases.primary import HolderIdentity
+from valkeyctl.kube.records.serialization import Interned, decode, encode
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The parts of a status.
@@ -34,8 +32,12 @@ class ProcessState(StrEnum):
 
 
 @dataclass(frozen=True)
-class SlotOwner:
-    """A node that owns slots, according to the reporter's node table. `member` is None for an unknown host name."""
+class SlotOwner(Interned):
+    """A node that owns slots, according to the reporter's node table. `member` is None for an unknown host name.
+
+    All peers report the same owners. With 128 shards, parsing all 127 x 127 entries takes longer than a status stays
+    valid, so without `Interned` the startup gate could never decide in time.
+    """
 
     node_id: str
     member: Member | None
@@ -255,84 +257,12 @@ class MemberStatus:
     def _encoded(self) -> bytes:
         # Cached, because one status is sent to many peers at once.
         values = {one.name: value for one in fields(self) if (value := getattr(self, one.name)) != one.default}
-        return json.dumps(values, default=_to_json, sort_keys=True, separators=(",", ":")).encode()
+        return json.dumps(encode(values, nulls=True), sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
     def decode(cls, text: bytes) -> MemberStatus:
         """Parse a status from JSON. Unknown keys are ignored, and missing keys get their defaults.
 
-        Raises ValueError if the input is not a valid status (InvalidSlotsError for a malformed slot set).
+        Raises ValueError if the input is not a valid status.
         """
-        try:
-            return _decoder(cls)(json.loads(text))
-        except TypeError as error:  # A required key is missing, or a value has the wrong type.
-            raise ValueError(str(error)) from error
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The JSON encoding, derived from the type hints above. A wrong type fails during decoding rather than in a failover.
-
-_Decoder = Callable[[Any], Any]
-
-
-def _to_json(value: Any) -> object:
-    if isinstance(value, Member | SlotSet):
-        return str(value)
-    return {one.name: getattr(value, one.name) for one in fields(value)}
-
-
-@cache
-def _decoder(hint: Any) -> _Decoder:
-    """Return the function that converts a JSON value to the type `hint`. It raises TypeError or ValueError."""
-    origin, arguments = get_origin(hint), get_args(hint)
-    if origin is UnionType:  # X | None
-        present = _decoder(arguments[0])
-        return lambda value: None if value is None else present(value)
-    if origin is tuple:
-        item = _decoder(arguments[0])
-        return lambda value: tuple(map(item, _checked(value, list)))
-    if origin is Mapping:
-        entry = _decoder(arguments[1])
-        return lambda value: {key: entry(one) for key, one in _checked(value, dict).items()}
-    if hint in _FROM_STRING:
-        return lambda value: _FROM_STRING[hint](_checked(value, str))
-    if is_dataclass(hint):
-        return _record_decoder(hint)
-    return lambda value: _checked(value, hint)
-
-
-def _record_decoder(record: Any) -> _Decoder:
-    decoders = {name: _decoder(hint) for name, hint in get_type_hints(record).items()}
-
-    def build(**values: object) -> object:
-        return record(**{name: decoders[name](value) for name, value in values.items()})
-
-    # All peers report the same owners. With 128 shards, parsing 127 x 127 entries without a cache takes longer than a
-    # status stays valid, so the startup gate could never decide in time.
-    create = lru_cache(maxsize=1 << 9, typed=True)(build) if record is SlotOwner else build
-    return lambda value: create(**{name: one for name, one in _checked(value, dict).items() if name in decoders})
-
-
-def _checked(value: Any, expected: Any) -> Any:
-    """Return `value` if it has exactly the type `expected`, so that a bool is no int. An int is accepted as a float."""
-    if expected is float and type(value) is int:
-        return float(value)
-    if type(value) is not expected:
-        raise TypeError(f"expected {expected.__name__}, got {type(value).__name__}")
-    return value
-
-
-def _parse_member(text: str) -> Member:
-    match = re.fullmatch(r"s(\d{1,9})-(\d{1,9})", text)
-    if match is None:
-        raise ValueError("invalid member name")
-    return Member(int(match[1]), int(match[2]))
-
-
-_FROM_STRING: dict[type, _Decoder] = {
-    Member: _parse_member,
-    SlotSet: SlotSet.parse,
-    ProcessState: ProcessState,
-    DataKind: DataKind,
-    Role: Role,
-}
+        return decode(cls, json.loads(text))

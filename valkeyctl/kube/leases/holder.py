@@ -17,9 +17,11 @@ import sys
 import tempfile
 import uuid
 from collections.abc import Generator
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO
+
+from valkeyctl.kube.records.serialization import decode, encode
 
 if sys.platform == "win32":
     import msvcrt
@@ -47,12 +49,12 @@ class Holder:
 
     def as_json(self) -> str:
         """Serialize the holder for the Lease's annotation."""
-        return json.dumps(asdict(self), sort_keys=True)
+        return json.dumps(encode(self), sort_keys=True)
 
     def is_dead(self) -> bool:
         """Return True only if the holder is certainly dead: its lock file exists here and is not locked."""
         # The token comes from an annotation, so it must not be able to name an arbitrary path.
-        if not str(self.token).isalnum():
+        if not self.token.isalnum():
             return False
         try:
             with _lock_path(self.token).open("r+b") as file:
@@ -89,10 +91,8 @@ def locked_holder(purpose: str) -> Generator[Holder, None, None]:
 
 def parse_holder(annotation: str | None) -> Holder | None:
     """Parse the Lease's holder annotation. Returns None if it is absent or malformed."""
-    if not annotation:
-        return None
-    with contextlib.suppress(ValueError, TypeError):
-        return Holder(**json.loads(annotation))
+    with contextlib.suppress(ValueError):
+        return decode(Holder, json.loads(annotation or ""))
     return None
 
 

@@ -2,18 +2,23 @@
 
 The input is untrusted: ConfigMaps can be edited by hand, and agents can write the status. `decode` therefore checks the
 type of every value. It supports `str`, `int`, `float`, `bool`, `Literal`, `Enum`, `X | None`, `tuple[X, ...]`,
-`Sequence[X]`, `Mapping[K, V]` and nested dataclasses. Agents use this module, so it needs only the standard library.
+`Sequence[X]`, `Mapping[K, V]`, nested dataclasses, and `Member` and `SlotSet` as strings. Agents use this module, also
+for the messages between them, so it needs no third-party library.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import MISSING, Field, fields, is_dataclass
 from enum import Enum, EnumType
-from functools import cache
+from functools import cache, lru_cache
 from types import NoneType, UnionType
 from typing import Any, Literal, TypeVar, Union, cast, get_args, get_origin, get_type_hints
+
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.model import Member
 
 T = TypeVar("T")
 
@@ -25,20 +30,26 @@ class DecodeError(ValueError):
     """A JSON value does not match its type. The message names the path of the value, but never quotes it."""
 
 
+class Interned:
+    """The base of a frozen dataclass of scalars that many documents repeat. `decode` parses equal ones only once."""
+
+
 def json_key(field: Field[Any]) -> str:
     """Return the key under which a dataclass field is stored."""
     return field.metadata.get(JSON_KEY, field.name)
 
 
-def encode(value: Any) -> Any:
-    """Convert a value to the types that `json.dumps` accepts. Dataclass fields that are None are omitted."""
+def encode(value: Any, *, nulls: bool = False) -> Any:
+    """Convert a value to the types that `json.dumps` accepts. Fields that are None are kept only with `nulls`."""
+    if isinstance(value, Member | SlotSet):
+        return str(value)
     if is_dataclass(value):
         items = ((json_key(field), getattr(value, field.name)) for field in fields(value))
-        return {key: encode(item) for key, item in items if item is not None}
+        return {key: encode(item, nulls=nulls) for key, item in items if nulls or item is not None}
     if isinstance(value, Mapping):
-        return {str(key): encode(item) for key, item in cast("Mapping[Any, Any]", value).items()}
+        return {str(key): encode(item, nulls=nulls) for key, item in cast("Mapping[Any, Any]", value).items()}
     if isinstance(value, list | tuple):
-        return [encode(item) for item in cast("Sequence[Any]", value)]
+        return [encode(item, nulls=nulls) for item in cast("Sequence[Any]", value)]
     return value.value if isinstance(value, Enum) else value
 
 
@@ -55,6 +66,8 @@ def decode(kind: type[T], value: object) -> T:
 
 
 def _decode(kind: Any, value: Any, path: str) -> Any:
+    if isinstance(kind, type):
+        return _decode_class(kind, value, path)
     origin, arguments = get_origin(kind), get_args(kind)
     if origin in (UnionType, Union):
         (inner,) = (argument for argument in arguments if argument is not NoneType)
@@ -69,18 +82,40 @@ def _decode(kind: Any, value: Any, path: str) -> Any:
             _decode_key(arguments[0], key, path): _decode(arguments[1], item, f"{path}.{key}")
             for key, item in _as_map(value, path).items()
         }
-    if is_dataclass(kind):
-        return _decode_dataclass(kind, _as_map(value, path), path)
-    return _decode_scalar(kind, value, path)
+    if origin is Literal:
+        return _one_of({choice: choice for choice in arguments}, value, path)
+    raise TypeError(f"{path}: cannot decode the type {kind}")
+
+
+def _decode_class(kind: Any, value: Any, path: str) -> Any:
+    if kind in _SCALARS:
+        return _decode_scalar(kind, value, path)
+    if kind in (Member, SlotSet):
+        try:
+            return kind.parse(_decode_scalar(str, value, path))
+        except ValueError:
+            raise DecodeError(f"{path} must be a valid {kind.__name__}") from None
+    if isinstance(kind, EnumType):
+        return _one_of({member.value: member for member in cast("type[Enum]", kind)}, value, path)
+    if issubclass(kind, Interned):
+        with suppress(TypeError, DecodeError):  # Decode an unhashable or invalid value again, with its path.
+            return _decode_interned(kind, **value)
+    return _decode_dataclass(kind, _as_map(value, path), path)
+
+
+@lru_cache(maxsize=1 << 9, typed=True)
+def _decode_interned(kind: Any, /, **document: Any) -> Any:
+    return _decode_dataclass(kind, document, "")
 
 
 def _decode_dataclass(kind: Any, document: Mapping[Any, Any], path: str) -> Any:
     values: dict[str, Any] = {}
     for field in fields(kind):
         key = json_key(field)
-        if document.get(key) is not None:
+        required = field.default is MISSING and field.default_factory is MISSING
+        if document.get(key) is not None or (required and key in document):
             values[field.name] = _decode(_field_types(kind)[field.name], document[key], f"{path}.{key}")
-        elif field.default is MISSING and field.default_factory is MISSING:
+        elif required:
             raise DecodeError(f"{path}.{key} is required")
     try:
         return kind(**values)
@@ -89,12 +124,6 @@ def _decode_dataclass(kind: Any, document: Mapping[Any, Any], path: str) -> Any:
 
 
 def _decode_scalar(kind: Any, value: object, path: str) -> Any:
-    if get_origin(kind) is Literal:
-        return _one_of({choice: choice for choice in get_args(kind)}, value, path)
-    if isinstance(kind, EnumType):
-        return _one_of({member.value: member for member in cast("type[Enum]", kind)}, value, path)
-    if kind not in _SCALARS:
-        raise TypeError(f"{path}: cannot decode the type {kind}")
     if kind is float and type(value) is int and abs(value) < _MAX_EXACT_FLOAT:
         return float(value)
     if kind is int and type(value) is float and value.is_integer():
