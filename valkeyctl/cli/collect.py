@@ -34,7 +34,6 @@ from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError, WaitRe
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pluralize
 from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.conditions import GroupReport
-from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Condition, Phase, Status
 from valkeyctl.kube.api.client import Api
@@ -396,14 +395,8 @@ def _observe_cluster(discovery: MemberDiscovery, found: FoundInstance, transport
 def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
     api, namespace, instance = discovery.api, found.namespace, found.instance
     desired, status, credentials = found.desired, found.status, credentials_of(api, found)
-    spec = ReplicationSpec(
-        instance,
-        desired.replicas,
-        formed=bool(status and status.formed),
-        persistent=desired.persistent,
-        empty=bool(status and status.empty),
-        external=desired.announced,
-        has_source=desired.source is not None,
+    spec = desired.replication_spec(
+        instance, formed=bool(status and status.formed), empty=bool(status and status.empty)
     )
     watch = trusted_sentinel_config(desired.sentinel_config, namespace, instance)
     members = GroupMembers(

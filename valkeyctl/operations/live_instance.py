@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
@@ -20,7 +20,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, requested_members, shard_of
-from valkeyctl.kube.records.desired_state import GroupMembers
+from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers
 from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_primary
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.secrets import read_credentials
@@ -158,11 +158,11 @@ def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, ret
         return None
     resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
     status = read_status(api, ref.namespace, ref.instance)
-    recorded_spec = status.desired if status else None
-    external = recorded_spec.announced if recorded_spec else {}
-    members = GroupMembers(
-        ref.namespace, ref.instance, size - 1, port, recorded_spec.cluster_domain if recorded_spec else None, external
+    recorded = status.desired if status and status.desired else DesiredState(replicas=size - 1)
+    spec = recorded.replication_spec(
+        ref.instance, formed=bool(status and status.formed), empty=bool(status and status.empty)
     )
+    members = GroupMembers(ref.namespace, ref.instance, size - 1, port, recorded.cluster_domain, recorded.announced)
     return LiveGroup(
         api=api,
         ref=ref,
@@ -170,14 +170,7 @@ def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, ret
         credentials=resolved,
         discovery=discovery,
         dialer=dialer_for(ref.transport, api, ref.namespace, resolved),
-        spec=ReplicationSpec(
-            ref.instance,
-            size - 1,
-            formed=bool(status and status.formed),
-            empty=bool(status and status.empty),
-            external=external,
-            has_source=bool(recorded_spec and recorded_spec.source),
-        ),
+        spec=replace(spec, replicas=size - 1, persistent=False),
         sentinels=previous_sentinel_access_of(recorded_sentinels(status, ref), members, api, ref.transport, resolved),
-        uses_lease=bool(recorded_spec and recorded_spec.automatic_failover_s),
+        uses_lease=bool(recorded.automatic_failover_s),
     )

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.client import Peers
@@ -38,14 +40,9 @@ class ReplicationGroup:
         state = self.desired.current
         if state is None:
             return None
-        return ReplicationSpec(
-            self._local.environment.instance,
-            state.replicas,
-            primary=state.primary,
-            formed=state.formed,
-            persistent=state.persistent,
-            empty=self.desired.empty,
-        )
+        spec = state.replication_spec(self._local.environment.instance, formed=state.formed, empty=self.desired.empty)
+        # An election compares the members' data, even if this copy of the desired state still names a source.
+        return replace(spec, primary=state.primary, has_source=False)
 
     @property
     def lease_failover_disabled(self) -> bool:

@@ -114,17 +114,9 @@ def heal_replication(context: ReconcileContext, failover: FailoverHooks) -> Reco
     env = context.runtime.environment
 
     def create(state: DesiredState, reporter: ReconcileReporter, dialer: Dialer) -> ReplicationHealer:
-        spec = ReplicationSpec(
-            state.instance,
-            state.replicas,
-            last_primary=_last_primary(reporter.status, state),
-            formed=state.formed or reporter.status.formed,
-            persistent=state.persistent,
-            empty=reporter.status.empty,
-            member_timeout_s=MEMBER_TIMEOUT_S,
-            external=state.announced,
-            has_source=state.source is not None,
-        )
+        status = reporter.status
+        spec = state.replication_spec(state.instance, formed=state.formed or status.formed, empty=status.empty)
+        spec = replace(spec, last_primary=_last_primary(status, state), member_timeout_s=MEMBER_TIMEOUT_S)
         family = "IPv6" if ":" in env.address else "IPv4"
         for name in ensure_endpoints(
             context.api, env.namespace, env.instance, state.owner, architecture=state.architecture, family=family

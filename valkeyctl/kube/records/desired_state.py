@@ -27,6 +27,7 @@ from valkeyctl.dataplane.model import (
     Spec,
     pod_name,
 )
+from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, DesiredStateError
@@ -289,6 +290,21 @@ class DesiredState:
             persistent=self.persistent,
             takeover_after_s=self.cluster.takeover_after_s,
             external=self.external_members,
+        )
+
+    def replication_spec(self, instance: str, *, formed: bool, empty: bool) -> ReplicationSpec:
+        """Return the input of the replication planner, without a preferred primary or consent to data loss.
+
+        The caller names the instance, because the copy of this record in the status is untrusted.
+        """
+        return ReplicationSpec(
+            instance,
+            self.replicas,
+            formed=formed,
+            persistent=self.persistent,
+            empty=empty,
+            external=self.announced,
+            has_source=self.source is not None,
         )
 
     @property

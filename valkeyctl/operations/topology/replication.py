@@ -101,17 +101,9 @@ class ReplicationTopology:
         The spec does not yet include the failover mode's choice of primary; `SwitchoverStrategy` adds it.
         """
         desired = self.desired
-        spec = ReplicationSpec(
-            instance=desired.ref.instance,
-            replicas=desired.replicas,
-            # The agents do not get this field: they never accept data loss.
-            accept_data_loss=desired.allow_data_loss,
-            formed=formed,
-            persistent=desired.persistent,
-            empty=bool(status and status.empty),
-            external=desired.announced,
-            has_source=desired.source is not None,
-        )
+        spec = desired.replication_spec(desired.instance, formed=formed, empty=bool(status and status.empty))
+        # The agents do not get this field: they never accept data loss.
+        spec = replace(spec, accept_data_loss=desired.allow_data_loss)
 
         def with_leaving(discovery: MemberDiscovery) -> ReplicationSpec:
             leaving = (
