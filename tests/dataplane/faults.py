@@ -47,8 +47,6 @@ class Faults:
         """Return whether the server of `member` is running."""
         return self._fleet.servers[member].process is not None
 
-    # --- Power loss ---------------------------------------------------------------------------------------------------
-
     def kill(self, index: int, *, restart: bool) -> None:
         """Kill one server. It restarts on its data with a new address: at once if `restart`, otherwise on `resume`."""
         up = sorted(self._fleet.directory())
@@ -88,8 +86,6 @@ class Faults:
             member = _pick(replicas, index).member
             self._log(f"replace {member} by an empty server")
             self._fleet.replace(member)
-
-    # --- Manual commands ----------------------------------------------------------------------------------------------
 
     def reset(self, index: int, mode: str) -> None:
         """Run `CLUSTER RESET` and `FLUSHALL` on an in-sync replica.
@@ -156,8 +152,6 @@ class Faults:
                     and time.monotonic() < deadline
                 ):
                     time.sleep(0.05)
-
-    # --- Helpers ------------------------------------------------------------------------------------------------------
 
     def _observe(self) -> View:
         return cluster_helpers.observe_once(self._fleet)

@@ -12,9 +12,6 @@ from enum import StrEnum
 
 from valkeyctl.dataplane.model import Address
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Fields. Format: https://valkey.io/commands/info/.
-
 _REPLICA_FIELD = re.compile(r"slave\d+")
 _DATABASE = re.compile(r"db\d+")
 
@@ -112,9 +109,6 @@ def _listed_replica(text: str) -> ListedReplica:
     )
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Memory usage.
-
 EMPTY_DATASET_BYTES = 250_000
 """The dataset size that a cluster node without keys reports (measured on 8.1 and 9.1: 246 to 307 KB)."""
 _TRANSIENT_FIELDS = ("mem_clients_normal", "mem_clients_slaves", "mem_aof_buffer")
@@ -186,10 +180,6 @@ def parse_memory(info: Mapping[str, str]) -> Memory | None:
     )
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Persistence errors. A server that cannot write to its disk rejects writes with MISCONF.
-
-
 class DiskProblem(StrEnum):
     """A persistence problem that `INFO persistence` reports. The values are for display; compare with the members."""
 
@@ -244,9 +234,6 @@ def is_rewriting_aof(info: Mapping[str, str]) -> bool:
     rewrites = "1" in (info.get("aof_rewrite_in_progress"), info.get("aof_rewrite_scheduled"))
     return info.get("aof_enabled", "0") == "1" and rewrites
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Minor versions. Servers of the same minor version can read each other's data.
 
 _MINOR_VERSION = re.compile(r"(\d+)\.(\d+)")
 

@@ -11,9 +11,6 @@ from typing import Literal
 from valkeyctl.dataplane.cluster.slots.layout import Layout, coverage_problem
 from valkeyctl.dataplane.errors import InvalidSlotsError
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Members, endpoints and the spec.
-
 MAX_SHARDS = 128
 MAX_REPLICAS = 5
 CLIENT_PORT = 6379
@@ -267,9 +264,6 @@ def is_external_host(host: str) -> bool:
     labels = host.split(".")
     return len(labels) > 1 and "svc" not in labels
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Formatting helpers for messages. They import nothing heavy, because agents need them early (ADR 0011).
 
 _MAX_LINE_LENGTH = 240
 

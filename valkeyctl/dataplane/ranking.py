@@ -20,9 +20,6 @@ from valkeyctl.dataplane.model import Member
 
 _Node = TypeVar("_Node")
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Running servers.
-
 IN_FLIGHT_BYTES = 1 << 16
 """The granularity of replication lag in a switchover. Servers are not all queried at the same instant, so smaller
 differences are noise, and would make the choice flap between passes."""
@@ -127,10 +124,6 @@ def initial_primary(nodes: Iterable[_Node], describe: Callable[[_Node], Candidat
         )
 
     return max(nodes, key=rank)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Members whose servers may be stopped.
 
 
 class DataKind(StrEnum):

@@ -297,9 +297,6 @@ class View:
         return frozenset(service_of_host(endpoint.host) for endpoint in self.endpoints.values())
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The phase and conditions that each topology derives from an observation.
-
 PERSISTENCE_HEALTHY = "PersistenceHealthy"
 
 

@@ -15,9 +15,6 @@ from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REVISION_ANNOTATION
 from valkeyctl.kube.pods.workloads import kind_of, workload_path
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Owner checks. Without them, server-side apply would silently adopt another owner's objects.
-
 #: The plural resource names of the kinds in an instance. Other kinds are looked up through API discovery.
 PLURALS: Mapping[str, str] = {
     "ConfigMap": "configmaps",
@@ -114,6 +111,8 @@ def check_ownership(
     """Check that no wanted object belongs to another owner, and return those that exist. Read-only.
 
     Raises OwnershipError, listing the objects that belong to none of `owners`.
+
+    Without this check, server-side apply would silently adopt them.
     """
     found = find_objects(api, namespace, wanted)
     conflicts = foreign_objects(sorted(set(wanted)), found, owners)
@@ -161,13 +160,6 @@ def plural_of(api: Api, api_version: str, kind: str) -> str:
     raise ApiNotFoundError(f"the API server does not serve {kind} in {api_version}")
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Field managers. Server-side apply removes an omitted field only if no other manager owns it.
-#
-# Pulumi's Kubernetes provider applies each object under a random manager name that is stored only in Pulumi's state. If
-# that state is lost, or Pulumi is killed before saving the name, it picks a new one. The former manager would then keep
-# all its fields in place forever.
-
 _PULUMI_MANAGER_PREFIX = "pulumi-kubernetes-"
 #: The one field that a former manager keeps. If an object had no manager, the API server would add one for all fields.
 _MARK: Object = {"f:metadata": {"f:annotations": {f"f:{OWNER_ANNOTATION}": {}}}}
@@ -181,6 +173,10 @@ def release_fields(api: Api, namespace: str, found: Mapping[ObjectRef, Object]) 
     """Release the fields that Pulumi's former field managers own, without changing their values. Idempotent.
 
     Use this only for objects that are not in Pulumi's state. Raises KubeError if a request fails.
+
+    Pulumi's Kubernetes provider applies each object under a random manager name that is stored only in Pulumi's state.
+    If that state is lost, or Pulumi is killed before saving the name, it picks a new one. The former manager would then
+    keep all its fields in place forever.
     """
     for ref, item in sorted(found.items(), key=lambda pair: pair[0]):
         managers: list[Object] = item["metadata"].get("managedFields") or []
@@ -226,12 +222,6 @@ def _is_pulumi_manager(manager: Object) -> bool:
     return manager.get("operation") == "Apply" and str(manager.get("manager")).startswith(_PULUMI_MANAGER_PREFIX)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Terminating objects, which must be gone before they are recreated.
-#
-# The API server accepts an update to a terminating object and still deletes it. A StatefulSet that is waiting for its
-# Pods to stop would appear to be created, and disappear a moment later.
-
 #: Longer than the termination grace period of a server with a volume.
 DELETION_TIMEOUT_S = 180.0
 _POLL_S = 0.5
@@ -259,6 +249,9 @@ def wait_for_deletion(
 
     `found` is a recent result of `find`. The API server is polled only if it contains a terminating object. Raises
     ApiError after `timeout_s` seconds.
+
+    The API server accepts an update to a terminating object and still deletes it. A StatefulSet that is waiting for its
+    Pods to stop would appear to be created, and disappear a moment later.
     """
     deadline = time.monotonic() + timeout_s
     while remaining := terminating_objects(found):
@@ -274,9 +267,6 @@ def wait_for_deletion(
         time.sleep(_POLL_S)
         found = find_objects(api, namespace, list(found))
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The ConfigMap that holds the agent bundle.
 
 _ATTEMPTS = 3
 

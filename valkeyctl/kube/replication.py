@@ -42,9 +42,6 @@ from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.sentinels import SentinelAccess
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Read-only observation of the servers, the Sentinels, the primary Lease and the EndpointSlices.
-
 
 @dataclass(frozen=True)
 class ReplicationObservation:
@@ -168,10 +165,6 @@ def endpoints_condition(api: Api, namespace: str, instance: str, desired: Desire
     if problems:
         return Condition(ENDPOINTS, Status.FALSE, "EndpointsOutdated", "; ".join(problems))
     return Condition(ENDPOINTS, Status.TRUE, "EndpointsCurrent")
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# EndpointSlice updates during a reconcile.
 
 
 @dataclass

@@ -133,8 +133,6 @@ def test_repeated_slots_count_once_and_new_slots_restart_progress(clock: list[fl
     assert migration.line() == "0 of 10 slots migrated"
 
 
-# --- outgoing_slots --------------------------------------------------------------------------------------------------
-
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
 
 
@@ -165,9 +163,6 @@ def test_absent_primary_has_no_outgoing_slots() -> None:
     four = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))
     outgoing = outgoing_slots(ClusterState(four, absent(world.view(), Member(0, 0), Member(3, 0), Member(3, 1))))
     assert set(outgoing) == {Member(1, 0), Member(2, 0)}
-
-
-# --- Parsing ---------------------------------------------------------------------------------------------------------
 
 
 def test_bytes_per_key_is_parsed() -> None:

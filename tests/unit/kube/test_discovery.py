@@ -253,8 +253,6 @@ def test_conditions_name_pods_and_reason() -> None:
     assert "sessions-s0-2" in outdated.message
 
 
-# --- Grouped causes and suggested fixes ---
-
 REGISTRY = (
     'rpc error: code = NotFound desc = failed to pull and unpack image "docker.io/valkey/valkey:9.9.9": failed to '
     'resolve reference "docker.io/valkey/valkey:9.9.9": docker.io/valkey/valkey:9.9.9: not found'

@@ -293,8 +293,6 @@ def _until(check: Callable[[], None]) -> None:
         time.sleep(0.02)
 
 
-# --- agents ---------------------------------------------------------------------------------------------------------
-
 AGENT_TIMING = replace(FAST, duration_s=5)
 
 

@@ -39,8 +39,6 @@ def owned(owner: str, **more: Any) -> dict[str, Any]:
     return {"metadata": {"annotations": {"valkeyctl/owner": owner}}, **more}
 
 
-# --- status ----------------------------------------------------------------------------------------------------------
-
 FULL = InstanceStatus(
     phase="Degraded",
     conditions=(Condition("SlotsCovered", Status.FALSE, "Uncovered", "no shard has 0-99"),),
@@ -113,9 +111,6 @@ def test_malformed_status_reads_as_empty(data: dict[str, str] | None) -> None:
     assert (stored.conditions, stored.layout, stored.applied_steps, stored.formed) == ((), {}, (), False)
 
 
-# --- events ----------------------------------------------------------------------------------------------------------
-
-
 def _events(fake: FakeApi) -> list[dict[str, Any]]:
     return [o for path, o in fake.objects.items() if "/events/" in path]
 
@@ -165,9 +160,6 @@ def test_step_events_are_capped_and_failures_do_not_raise(
     other.phase("Failed", "no", warning=True)
     assert "403" not in other.failed
     assert other.failed
-
-
-# --- secrets ---------------------------------------------------------------------------------------------------------
 
 
 def put_secret(fake: FakeApi, owner: str | None, **data: bytes) -> None:
@@ -350,8 +342,6 @@ def test_missing_generated_password_suggests_pulumi_up(api: Api, fake: FakeApi) 
         read_credentials(api, "valkey", {**reference, "secretName": "cache-auth"}, instance="sessions")
 
 
-# --- ownership -------------------------------------------------------------------------------------------------------
-
 CONFIG = ObjectRef("v1", "ConfigMap", "sessions-config")
 
 
@@ -424,9 +414,6 @@ def test_plural_of_unknown_kind_uses_api_discovery(api: Api) -> None:
     assert plural_of(api, "v1", "Event") == "events"
     with pytest.raises(ApiError, match="does not serve Gadget in v1"):
         plural_of(api, "v1", "Gadget")
-
-
-# --- namespaces ------------------------------------------------------------------------------------------------------
 
 
 def ignore_nothing(_kind: str, _item: dict[str, Any]) -> bool:

@@ -12,9 +12,7 @@ from hashlib import sha256
 
 Rules = tuple[str, ...]
 
-# ----------------------------------------------------------------------------------------------------------------------
-# User names. A system user's name is also the key of its password in the system Secret.
-
+# A system user's name is also the key of its password in the system Secret.
 DEFAULT = "default"
 """The user of applications."""
 OPERATOR = "_operator"
@@ -39,9 +37,6 @@ SENTINEL_SET_USERS = (OPERATOR, SENTINEL)
 
 The Secret also has the password of `EXPORTER`, which is not rotated: Sentinel Pods have no agent to pass on a new one.
 """
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The ACL file.
 
 
 @dataclass(frozen=True)
@@ -89,9 +84,7 @@ def _allow(*commands: str) -> Rules:
     return tuple(f"+{command}" for command in dict.fromkeys(commands))
 
 
-# ----------------------------------------------------------------------------------------------------------------------
 # The commands of `OPERATOR` on the servers. `tests/unit/dataplane/test_acl.py` compares them with the source code.
-
 KEY_SIZE_COMMANDS = ("cluster|getkeysinslot", "hlen", "llen", "memory|usage", "scan", "scard", "type", "xlen", "zcard")
 """The commands of the scripts that measure keys before they migrate. None of them returns a value."""
 CLUSTER_COMMANDS = (
@@ -191,9 +184,6 @@ def _allow_cluster_commands_since_9(needed: Collection[str] = ()) -> Rules:
     return ("+cluster", *(f"-{command}" for command in _CLUSTER_ADMIN_COMMANDS_IN_8 if command not in needed))
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The rules on the servers.
-
 HELLO_CHANNEL = "__sentinel__:hello"
 """The channel on which Sentinels announce themselves and the primary. A forged message redirects all Sentinels."""
 
@@ -292,9 +282,7 @@ def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
     }
 
 
-# ----------------------------------------------------------------------------------------------------------------------
 # The rules on the Sentinels. They are tested with real failovers on every supported minor version.
-
 SENTINEL_COMMANDS = (
     "client|no-evict",
     "info",

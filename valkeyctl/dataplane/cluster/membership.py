@@ -15,9 +15,6 @@ from valkeyctl.dataplane.reconcile.plan import PlanBuilder
 from valkeyctl.dataplane.reconcile.steps import Action, Announce, Forget, Meet, SetEpoch
 from valkeyctl.dataplane.view import NodeView, Peer, Role, View
 
-# ----------------------------------------------------------------------------------------------------------------------
-# CLUSTER MEET: every member must know every other member at its current address.
-
 LARGE_CLUSTER_NODES = 32
 """The member count above which each node meets only one unknown node per pass.
 
@@ -180,10 +177,6 @@ def _normalize_ip(address: str) -> str:
         return str(ip_address(address))
     except ValueError:
         return address
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# CLUSTER FORGET: remove nodes that are permanently gone, but never one whose data may still be recovered.
 
 
 def forget_gone_nodes(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:

@@ -18,9 +18,6 @@ from valkeyctl.dataplane.reconcile.plan import Done, PlanBuilder, Steps
 from valkeyctl.dataplane.reconcile.steps import Action
 from valkeyctl.dataplane.view import NodeView, View
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Commands that pause writes, so that no data changes between observing the servers and stopping them.
-
 Endpoints = Mapping[Member, Endpoint]
 ResultT = TypeVar("ResultT")
 
@@ -98,18 +95,14 @@ def _each_with_retry(
         return results
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Planners that wait until members may stop together. They plan no actions and repair nothing.
-#
-# Any member's PVC may be the one that is needed on resume, so all members of a shard must have the same data.
-
-
 def plan_pause(spec: Spec, view: View, *, members: Collection[Member], exactly: bool = False) -> ClusterPlan:
     """Return the conditions to wait for before `members` may stop. Pure.
 
     Each shard's primary must respond, and its replicas among `members` must be in sync. With `exactly`, the offsets
     must be equal, which requires paused writes. Ignores shards without slots, and shards with no member in `members`,
     which have already stopped.
+
+    Any member's PVC may be the one that is needed on resume, so all members of a shard must have the same data.
     """
     owners, silent, builder = _owners(spec, view), shards_without_primary(spec, view), PlanBuilder[Action]()
     for member in sorted(members):

@@ -9,14 +9,10 @@ from valkeyctl.dataplane.cluster.membership import announce_slots, forget_gone_n
 from valkeyctl.dataplane.cluster.replicas import attach_replicas, plan_switchovers
 from valkeyctl.dataplane.cluster.scale_in import remove_drained_members
 from valkeyctl.dataplane.cluster.shards import decide_shards
+from valkeyctl.dataplane.cluster.slots.assign import assign_slots, resolve_slot_conflicts
 from valkeyctl.dataplane.cluster.slots.layout import union
 from valkeyctl.dataplane.cluster.slots.open_slots import close_open_slots
-from valkeyctl.dataplane.cluster.slots.rebalance import (
-    assign_slots,
-    migrate_slots,
-    reset_banned_nodes,
-    resolve_slot_conflicts,
-)
+from valkeyctl.dataplane.cluster.slots.rebalance import migrate_slots, reset_banned_nodes
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import (
@@ -30,9 +26,6 @@ from valkeyctl.dataplane.model import (
 from valkeyctl.dataplane.reconcile.plan import WAIT_FOR_REPLACEMENT, Blocked, Done, PlanBuilder, Steps, merge_blocked
 from valkeyctl.dataplane.reconcile.steps import Action, SetClientAddress, SetNodeTimeout
 from valkeyctl.dataplane.view import Absent, NodeView, Role, UnreachableReason, View
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Rules that only wait: all members must respond, serve, and keep knowing each other.
 
 WAIT_FOR_BAN_EXPIRY = "all nodes keep it in CLUSTER NODES, which takes up to a minute after a CLUSTER FORGET"
 ACCESS_DENIED = frozenset({UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION})
@@ -65,14 +58,6 @@ def await_service(state: ClusterState, builder: PlanBuilder[Action]) -> None:
             builder.symptom(node.member, WAIT_FOR_BAN_EXPIRY)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Let primaries serve as soon as it is safe, instead of after the node timeout.
-#
-# A primary that was in a minority waits for the node timeout (at most 5 s) before it reports cluster_state:ok, so that
-# it can learn whether it was replaced. A primary without slots counts as being in a minority, so a new cluster stays
-# down for 5 s after it is complete. The wait is unnecessary once every node has been observed and all agree on the slot
-# owners. Only a shorter timeout ends it, so one is set for a fraction of a second and reverted by the next pass or run.
-
 SHORT_TIMEOUT_MS = 500
 """The server's minimum wait, regardless of the node timeout."""
 
@@ -82,6 +67,12 @@ def adjust_node_timeout(state: ClusterState, builder: PlanBuilder[Action], *, se
 
     `settled` means that every shard has a primary and all nodes agree on the slots. The timeout is shortened only then,
     and only if nothing else is pending: during handshakes, a short timeout makes nodes mark each other as failed.
+
+    A primary that was in a minority waits for the node timeout (at most 5 s) before it reports cluster_state:ok, so
+    that it can learn whether it was replaced. A primary without slots counts as being in a minority, so a new cluster
+    stays down for 5 s after it is complete. The wait is unnecessary once every node has been observed and all agree on
+    the slot owners. Only a shorter timeout ends it, so one is set for a fraction of a second and reverted by the next
+    pass or run.
     """
     desired_ms = state.spec.node_timeout_ms
     if desired_ms is None or desired_ms <= SHORT_TIMEOUT_MS:
@@ -91,10 +82,6 @@ def adjust_node_timeout(state: ClusterState, builder: PlanBuilder[Action], *, se
         wanted = SHORT_TIMEOUT_MS if quiet and node.role is Role.PRIMARY and not node.state_ok else desired_ms
         if node.node_timeout_ms != wanted:
             builder.add(SetNodeTimeout(node.member, wanted))
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The addresses that clients get in redirections and slot maps.
 
 
 def announce_to_clients(state: ClusterState, builder: PlanBuilder[Action]) -> None:
@@ -125,9 +112,6 @@ def _has_outdated_entry(state: ClusterState, node: NodeView, *, external: bool) 
         for entry in state.view.entries.get(node.node_id, ())
     )
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The planner.
 
 ClusterPlan: TypeAlias = Done | Blocked | Steps[Action]
 

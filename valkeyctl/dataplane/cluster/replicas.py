@@ -24,9 +24,6 @@ from valkeyctl.dataplane.reconcile.steps import (
 )
 from valkeyctl.dataplane.view import NodeView, Role
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Replication: attach every other member to its shard's primary, without discarding data that only it may hold.
-
 MAX_LAG_BYTES = 1 << 20
 """The maximum lag of a replica that counts as in sync. It allows for the writes in flight under load."""
 
@@ -147,23 +144,16 @@ def _detach_a_replica(state: ClusterState, shard: Shard, builder: PlanBuilder[Ac
         builder.wait(node.member, "it is in sync with its current primary", WaitReason.REPLICA_SYNC)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Gossip preconditions for slot migration and switchover.
-#
-# Migration: the target must know the source's slots and config epoch. Otherwise it considers the slots unowned and
-# rejects both migrated keys and clients. The target also raises its epoch only above those that it knows, and must end
-# up above the source's: both claim the slot for a moment, and the node with the lower epoch deletes its keys. A source
-# that shares its epoch with another primary must wait, because resolving that collision may raise its epoch.
-#
-# Switchover: the primary and the voters must know the candidate as a replica. They learn of a new replica at its next
-# ping, which may take half the node timeout. A switchover that starts earlier times out after 5 s (measured), and
-# pauses writes for that long if only the primary knows the replica.
-
-
 def gossip_allows_migration(
     state: ClusterState, source: NodeView, target: NodeView, slots: SlotSet, builder: PlanBuilder[Action]
 ) -> bool:
-    """Return whether gossip has converged enough to migrate `slots`. If not, plan the missing announcement."""
+    """Return whether gossip has converged enough to migrate `slots`. If not, plan the missing announcement.
+
+    The target must know the source's slots and config epoch. Otherwise it considers the slots unowned and rejects both
+    migrated keys and clients. The target also raises its epoch only above those that it knows, and must end up above
+    the source's: both claim the slot for a moment, and the node with the lower epoch deletes its keys. A source that
+    shares its epoch with another primary must wait, because resolving that collision may raise its epoch.
+    """
     peer = target.peers.get(source.node_id)
     if peer is None or not slots.issubset(peer.slots) or peer.config_epoch < source.config_epoch:
         builder.symptom(target.member, f"it learns which slots {source.member} owns")
@@ -185,6 +175,10 @@ def gossip_allows_switchover(
     """Return whether the primary and a majority of the voters know `candidate` as its replica.
 
     Plans an announcement to each voter that does not.
+
+    The primary and the voters must know the candidate as a replica. They learn of a new replica at its next ping, which
+    may take half the node timeout. A switchover that starts earlier times out after 5 s (measured), and pauses writes
+    for that long if only the primary knows the replica.
     """
     unaware = [
         node
@@ -208,16 +202,13 @@ def _announce(sender: NodeView, other: NodeView, builder: PlanBuilder[Action]) -
         builder.add(step)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Switchover: a planned change of a shard's primary, never a takeover.
-#
-# CLUSTER FAILOVER loses no acknowledged write and pauses writes only briefly, provided that the replica is in sync and
-# a majority of the primaries votes for it. It is planned only in that state, and for one shard at a time: concurrent
-# elections may need a retry, during which both primaries pause writes.
-
-
 def plan_switchovers(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> None:
-    """Plan a switchover to the members in `Spec.primaries`, one per pass and only if no other action is planned."""
+    """Plan a switchover to the members in `Spec.primaries`, one per pass and only if no other action is planned.
+
+    CLUSTER FAILOVER loses no acknowledged write and pauses writes only briefly, provided that the replica is in sync
+    and a majority of the primaries votes for it. It is planned only in that state, and for one shard at a time:
+    concurrent elections may need a retry, during which both primaries pause writes.
+    """
     busy = bool(builder.actions)
     for shard in shards:
         ordinal, primary = state.spec.primaries.get(shard.index), owner_of(state, shard)

@@ -23,9 +23,6 @@ from valkeyctl.dataplane.reconcile.plan import Done, PlanBuilder, Steps
 from valkeyctl.dataplane.reconcile.steps import Action
 from valkeyctl.dataplane.view import NodeView, View
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Switchover planners for use while the agents' reconcile is suspended. The caller is responsible for other repairs.
-
 
 def plan_roles(spec: Spec, view: View) -> ClusterPlan:
     """Plan the switchovers to the members in `spec.primaries`, until every node knows the new primaries. Pure.
@@ -99,10 +96,6 @@ def _plan_shard_scale_in(
         start_switchover(state, primary, best, builder)
     else:
         builder.wait(best.member, f"it is ready for a switchover from {primary.member}, which is being removed")
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The interim spec while a rollout is pending and the servers run different minor versions.
 
 
 def defer_migration_until_upgraded(spec: Spec, view: View, *, outdated: bool) -> Spec:

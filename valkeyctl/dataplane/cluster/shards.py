@@ -13,18 +13,6 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked
 from valkeyctl.dataplane.view import NodeView, Outcome, Role
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Tracking of the node IDs that cannot be banned.
-#
-# CLUSTER FORGET bans an ID for a minute and spreads the ban by gossip, but no command lists the bans. Since Valkey 8.1,
-# a node without an inbound link from a peer repeats its MEET once per node timeout, and a ban does not reject a MEET. A
-# banned node is therefore briefly known to all peers, until the next pings remove it again. A single observation cannot
-# distinguish it from a healthy node, but several can:
-#
-# - An ID that was observed before any node knew it cannot have been forgotten.
-# - An ID that all nodes know as the owner of its slots is established.
-# - An ID that some node did not know is no longer banned once all nodes have known it for a full ping cycle.
-
 NODE_TIMEOUT_MS = 15000
 """Valkey's default `cluster-node-timeout`."""
 MARGIN_S = 1.0
@@ -39,6 +27,15 @@ class NewNodeTracker:
     """A tracker of node IDs across the observations of one reconcile. Not thread-safe.
 
     `ping_cycle_s` is the result of the function of that name.
+
+    CLUSTER FORGET bans an ID for a minute and spreads the ban by gossip, but no command lists the bans. Since Valkey
+    8.1, a node without an inbound link from a peer repeats its MEET once per node timeout, and a ban does not reject a
+    MEET. A banned node is therefore briefly known to all peers, until the next pings remove it again. A single
+    observation cannot distinguish it from a healthy node, but several can:
+
+    - An ID that was observed before any node knew it cannot have been forgotten.
+    - An ID that all nodes know as the owner of its slots is established.
+    - An ID that some node did not know is no longer banned once all nodes have known it for a full ping cycle.
     """
 
     def __init__(self, ping_cycle_s: float) -> None:
@@ -115,9 +112,6 @@ def _all_agree(owner: NodeView, nodes: Sequence[NodeView]) -> bool:
 def _union(ids: Iterable[Set[str]]) -> frozenset[str]:
     return frozenset(chain.from_iterable(ids))
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Determination of each shard's primary from the observed state. Ordinals only break ties.
 
 ALLOW_DATA_LOSS_HINT = "`allowDataLoss: true` for the instance to assign the slots to empty nodes."
 PING_PERIOD_S = 10.0

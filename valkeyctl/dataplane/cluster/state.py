@@ -19,9 +19,6 @@ from valkeyctl.dataplane.view import (
     View,
 )
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The derived state that all rules share: slot owners, lost nodes, voters and the target layout.
-
 MISSING_MEMBER_TIMEOUT_S = 10.0
 """How long to wait for a missing member that no node knows before continuing without it."""
 

@@ -21,9 +21,6 @@ from valkeyctl.dataplane.connection.tls import Certificates, client_context
 from valkeyctl.dataplane.errors import ConnectFailedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, describe_endpoint, one_line
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Translation of valkey-py and OS errors into data plane errors.
-
 _AUTH_REPLY = re.compile(
     r"^(NOAUTH|WRONGPASS|ERR AUTH|ERR invalid password|AUTH <password> called|invalid username)", re.I
 )
@@ -121,10 +118,6 @@ def translate_reply(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlErr
 
 def _short(error: BaseException) -> str:
     return one_line(str(error)) or type(error).__name__
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Dialers: the protocol, and its implementation for direct TCP connections.
 
 
 @dataclass(frozen=True)
@@ -244,9 +237,6 @@ class DirectDialer:
         credentials = self.credentials
         return client_over(tcp, endpoint=endpoint, credentials=credentials, timeout_s=timeout_s, tls=credentials.tls)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Sessions: pipelined commands and raw replies on one connection.
 
 Command = tuple[str | int | bytes, ...]
 Reply = bytes | int | list[object] | ValkeyctlError | None

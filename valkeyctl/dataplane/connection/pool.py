@@ -16,9 +16,6 @@ from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe
 from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Parallel calls with a concurrency limit and a timeout.
-
 Key = TypeVar("Key")
 Result = TypeVar("Result")
 
@@ -72,10 +69,6 @@ def fan_out(
             if len(done) < len(wanted):
                 lock.wait(max(0.001, min(started.values(), default=now) + timeout_s - now))
     return {key: done[key] for key in wanted}
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Connections that outlive an observation, so that a reconcile connects to each member only once.
 
 
 class ConnectionPool:
@@ -197,9 +190,6 @@ class ConnectionPool:
             session.close()
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# One observation in any topology: timeouts, and the outcome of a query that failed.
-
 TIMEOUT_S = 2.0
 #: A longer timeout for results that are shown to the user, so that a briefly busy server is not reported as down.
 STATUS_TIMEOUT_S = 4.0
@@ -283,9 +273,6 @@ def still_loading(endpoint: Endpoint) -> Unreachable:
         endpoint, errors.LoadingError("the server is still loading its dataset", where=describe_endpoint(endpoint))
     )
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Repeated observation: cached discovery, backoff after timeouts, and the duration of outages.
 
 DISCOVERY_TTL_S, DISCOVERY_TTL_WHEN_MISSING_S = 0.5, 0.2
 """How long discovery results are cached, so that fast passes do not query the API server 50 times a second."""

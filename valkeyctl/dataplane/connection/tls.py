@@ -1,4 +1,8 @@
-"""TLS certificates of servers and their clients: SSL contexts and validation."""
+"""TLS certificates of servers and their clients: SSL contexts and validation.
+
+All members of an instance and the clients that manage them use the same certificate, because the servers are also
+clients of each other.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +20,6 @@ from datetime import datetime
 from functools import lru_cache
 from pathlib import Path
 from typing import Any, NamedTuple
-
-# ----------------------------------------------------------------------------------------------------------------------
-# TLS certificates and SSL contexts.
-#
-# All members of an instance and the clients that manage them use the same certificate, because the servers are also
-# clients of each other.
 
 #: File names and Secret keys, as in `kubernetes.io/tls` Secrets and cert-manager.
 CA_FILE, CERT_FILE, KEY_FILE = "ca.crt", "tls.crt", "tls.key"
@@ -92,9 +90,6 @@ def _as_file(text: str) -> Generator[str]:
     finally:
         Path(name).unlink()
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Validation with OpenSSL, before a server loads the certificates.
 
 #: A certificate expires soon if less than `SOON_S` seconds and less than `EXPIRY_WARNING_FRACTION` of its lifetime
 #: remain. Automatic renewal should have happened by then.
@@ -176,10 +171,6 @@ def _covers(pattern: str, name: str) -> bool:
     return pattern.lower() == name or (first == "*" and rest == name.partition(".")[2])
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Validity periods. The `ssl` module reports them only after a successful handshake, and so not for an expired
-# certificate. The layout is that of RFC 5280, section 4.1.
-
 _PEM_CERTIFICATE = re.compile(r"-----BEGIN CERTIFICATE-----(.+?)-----END CERTIFICATE-----", re.DOTALL)
 _VERSION_TAG, _UTC_TIME_TAG = 0xA0, 0x17
 
@@ -192,7 +183,11 @@ class Validity(NamedTuple):
 
 
 def validity_periods(pem: str) -> list[Validity]:
-    """Return the validity period of each certificate in a PEM file. Raises ValueError if one is malformed."""
+    """Return the validity period of each certificate in a PEM file. Raises ValueError if one is malformed.
+
+    The `ssl` module reports them only after a successful handshake, and so not for an expired certificate. The layout
+    is that of RFC 5280, section 4.1.
+    """
     return [_validity(base64.b64decode(body)) for body in _PEM_CERTIFICATE.findall(pem)]
 
 

@@ -9,9 +9,6 @@ from dataclasses import dataclass, field
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The size of slots in keys and bytes.
-
 MB = 1_000_000
 GB_FROM_MB = 10_000
 """Sizes of at least this many MB are shown in GB."""
@@ -41,9 +38,6 @@ def format_bytes(size: float, *, of: float | None = None) -> str:
     parts = [f"{value / factor:.{digits}f}" for value in ((size,) if of is None else (size, of))]
     return f"about {' of '.join(parts)} {unit}"
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Progress reports.
 
 REPORT_INTERVAL_S = 0.5
 """The minimum interval between updates of the migration progress line."""

@@ -434,14 +434,6 @@ def summarize_steps(done: Iterable[Action]) -> tuple[CompletedStep, ...]:
     return tuple(records)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Retries of the election that `Promote` and `Switchover` start. The preStop hook uses them too.
-#
-# A replica requests votes only once. The request is lost if a cluster bus link is being replaced, which happens after
-# every CLUSTER MEET: a node closes its old link when a peer connects again. The replica then waits until the failover
-# times out, and the primary pauses writes for that long (measured: 5 s, in one of 100 switchovers). Repeating the
-# command starts a new election with a higher epoch (measured: 0.2 s).
-
 ELECTION_RETRY_DELAYS_S = (0.15, 0.3, 0.6)
 """The delays before each retry.
 
@@ -455,6 +447,11 @@ def retry_election(is_over: Callable[[], bool], retry: Callable[[], object]) -> 
     """Poll `is_over` for about 1 s at most, and call `retry` after each delay in `ELECTION_RETRY_DELAYS_S`.
 
     Does not report the result; the caller must observe again. Errors from the callbacks propagate.
+
+    A replica requests votes only once. The request is lost if a cluster bus link is being replaced, which happens after
+    every CLUSTER MEET: a node closes its old link when a peer connects again. The replica then waits until the failover
+    times out, and the primary pauses writes for that long (measured: 5 s, in one of 100 switchovers). Repeating the
+    command starts a new election with a higher epoch (measured: 0.2 s).
     """
     for pause_s in ELECTION_RETRY_DELAYS_S:
         deadline = time.monotonic() + pause_s

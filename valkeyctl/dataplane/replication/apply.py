@@ -30,9 +30,6 @@ from valkeyctl.dataplane.replication.steps import (
     Switchover,
 )
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Execution of steps on the servers.
-
 ACK_POLL_S, ACK_INTERVAL_S = 0.5, 0.005
 """The duration and interval, in seconds, of the `REPLCONF GETACK` polling during a switchover."""
 
@@ -139,9 +136,6 @@ def _request_acks(session: Client) -> None:
             return
         time.sleep(ACK_INTERVAL_S)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The reconcile: the shared loop of `dataplane.reconcile` with this package's observer, planner and executor.
 
 Planner = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
 

@@ -26,9 +26,6 @@ from valkeyctl.dataplane.view import (
     not_ready,
 )
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The report on the servers, for stack outputs, Events and the status.
-
 
 @dataclass(frozen=True)
 class ReplicationReport:
@@ -180,9 +177,6 @@ def _member(state: ReplicationState, member: Member, primary: ServerView | None)
         version=outcome.version,
     )
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The combined report on the servers, the Sentinels and the EndpointSlices.
 
 ENDPOINTS = "EndpointsSynced"
 

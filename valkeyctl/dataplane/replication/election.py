@@ -86,9 +86,6 @@ def _source_replica(state: ReplicationState) -> PrimaryChoice:
     )
 
 
-# --- A primary with data exists ---------------------------------------------------------------------------------------
-
-
 def _keep_primary(state: ReplicationState, claimants: Sequence[ServerView]) -> PrimaryChoice:
     """Choose which primary with data remains, or defer to the user or to the external election.
 
@@ -139,9 +136,6 @@ def _surviving_primary(state: ReplicationState, claimants: Sequence[ServerView])
 
 def _contains(state: ReplicationState, one: ServerView, other: ServerView) -> bool:
     return one is other or (one.has_offset and other.has_offset and state.lineage.contains(one.history, other.history))
-
-
-# --- No primary with data exists --------------------------------------------------------------------------------------
 
 
 def _tier(state: ReplicationState, node: ServerView, old_primary: ServerView | None) -> Tier:
@@ -250,9 +244,6 @@ def _needs_intervention(state: ReplicationState, member: Member) -> bool:
 def _detail(state: ReplicationState, member: Member) -> str:
     outcome = state.view.missing[member]
     return "no running Pod" if isinstance(outcome, Absent) else outcome.detail
-
-
-# --- No server has data -----------------------------------------------------------------------------------------------
 
 
 def _bootstrap(state: ReplicationState) -> PrimaryChoice:

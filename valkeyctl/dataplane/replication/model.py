@@ -30,9 +30,6 @@ from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
 if TYPE_CHECKING:
     from valkeyctl.dataplane.connection.client import Command
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The desired state.
-
 MEMBER_TIMEOUT_S = 10.0
 """Seconds to wait for unresponsive members before the best responding member is promoted."""
 SOURCE_REPLICA = Member(0, 0)
@@ -99,10 +96,6 @@ class ReplicationSpec:
     def all_members(self) -> tuple[Member, ...]:
         """The desired members, followed by those that are leaving."""
         return self.members + self.leaving
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The observed state: one record per member, as that member reported it.
 
 
 class SwitchoverState(StrEnum):
@@ -276,12 +269,6 @@ class ReplicationView:
     def _endpoints(self) -> Mapping[Member, Endpoint]:
         return {m: o.endpoint for m, o in self.outcomes.items() if not isinstance(o, Absent)}
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The commands that observe a server, and the parsing of their replies.
-#
-# Format: https://valkey.io/commands/info/. Unknown fields are ignored, but replies are not trusted: a malformed one
-# raises ValueError, KeyError or IndexError, which the caller turns into InvalidReplyError.
 
 INFO: Command = ("INFO", "server", "replication", "persistence", "keyspace", "cluster")
 GET_ANNOUNCE_IP: Command = ("CONFIG", "GET", "replica-announce-ip")

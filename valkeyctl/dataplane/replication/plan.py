@@ -1,4 +1,7 @@
-"""The replication planner: promote, attach replicas and switch over. Pure."""
+"""The replication planner: promote, attach replicas and switch over. Pure.
+
+A switchover loses no acknowledged write, because the primary pauses writes until the replica has caught up.
+"""
 
 from __future__ import annotations
 
@@ -20,9 +23,6 @@ from valkeyctl.dataplane.replication.steps import (
     Switchover,
 )
 from valkeyctl.dataplane.view import Absent, Role, Unreachable
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Protection of foreign servers.
 
 
 def refuse_foreign(state: ReplicationState, builder: PlanBuilder[Action]) -> None:
@@ -46,10 +46,6 @@ def refuse_foreign(state: ReplicationState, builder: PlanBuilder[Action]) -> Non
                 first,
                 member,
             )
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Promotion, and attachment of the other members as replicas without losing data that only they hold.
 
 
 def announce_names(state: ReplicationState, builder: PlanBuilder[Action]) -> None:
@@ -155,12 +151,6 @@ def _demotion(state: ReplicationState, node: ServerView, primary: ServerView) ->
     return Demote(node.member, primary.member, state.view.address_of(primary), own_bytes or 0)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Switchover: a planned transfer of the primary role between two responding servers, never a forced failover.
-#
-# No acknowledged write is lost, because the primary pauses writes until the replica has caught up.
-
-
 def await_switchover(state: ReplicationState, builder: PlanBuilder[Action]) -> bool:
     """Plan to wait for a running switchover or to abort a stuck one, and return whether one is running.
 
@@ -233,10 +223,6 @@ def _listed_address(state: ReplicationState, primary: ServerView, target: Member
         (replica.at for replica in primary.replicas if replica.online and state.view.member_at(replica.at) == target),
         None,
     )
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The planner.
 
 
 def plan(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:

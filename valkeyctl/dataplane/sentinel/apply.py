@@ -25,17 +25,6 @@ from valkeyctl.dataplane.sentinel.plan import await_reachable_replicas, plan
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import Action
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Switchovers. They involve two servers and a Sentinel, and are polled to completion because writes are paused.
-#
-# Since 9.0, a Sentinel can coordinate a switchover with the servers. An older Sentinel promotes a replica and demotes
-# the old primary about 8 s later, and the writes in between are lost. In that case the servers switch over first:
-# `FAILOVER TO … TIMEOUT …` pauses writes until the replica has caught up and then swaps the roles. `SENTINEL FAILOVER`
-# then makes the Sentinel select that replica.
-#
-# The server itself pauses writes, and the timeout bounds the pause. An interrupted run therefore leaves either the old
-# state, or the new state without the Sentinels knowing it, which the next plan repairs.
-
 GRACE_S = 3.0
 COORDINATED_S = 3.0
 """Seconds to wait for a coordinated switchover, including the Sentinel's election as the leader."""
@@ -43,7 +32,16 @@ _POLL_S = 0.01
 
 
 class SwitchoverRunner:
-    """The executor of switchover steps, over pooled connections."""
+    """The executor of switchover steps, over pooled connections.
+
+    Since 9.0, a Sentinel can coordinate a switchover with the servers. An older Sentinel promotes a replica and demotes
+    the old primary about 8 s later, and the writes in between are lost. In that case the servers switch over first:
+    `FAILOVER TO … TIMEOUT …` pauses writes until the replica has caught up and then swaps the roles. `SENTINEL
+    FAILOVER` then makes the Sentinel select that replica.
+
+    The server itself pauses writes, and the timeout bounds the pause. An interrupted run therefore leaves either the
+    old state, or the new state without the Sentinels knowing it, which the next plan repairs.
+    """
 
     def __init__(self, sentinels: ConnectionPool, servers: ConnectionPool) -> None:
         self._sentinels = sentinels
@@ -153,9 +151,6 @@ def _request_acks(session: Client, finished: threading.Event, within_s: float) -
         "discarding the connection that was used for REPLCONF GETACK", where=describe_endpoint(session.endpoint)
     )
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Execution of steps on Sentinels and servers.
 
 Failures = Mapping[Action, errors.ValkeyctlError]
 # Error replies that mean that a step has already taken effect or is in progress, and so are not failures.
@@ -288,9 +283,6 @@ def _took_effect(step: Action, command: Command, reply: errors.ValkeyctlError) -
         return command[1] == "REMOVE" and "No such master" in reply.problem
     return any(text in reply.problem for text in _TOOK_EFFECT.get(type(step), ()))
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The reconcile loop of Sentinel monitoring: observe, plan, execute, repeat.
 
 NO_CREDENTIALS = Credentials()
 

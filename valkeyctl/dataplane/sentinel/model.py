@@ -13,9 +13,6 @@ from functools import cached_property
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The primary that a Sentinel reports.
-
 PROMOTED = ("reconf_slaves", "update_config")
 """The `failover-state` values in which the replica has already been promoted."""
 
@@ -30,9 +27,6 @@ def reported_primary_entry(entry: Mapping[str, str], replicas: Sequence[Mapping[
     promoted = (replica for replica in replicas if state in PROMOTED and "promoted" in replica["flags"].split(","))
     return next(promoted, entry)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Detection of Sentinel connections that are broken and do not recover by themselves.
 
 #: Sentinels send `PING` every second, so a peer with no reply for longer than this is not responding.
 PING_TIMEOUT_MS = 2_500
@@ -61,9 +55,6 @@ def is_misdirected(run_id: str, info_age_ms: int, own_run_id: str, uptime_s: int
     """
     return run_id not in ("", own_run_id) and info_age_ms / 1000 + UPTIME_TOLERANCE_S < uptime_s
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The desired state of one monitored name on a set of Sentinels.
 
 SENTINEL_PORT = 26379
 UNKNOWN_NAME_ERROR = "No such master"
@@ -202,9 +193,6 @@ def majority(count: int) -> int:
     """Return the smallest number that is more than half of `count`."""
     return count // 2 + 1
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The observed state: one record for each Sentinel and each server, as reported by that process.
 
 SILENT_MS = 2_500
 

@@ -1,4 +1,8 @@
-"""Parallel observation of Sentinels and servers, and parsing of their replies."""
+"""Parallel observation of Sentinels and servers, and parsing of their replies.
+
+Formats: https://valkey.io/topics/sentinel/, /commands/info/. A malformed reply raises ValueError, KeyError or
+IndexError, which the caller converts to InvalidReplyError.
+"""
 
 from __future__ import annotations
 
@@ -35,11 +39,6 @@ from valkeyctl.dataplane.view import ReplicaLink, Role
 if TYPE_CHECKING:
     from valkeyctl.dataplane.connection.client import Command
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Commands to Sentinels and servers, and parsing of their replies.
-#
-# Formats: https://valkey.io/topics/sentinel/, /commands/info/. A malformed reply raises ValueError, KeyError or
-# IndexError, which the caller converts to InvalidReplyError.
 
 SERVER_COMMANDS: tuple[Command, ...] = (
     ("INFO", "server", "replication", "persistence"),
@@ -226,9 +225,6 @@ def _pairs(reply: object) -> dict[str, str]:
 def _text(part: object) -> str:
     return part.decode(errors="replace") if isinstance(part, bytes) else str(part)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Parallel observation of all Sentinels and servers.
 
 _Parsed = TypeVar("_Parsed")
 

@@ -34,9 +34,6 @@ from valkeyctl.dataplane.sentinel.steps import (
 from valkeyctl.dataplane.sentinel.switchover import Preference, plan_switchover, set_info_period, set_priorities
 from valkeyctl.dataplane.view import Absent, Role, Unreachable
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Availability, identity and mutual discovery.
-
 
 def await_sentinels(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Wait for the desired Sentinels that have no Pod or do not answer."""
@@ -120,16 +117,13 @@ def await_discovery(state: SentinelState, builder: PlanBuilder[Action]) -> None:
             builder.symptom(member, f"it reaches a quorum ({view.quorum_error or 'SENTINEL CKQUORUM failed'})")
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Make every Sentinel monitor the current primary, without disturbing those that already do.
-#
-# Sentinels correct most disagreements within seconds, because they broadcast their configuration every 2 s and the
-# newest wins. Most steps here therefore run only after they have been planned continuously for a while
-# (`confirm_after_s`).
-
-
 def monitor_primary(state: SentinelState, builder: PlanBuilder[Action]) -> None:
-    """Start monitoring where the name is missing, and repoint Sentinels that monitor the wrong server one by one."""
+    """Start monitoring where the name is missing, and repoint Sentinels that monitor the wrong server one by one.
+
+    Sentinels correct most disagreements within seconds, because they broadcast their configuration every 2 s and the
+    newest wins. Most steps here therefore run only after they have been planned continuously for a while
+    (`confirm_after_s`).
+    """
     primary = state.primary
     if primary is None:
         return
@@ -197,10 +191,6 @@ def _drop(state: SentinelState, builder: PlanBuilder[Action], members: tuple[Sen
         builder.add(RemoveWrongPrimary(member, state.spec.name))
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Parameters, quorum and credentials.
-
-
 def update_settings(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Set the credentials, parameters and quorum that need it, on all Sentinels at once. Monitoring continues."""
     for member, monitored in state.monitoring.items():
@@ -231,10 +221,6 @@ def may_set_quorum(state: SentinelState, member: Sentinel) -> bool:
     if new > old:
         return new <= majority(voters) or voters >= state.spec.sentinels
     return new >= majority(voters) or voters <= state.spec.sentinels or old > state.voters
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Entry point.
 
 
 def plan(spec: SentinelSpec, view: SentinelsView) -> Plan[Action]:

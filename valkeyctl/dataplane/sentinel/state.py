@@ -23,17 +23,15 @@ from valkeyctl.dataplane.sentinel.model import (
 )
 from valkeyctl.dataplane.view import Absent, Role
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Sentinel's replica selection, mirrored so that a failover is requested only when its result is known.
-#
-# Source: `sentinelSelectReplica` in Valkey's `src/sentinel.c`, the same in 8.1 and 9.1.
-
 SILENT_MS = 5_000
 STALE_MS = 30_000
 
 
 def is_eligible(replica: KnownReplica, down_after_ms: int) -> bool:
-    """Return whether a Sentinel would consider the replica: reachable, recent enough, and with a nonzero priority."""
+    """Return whether a Sentinel would consider the replica: reachable, recent enough, and with a nonzero priority.
+
+    Source: `sentinelSelectReplica` in Valkey's `src/sentinel.c`, the same in 8.1 and 9.1.
+    """
     return (
         not replica.down
         and replica.linked
@@ -60,10 +58,6 @@ def would_select(sentinel: SentinelView, wanted: KnownReplica) -> bool:
     """
     considered = eligible(sentinel)
     return wanted in considered and all(wanted.priority < other.priority for other in considered if other is not wanted)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# State derived from an observation: the primary, the Sentinels that agree on it, and their stale entries.
 
 
 class SentinelState:
@@ -266,10 +260,6 @@ class SentinelState:
             return tuple(map(str, others))
         replicas = [s.member for s in self.replicas if self.replica_of(view, s.member) is None]
         return tuple(str(lacking) for lacking in (*others, *replicas))
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The primary that the Sentinels report, for the code that reconciles the servers.
 
 
 @dataclass(frozen=True)

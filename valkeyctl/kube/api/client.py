@@ -103,8 +103,6 @@ class Api:
     def __repr__(self) -> str:
         return f"Api({self.target.server}, {self.target.origin})"
 
-    # --- Requests ----------------------------------------------------------------------------------------------------
-
     def get(self, path: str, query: Mapping[str, Any] | None = None) -> Object:
         """Read one object. Raises ApiNotFoundError if it does not exist."""
         return self._read("GET", path, query, "application/json")
@@ -173,8 +171,6 @@ class Api:
         finally:
             response.close()
 
-    # --- Connection settings for port-forward WebSockets -------------------------------------------------------------
-
     def authorization(self) -> str | None:
         """Return the current value of the Authorization header, if any."""
         return self._link.credentials.current().authorization
@@ -186,8 +182,6 @@ class Api:
     def proxy(self) -> str | None:
         """Return the proxy URL from the kubeconfig or the environment, if any."""
         return proxy_of(self.target)
-
-    # --- Internals ---------------------------------------------------------------------------------------------------
 
     def _pages(self, path: str, query: Mapping[str, Any] | None, accept: str) -> Iterator[Object]:
         parameters: dict[str, Any] = {"limit": PAGE_SIZE, **(query or {})}

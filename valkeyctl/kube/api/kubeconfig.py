@@ -1,4 +1,9 @@
-"""The API server and user, from a kubeconfig or a Pod's ServiceAccount."""
+"""The API server and user, from a kubeconfig or a Pod's ServiceAccount.
+
+Kubeconfigs are parsed here because importing the official client takes 0.6 s of CPU time on the critical path of every
+`pulumi up` (ADR 0001). The rules are kubectl's: the files in $KUBECONFIG are merged, the first definition of a name
+wins, and a relative path is relative to the file that contains it.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +17,6 @@ from typing import Any, cast
 from urllib.parse import quote
 
 from valkeyctl.kube.api.errors import KubeconfigError
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The API server and user, from a kubeconfig or a Pod's ServiceAccount.
-#
-# Kubeconfigs are parsed here because importing the official client takes 0.6 s of CPU time on the critical path of
-# every `pulumi up` (ADR 0001). The rules are kubectl's: the files in $KUBECONFIG are merged, the first definition of a
-# name wins, and a relative path is relative to the file that contains it.
 
 SERVICE_ACCOUNT = Path("/var/run/secrets/kubernetes.io/serviceaccount")
 

@@ -1,4 +1,9 @@
-"""Port-forwarding to a Pod through the API server, and the Valkey dialer that uses it."""
+"""Port-forwarding to a Pod through the API server, and the Valkey dialer that uses it.
+
+The stream uses the `v4.channel.k8s.io` WebSocket subprotocol. Each frame starts with a channel byte: 0 for data, 1 for
+the kubelet's error text. The first frame on each channel repeats the port. To valkey-py the stream looks like a socket.
+There is no background thread or socket pair, so errors are raised directly in the reader.
+"""
 
 from __future__ import annotations
 
@@ -24,13 +29,6 @@ from valkeyctl.kube.api.connection import SOCKS_SCHEMES, proxy_tls_context
 from valkeyctl.kube.api.errors import KubeconfigError, KubeError
 from valkeyctl.kube.api.kubeconfig import ApiTarget
 from valkeyctl.kube.api.objects import path_of
-
-# ----------------------------------------------------------------------------------------------------------------------
-# A byte stream to one port of one Pod.
-#
-# The stream uses the `v4.channel.k8s.io` WebSocket subprotocol. Each frame starts with a channel byte: 0 for data, 1
-# for the kubelet's error text. The first frame on each channel repeats the port. To valkey-py the stream looks like a
-# socket. There is no background thread or socket pair, so errors are raised directly in the reader.
 
 PROTOCOL = "v4.channel.k8s.io"
 _DATA, _ERROR = 0, 1
@@ -351,9 +349,6 @@ def _kubelet_error(body: bytes) -> TunnelError:
         return TunnelError(f"{_ERROR_PREFIX}: the Pod has stopped")
     return TunnelError(f"{_ERROR_PREFIX}: {_KUBELET_PREFIX.sub('', text)}")
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The dialer, which gives valkey-py one port-forward per connection.
 
 PORT_FORWARD, DIRECT = "portForward", "direct"
 

@@ -124,10 +124,6 @@ def _requested_pods(workloads: Iterable[Object]) -> set[str]:
     return {name for workload in workloads for name in requested_members(workload)}
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Discovery of an instance's members.
-
-
 class MemberDiscovery(PodDiscovery[Member]):
     """Discovery of an instance's Pods by label, without caching. A Pod has an endpoint while its server is running."""
 
@@ -244,9 +240,6 @@ def server_has_run(status: Object) -> bool:
     return any(c.get("restartCount") or c.get("lastState") or set(c.get("state") or {}) - {"waiting"} for c in servers)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Discovery of given members, for agents. Their Role allows `get` on named Pods, and `list` only under Deployments.
-
 #: How long a Pod with an address is cached. The address changes only when the Pod is replaced.
 FOUND_TTL_S = 1.0
 #: How long the absence of a Pod or of its address is cached.
@@ -258,6 +251,8 @@ _MAX_PARALLEL = 8
 
 class NamedMemberDiscovery(MemberDiscovery):
     """A `MemberDiscovery` that gets the desired members' objects by name instead of listing them, and caches the Pods.
+
+    It is for agents, whose Role allows `get` on named Pods, and `list` only under Deployments.
 
     A Pod has an endpoint as soon as it has an address, even if Kubernetes does not yet report its server as running.
     Connecting to the server settles that. If `kind` is Deployment, Pod names are unknown, so each shard's are listed.
@@ -391,10 +386,6 @@ def _sharing(value: Any, other: Any) -> Any:
     return value
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Discovery of Sentinels.
-
-
 class SentinelDiscovery(PodDiscovery[Sentinel]):
     """Discovery of the Pods of the Sentinel StatefulSet `set_name`, without caching.
 
@@ -452,10 +443,6 @@ class SentinelHosts:
 def _sentinel_endpoint(ordinal: int, address: str) -> Endpoint:
     host, _, port = address.rpartition(":")
     return Endpoint(sentinel(ordinal), address, host, host.strip("[]"), int(port))
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Unresponsive members that cannot hold data. Without volumes, data is lost with the Pod.
 
 
 def mark_members_without_data(spec: Spec, view: View, discovery: MemberDiscovery) -> View:

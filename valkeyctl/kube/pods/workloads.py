@@ -18,9 +18,6 @@ from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import INSTANCE_LABEL, ORDINAL_LABEL, REVISION_ANNOTATION, SHARD_LABEL, WorkloadKind
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Workloads of either kind.
-
 
 def workload_path(kind: WorkloadKind, namespace: str | None, name: str | None = None) -> str:
     """Return the API path of a workload, or of the collection if `name` is None."""
@@ -104,17 +101,6 @@ def is_outdated(pod: Object, workload: Object) -> bool:
     return has_only_old_pods or revision_of(pod) != revision_of(template_of(workload))
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Images that were changed on an existing Pod, for example by `kubectl set image`.
-#
-# A mutating webhook may rewrite an image when the Pod is created, to pin a digest or to use a mirror. That is not
-# drift, and replacing the Pod would only repeat it. A later change leaves two traces:
-#
-# - The client's field manager takes the `image` field from the controller that created the Pod. Changes by mutating
-#   webhooks are not attributed to any manager.
-# - The container restarts, and from Kubernetes 1.33 the Pod's `generation` increases. This also reveals a client that
-#   forges or clears `managedFields`.
-
 #: Field of the Pod spec → the corresponding field of the Pod status.
 _CONTAINER_FIELDS = {"initContainers": "initContainerStatuses", "containers": "containerStatuses"}
 
@@ -131,7 +117,16 @@ class ChangedImage(NamedTuple):
 
 
 def changed_images(pod: Object, workload: Object) -> Iterator[ChangedImage]:
-    """Yield the changed images of a Pod that was created from its workload's current template. Sends no request."""
+    """Yield the changed images of a Pod that was created from its workload's current template. Sends no request.
+
+    A mutating webhook may rewrite an image when the Pod is created, to pin a digest or to use a mirror. That is not
+    drift, and replacing the Pod would only repeat it. A later change leaves two traces:
+
+    - The client's field manager takes the `image` field from the controller that created the Pod. Changes by mutating
+      webhooks are not attributed to any manager.
+    - The container restarts, and from Kubernetes 1.33 the Pod's `generation` increases. This also reveals a client that
+      forges or clears `managedFields`.
+    """
     template: Object = template_of(workload).get("spec") or {}
     for field in _CONTAINER_FIELDS:
         expected = {container["name"]: container.get("image") for container in template.get(field) or []}
@@ -161,10 +156,6 @@ def _has_restarted(pod: Object, field: str, container: str) -> bool:
         status.get("name") == container and (status.get("restartCount") or status.get("lastState"))
         for status in statuses
     )
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The identity of a Pod.
 
 
 class PodIdentity(NamedTuple):
@@ -197,22 +188,19 @@ def is_deployment_pod(pod: Object) -> bool:
     return identity is not None and identity.kind is WorkloadKind.DEPLOYMENT
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Pausing and resuming Deployments.
-#
-# A Deployment has no `OnDelete` strategy, so each one stays paused until it is its member's turn in a rollout. A paused
-# Deployment creates no ReplicaSet: it replaces a lost Pod from the previous template, and has no Pod at all until it is
-# first resumed. Pulumi writes `paused: true` together with every template, so a Deployment that a killed update left
-# resumed never receives a further template early.
-
-
 def is_paused(deployment: Object) -> bool:
     """Return whether a Deployment's rollouts are paused."""
     return bool((deployment.get("spec") or {}).get("paused"))
 
 
 def set_paused(api: Api, namespace: str, name: str, *, paused: bool) -> None:
-    """Pause or resume a Deployment. A resumed Deployment replaces an outdated Pod immediately. Idempotent."""
+    """Pause or resume a Deployment. A resumed Deployment replaces an outdated Pod immediately. Idempotent.
+
+    A Deployment has no `OnDelete` strategy, so each one stays paused until it is its member's turn in a rollout. A
+    paused Deployment creates no ReplicaSet: it replaces a lost Pod from the previous template, and has no Pod at all
+    until it is first resumed. Pulumi writes `paused: true` together with every template, so a Deployment that a killed
+    update left resumed never receives a further template early.
+    """
     api.merge(workload_path(WorkloadKind.DEPLOYMENT, namespace, name), {"spec": {"paused": paused}})
 
 

@@ -5,6 +5,9 @@ killed, the agents therefore continue toward the same goal. The status ConfigMap
 
 To add a spec key that agents use, add a field to the args model, pass it in the component, and add a field with a
 default here. Serialization, validation of types, the dynamic resource's inputs and its diff follow from that field.
+
+The record contains no secrets, and no consent that applies to a single run (`allowDataLoss`). The functions that use
+the API raise KubeError if a request fails, and those that write are idempotent.
 """
 
 from __future__ import annotations
@@ -45,9 +48,6 @@ from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 
 if TYPE_CHECKING:
     from valkeyctl.kube.api.client import Api
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The record. It contains no secrets, and no consent that applies to a single run (`allowDataLoss`).
 
 #: A reference to credentials in a Secret: `{"user", "secretName", "key"}`, and "tls" with the name of the certificate
 #: Secret if TLS is enabled.
@@ -367,9 +367,6 @@ def _require_positive(name: str, value: float | None) -> None:
         raise ValueError(f"{name} must be positive, got {value}")
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The JSON document.
-
 KEY = "declared.json"
 #: The format version. Increment it if an older reader would misinterpret the document.
 FORMAT = 2
@@ -439,10 +436,6 @@ def _invalid(instance: str, cause: str) -> DesiredStateError:
     return DesiredStateError(
         f"ConfigMap {desired_state_name(instance)} is invalid", cause=cause, remedy="Run `pulumi up` to rewrite it."
     )
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The ConfigMap. These functions raise KubeError if a request fails, and the writing ones are idempotent.
 
 
 def read_desired_state(api: Api, namespace: str, instance: str) -> DesiredState | None:

@@ -143,9 +143,6 @@ def test_many_switchovers_are_summarized_in_one_line() -> None:
     assert summary.message == "s0-1, s1-1, s2-1, s3-1, s4-1, s5-1: switch over (CLUSTER FAILOVER)"
 
 
-# --- plan_roles ------------------------------------------------------------------------------------------------------
-
-
 def test_plan_roles_does_not_wait_for_former_primary_to_sync() -> None:
     world = formed()
     world.apply(ClusterSwitchover(S01, S00))
@@ -159,8 +156,6 @@ def test_plan_roles_waits_for_shard_without_primary() -> None:
     view = absent(formed().view(), S00)
     assert isinstance(plan_roles(replace(SPEC, primaries={0: 1}), view), Steps)
 
-
-# --- plan_scale_in ---------------------------------------------------------------------------------------------------
 
 TWO_REPLICAS = Spec("t", 3, 2, planned_layout(3), formed=True)
 

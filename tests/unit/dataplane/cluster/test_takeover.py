@@ -25,8 +25,6 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.steps import AssignSlots, ForceFailover, TakeOver
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, UnreachableReason, View
 
-# --- Majority lost ---------------------------------------------------------------------------------------------------
-
 TAKEOVER = replace(SPEC, formed=True, takeover_after_s=30.0)
 
 
@@ -138,9 +136,6 @@ def test_no_takeover_while_any_node_reaches_the_primary() -> None:
     gone = next(node_id for node_id, peer in view.nodes[S20].peers.items() if peer.host.startswith("t-s0-0"))
     view = change_peers(view, gone, [S21], lambda p: replace(p, failed=False, suspect=False, linked=True))
     assert not [step for step in views.actions(TAKEOVER, view) if isinstance(step, TakeOver)]
-
-
-# --- All data lost ---------------------------------------------------------------------------------------------------
 
 
 def test_ephemeral_cluster_is_recreated_after_losing_all_pods() -> None:

@@ -85,8 +85,6 @@ class World:
         """Simulate a new reconcile run that has no memory of earlier observations."""
         self.freshness = NewNodeTracker(0)
 
-    # --- External events ----------------------------------------------------------------------------------------------
-
     def recreate(self, member: Member, version: str = "") -> Node:
         """Replace the node of `member` with an empty one. Keys that only the old node held are lost."""
         self.remove(member)
@@ -154,8 +152,6 @@ class World:
         owners = [node for node in self._alive() if node.member.shard == shard and node.slots]
         return max(owners, key=lambda node: len(node.data)).member
 
-    # --- Observation --------------------------------------------------------------------------------------------------
-
     def view(self, *, for_s: float = 60.0) -> View:
         """Return the observed state. Members without a node have been absent for `for_s` seconds."""
         outcomes: dict[Member, Outcome] = {}
@@ -200,8 +196,6 @@ class World:
         """Return the endpoint of `node`."""
         pod = pod_name(self.spec.instance, node.member)
         return Endpoint(node.member, pod, f"{pod}.headless.test.svc", node.address)
-
-    # --- Steps --------------------------------------------------------------------------------------------------------
 
     def apply(self, step: Action) -> None:  # noqa: C901, PLR0912  (one case per step type)
         """Apply a step as a server would. Raises `Unsafe` if the step is unsafe or a server would reject it."""
@@ -307,8 +301,6 @@ class World:
             _ensure(not awaits_promotion, "a node must not be forgotten while its replica awaits promotion")
         node.known.pop(node_id, None)
         node.banned.add(node_id)
-
-    # --- Background activity of the servers ---------------------------------------------------------------------------
 
     def settle(self) -> None:
         """Run migrations, gossip, elections and replication to completion.
@@ -540,8 +532,6 @@ class World:
             _ensure(node.data <= self._held(without=node), "a full sync would drop the last copy of a key")
             node.data, node.linked = primary.data, True
             node.migrating, node.importing = dict(primary.migrating), dict(primary.importing)
-
-    # --- Invariants ---------------------------------------------------------------------------------------------------
 
     def check(self) -> None:
         """Raise `Unsafe` if a key that must be kept is on no running node."""

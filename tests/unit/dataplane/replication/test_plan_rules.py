@@ -101,9 +101,6 @@ def name(member: Member) -> Address:
     return Address(f"t-{member}.headless.test.svc", PORT)
 
 
-# --- Failover --------------------------------------------------------------------------------------------------------
-
-
 def test_converged_group_needs_no_steps() -> None:
     view = formed().view()
     assert plan(SPEC, view) == Done()
@@ -281,9 +278,6 @@ def test_external_election_disables_promotion_and_switchover() -> None:
     assert Promote(C) in actions(empty.view(), replace(external, formed=False))
 
 
-# --- Multiple primaries ----------------------------------------------------------------------------------------------
-
-
 def promote_manually(world: World, member: Member) -> None:
     """Simulate a manual `REPLICAOF NO ONE` on `member`."""
     server = world.current[member]
@@ -383,9 +377,6 @@ def test_new_primary_is_settled_after_recorded_one_times_out() -> None:
     assert settled_primary(ReplicationState(replace(external, last_primary=1), both)) == B
 
 
-# --- Replicas and members --------------------------------------------------------------------------------------------
-
-
 def test_replicas_are_pointed_at_primary_hostname() -> None:
     view = formed().view()
     for upstream in (name(B), Address("10.0.0.1", PORT), Address("elsewhere.example.com", PORT)):
@@ -435,9 +426,6 @@ def test_cluster_mode_or_duplicate_run_id_blocks() -> None:
     assert "the same run_id" in blocked(change(view, C, run_id=view.nodes[B].run_id)).reason
 
 
-# --- Switchover ------------------------------------------------------------------------------------------------------
-
-
 def test_switchover_targets_requested_primary_by_hostname() -> None:
     spec = replace(SPEC, primary=2)
     assert actions(formed().view(), spec) == (Switchover(A, C, name(C)),)
@@ -485,9 +473,6 @@ def test_running_switchover_is_aborted_only_if_target_is_not_primary() -> None:
     assert "its switchover completes" in waits(unreachable(view, B, for_s=1.0))
     assert actions(unreachable(view, B)) == (AbortSwitchover(A),)
     assert actions(gone(view, B)) == (AbortSwitchover(A),)
-
-
-# --- Replication lineage ---------------------------------------------------------------------------------------------
 
 
 def test_lineage_chains_histories_across_servers() -> None:

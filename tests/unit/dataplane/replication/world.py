@@ -70,8 +70,6 @@ class World:
         for member in self.spec.members:
             self.recreate(member)
 
-    # --- External events ----------------------------------------------------------------------------------------------
-
     def recreate(self, member: Member, role: Role = Role.PRIMARY) -> Server:
         """Replace the server of `member` with an empty one."""
         number = next(self.numbers)
@@ -136,8 +134,6 @@ class World:
         """Return the servers that have the primary role."""
         return [server for server in self.all if server.role is Role.PRIMARY]
 
-    # --- Observation --------------------------------------------------------------------------------------------------
-
     def view(self, *, for_s: float = 60.0) -> ReplicationView:
         """Return the observed state. Missing members have been missing for `for_s` seconds."""
         return ReplicationView(self.spec.instance, {m: self._observe(m, for_s) for m in self.spec.all_members})
@@ -182,8 +178,6 @@ class World:
 
     def _upstream(self, server: Server) -> Address:
         return self.address(server.upstream) if server.upstream is not None else Address("nobody.invalid", PORT)
-
-    # --- Steps --------------------------------------------------------------------------------------------------------
 
     def apply(self, step: Action) -> None:
         """Apply a step as a server would. Raises `Unsafe` if it violates an invariant."""

@@ -29,9 +29,6 @@ from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.reconcile.steps import Action, MigrateKeys, MigrateSlots, Wait
 from valkeyctl.dataplane.view import View
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The estimate. Pure.
-
 MAXMEMORY, MAXMEMORY_POLICY = "maxmemory", "maxmemory-policy"
 OVERFULL_RATIO = 1.03
 """The multiple of `maxmemory` above which an estimate certainly does not fit."""
@@ -172,12 +169,6 @@ def describe_overfull(shards: Sequence[OverfullShard]) -> str:
     return ", ".join(lines) + (f", and {len(shards) - _MAX_SHOWN} more" if len(shards) > _MAX_SHOWN else "")
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The check against the live cluster, before the first slot is migrated.
-#
-# It passes once per `pulumi up` and is not repeated during the migration, because a half-finished rebalance is worse
-# than a full shard. Migrations that have already started always continue.
-
 SETTINGS_TIMEOUT_S = 20.0
 """How long to wait for the servers to get the desired `maxmemory`. Agents apply it within a second or two."""
 COUNT_TIMEOUT_S = 4.0
@@ -187,6 +178,9 @@ COUNT_TIMEOUT_S = 4.0
 @dataclass
 class CapacityCheck:
     """The state of the capacity check during one `pulumi up`.
+
+    It passes once per `pulumi up` and is not repeated during the migration, because a half-finished rebalance is worse
+    than a full shard. Migrations that have already started always continue.
 
     Attributes:
         settings: The desired settings that are applied to running servers.

@@ -46,9 +46,6 @@ from valkeyctl.dataplane.reconcile.steps import Action, MigrateKeys, MigrateSlot
 from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.view import NodeView, View
 
-# ----------------------------------------------------------------------------------------------------------------------
-# What a transfer needs, and what a server has. Pure.
-
 SOURCE_COPIES = 2
 """The copies of a key that `MIGRATE` makes on the source: the serialized value, and the command that contains it."""
 TARGET_COPIES = 2
@@ -236,9 +233,6 @@ def refusal_of(key: LargeKey, needs: Sequence[Need], leaving: Iterable[Member] =
 def _describe(key: LargeKey) -> str:
     return f"slot {key.slot} has a key of {format_bytes(key.size)}"
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The check of each plan.
 
 REFUSAL_GRACE_S = 12.0
 """How long a refusal may be transient. The allocator returns the buffers of the previous key after up to 10 s."""

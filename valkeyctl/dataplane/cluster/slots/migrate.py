@@ -1,4 +1,16 @@
-"""Slot migration by `CLUSTER MIGRATESLOTS` or `MIGRATE`, and estimates of its size."""
+"""Slot migration by `CLUSTER MIGRATESLOTS` or `MIGRATE`, and estimates of its size.
+
+A key-by-key migration has three phases. Each runs on all members in parallel and may be interrupted at any point:
+
+1. The target sets the slots to IMPORTING, then the source sets them to MIGRATING. From then on, the source redirects
+   requests for keys that it does not have to the target. A new slot of which the target already holds keys is not
+   opened.
+2. The source sends its keys with MIGRATE, which deletes a key only after the target has it. REPLACE is needed because
+   an interrupted attempt may have left a copy on the target. It is safe because the source serves a key for as long
+   as it has it, so its copy is never the older one.
+3. Slots that are empty on the source are assigned with SETSLOT NODE: first on the target, whose new epoch overrides
+   the source's claim, then on the source. The target announces the change to the other nodes.
+"""
 
 from __future__ import annotations
 
@@ -17,20 +29,6 @@ from valkeyctl.dataplane.connection.pool import ConnectionPool, fan_out
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 from valkeyctl.dataplane.reconcile.steps import MigrateKeys, MigrateSlots
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Execution of slot migrations, either atomic or key by key.
-#
-# A key-by-key migration has three phases. Each runs on all members in parallel and may be interrupted at any point:
-#
-# 1. The target sets the slots to IMPORTING, then the source sets them to MIGRATING. From then on, the source redirects
-#    requests for keys that it does not have to the target. A new slot of which the target already holds keys is not
-#    opened.
-# 2. The source sends its keys with MIGRATE, which deletes a key only after the target has it. REPLACE is needed because
-#    an interrupted attempt may have left a copy on the target. It is safe because the source serves a key for as long
-#    as it has it, so its copy is never the older one.
-# 3. Slots that are empty on the source are assigned with SETSLOT NODE: first on the target, whose new epoch overrides
-#    the source's claim, then on the source. The target announces the change to the other nodes.
 
 Move = MigrateSlots | MigrateKeys
 AnyMove = TypeVar("AnyMove", bound="MigrateSlots | MigrateKeys")
@@ -357,12 +355,6 @@ class _Sender:
         return replies
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Size estimates for the slots to migrate.
-#
-# A server counts keys per slot but reports memory only in total, so the estimate uses its average key size.
-
-
 def outgoing_slots(state: ClusterState) -> Mapping[Member, SlotSet]:
     """Return the slots that each reachable primary must still migrate to other shards."""
     outgoing = {member: owned - state.target[member.shard] for member, owned in state.owned.items()}
@@ -375,6 +367,8 @@ def measure_slots(
     """Measure the slots in `outgoing`, with one pipeline per member, in parallel. Read-only.
 
     Does not raise: the slots of a member that times out or rejects the commands are reported as unknown.
+
+    A server counts keys per slot but reports memory only in total, so the estimate uses its average key size.
     """
     keys: dict[int, int] = {}
     sizes: dict[int, float] = {}
@@ -402,12 +396,9 @@ def measure_slots(
     return SlotSizes(keys, sizes, union(outgoing.values()) - SlotSet.of(sizes))
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The search for large keys. It runs on the source as a read-only script, because a round trip through Python for each
-# key would take longer than the migration.
-
 _SCANS_PER_PIPELINE = 16
 _SLOTS_PER_SCAN = 64
+# A script, because a round trip through Python for each key would take longer than the migration.
 # In a cluster, SCAN visits the slots in order, and the low 14 bits of its cursor are the slot.
 _SCAN_SLOTS = (
     _MEASURE_KEY
