@@ -7,8 +7,9 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Done
-from valkeyctl.dataplane.sentinel import plan as sentinel_plan
 from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView
+from valkeyctl.dataplane.sentinel.plan import plan
+from valkeyctl.dataplane.sentinel.stale_entries import stale_entries
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.view import (
     Absent,
@@ -44,7 +45,7 @@ def report_sentinels(spec: SentinelSpec, view: SentinelsView) -> SentinelReport:
     """Derive readiness, the primary and the conditions from an observation. Pure."""
     state = SentinelState(spec, view)
     return SentinelReport(
-        ready=isinstance(sentinel_plan.plan(spec, view), Done),
+        ready=isinstance(plan(spec, view), Done),
         primary=state.primary.member if state.primary else None,
         conditions=(_sentinels_present(state), _sentinels_agree(state), _quorum(state)),
     )
@@ -88,7 +89,7 @@ def _sentinels_agree(state: SentinelState) -> Condition:
             [
                 f"{m} has stale entries: {', '.join(s)}"
                 for m in state.agreeing
-                if (s := sentinel_plan.stale_entries(state, state.sentinels[m]))
+                if (s := stale_entries(state, state.sentinels[m]))
             ],
         ),
         (
