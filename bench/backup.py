@@ -18,7 +18,7 @@ from bench.record import argument_parser, core_ms, print_sample, save
 from bench.table import Row, report
 from tests.dataplane.servers import NEWEST, PORT, VERSIONS, Server
 from tests.integration.restore.harness import PASSWORD, JobPod, info, running, scratch_server, source, store_backup
-from valkeyctl.agent.server.client import encode
+from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.info import key_count
 
 TARGET_RATIO = 2.0

@@ -14,8 +14,8 @@ from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Self
 
-from valkeyctl.agent.server.client import encode
 from valkeyctl.backup.report import PermanentError
+from valkeyctl.dataplane.connection.wire import encode, open_tcp
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import one_line
@@ -84,9 +84,6 @@ class Connection:
         cls, name: str, address: str, port: int, *, tls: ssl.SSLContext | None, server_name: str, remedy: str
     ) -> Self:
         """Connect over TCP. With `tls`, raises PermanentError unless the certificate is valid for `server_name`."""
-        # The Pulumi program imports this module through `scratch`, and must not load valkey-py.
-        from valkeyctl.dataplane.connection.client import open_tcp  # noqa: PLC0415
-
         try:
             connected = open_tcp(address, port, CONNECT_TIMEOUT_S)
             if tls is not None:

@@ -13,9 +13,9 @@ from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from valkeyctl.agent.server.client import encode
 from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
 from valkeyctl.backup.report import PROGRESS_INTERVAL_S, PermanentError, Reporter, Throttle
+from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 DIRECTORY = "/scratch"

@@ -13,8 +13,8 @@ from io import BufferedReader
 
 from valkey.exceptions import ResponseError
 
-from valkeyctl.agent.server.client import encode
-from valkeyctl.dataplane.connection.client import Command, Credentials, open_tcp, translate_reply, translating_errors
+from valkeyctl.dataplane.connection.client import Command, Credentials, translate_reply, translating_errors
+from valkeyctl.dataplane.connection.wire import encode, open_tcp
 from valkeyctl.dataplane.errors import ConnectFailedError, InvalidReplyError
 from valkeyctl.dataplane.model import Endpoint, describe_endpoint
 

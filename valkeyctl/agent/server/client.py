@@ -1,6 +1,6 @@
 """The agent's connections to Valkey servers and Sentinels.
 
-`ServerConnection` is for what `dataplane.client.Client` cannot do. It reaches the local server over its Unix socket,
+`ServerConnection` is for what the data plane's `Client` cannot do. It reaches the local server over its Unix socket,
 exposes the file descriptor for `select`, returns error replies verbatim, and stays open while the server replies
 LOADING. It does not use valkey-py, whose import would be 30% of the CPU time for which the server's start waits.
 
@@ -19,6 +19,7 @@ from dataclasses import dataclass
 from typing import BinaryIO
 
 from valkeyctl.dataplane.auth.acl import NO_EVICT, OPERATOR
+from valkeyctl.dataplane.connection.wire import encode, open_tcp
 from valkeyctl.dataplane.info import parse_info
 
 Command = Sequence[str | int | bytes]
@@ -45,12 +46,6 @@ Reply = bytes | int | None | RawErrorReply | list["Reply"]
 
 class MalformedReplyError(Exception):
     """A reply that is not valid RESP, or that has an unexpected type."""
-
-
-def encode(command: Command) -> bytes:
-    """Return a command as a RESP array of strings."""
-    words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
-    return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
 
 
 def _read_reply(reader: BinaryIO) -> Reply:
@@ -88,7 +83,7 @@ class ServerConnection:
         `timeout_s` limits connecting, and each read and write. Raises ConnectionRefusedError if no server listens,
         TimeoutError if the server does not accept the connection in time, and other kinds of OSError.
         """
-        plain = _open_unix(address, timeout_s) if address.startswith("/") else _open_tcp(address, port, timeout_s)
+        plain = _open_unix(address, timeout_s) if address.startswith("/") else open_tcp(address, port, timeout_s)
         try:
             sock = plain if tls is None else tls(plain)
         except BaseException:
@@ -221,12 +216,6 @@ def string_reply(reply: Reply) -> bytes:
 def info_fields(reply: Reply) -> dict[str, str]:
     """Return the fields of a reply to `INFO`. Raises MalformedReplyError if the reply is not a string."""
     return parse_info(string_reply(reply))
-
-
-def _open_tcp(address: str, port: int, timeout_s: float) -> socket.socket:
-    sock = socket.create_connection((address, port), timeout_s)
-    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return sock
 
 
 def _open_unix(path: str, timeout_s: float) -> socket.socket:

@@ -6,8 +6,8 @@ import time
 from collections.abc import Iterator
 from enum import Enum
 
-from valkeyctl.agent.server.client import encode
 from valkeyctl.backup.connection import Connection
+from valkeyctl.dataplane.connection.wire import encode
 
 Entry = tuple[bytes, int, bytes]
 """A key, its expiration time (Unix time in milliseconds, or 0 for none), and its `DUMP` payload."""

@@ -18,6 +18,7 @@ from valkey.connection import Connection, ConnectionPool
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.auth.acl import NO_EVICT, OPERATOR
 from valkeyctl.dataplane.connection.tls import Certificates, client_context
+from valkeyctl.dataplane.connection.wire import open_tcp
 from valkeyctl.dataplane.errors import ConnectFailedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, describe_endpoint, one_line
 
@@ -216,13 +217,6 @@ def client_over(
         connection.connect()
     client.connection = connection
     return client
-
-
-def open_tcp(address: str, port: int, timeout_s: float) -> socket.socket:
-    """Open a TCP connection with Nagle's algorithm disabled. Raises OSError."""
-    opened = socket.create_connection((address, port), timeout=timeout_s)
-    opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    return opened
 
 
 @dataclass(frozen=True)

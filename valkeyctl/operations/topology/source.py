@@ -15,7 +15,7 @@ from functools import partial
 
 from valkeyctl.agent.env import AGENT_PORT
 from valkeyctl.agent.source.report import PATH, SourceReport
-from valkeyctl.dataplane.connection.client import open_tcp
+from valkeyctl.dataplane.connection.wire import open_tcp
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize, pod_name
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
