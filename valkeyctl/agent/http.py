@@ -1,4 +1,4 @@
-"""The agent's HTTP client and server, for kubelet probes and the peer API."""
+"""The agent's HTTP client and server, for kubelet probes and the peer API. No request changes the instance."""
 
 from __future__ import annotations
 
@@ -11,14 +11,11 @@ from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 from email.message import Message
-from http.client import HTTPConnection, HTTPException
-from http.server import BaseHTTPRequestHandler
+from http import HTTPStatus
+from http.client import HTTPConnection, HTTPException, parse_headers
 from typing import Any, TypeVar, cast
 
 from valkeyctl.agent.log import Log
-
-# ----------------------------------------------------------------------------------------------------------------------
-# HTTP between agents: the request and response types, the limits on time and size, and the client.
 
 MAX_MESSAGE_BYTES = 1 << 20
 """The limit for a message including its headers. The status of a member of the largest cluster has about 30 KiB."""
@@ -48,8 +45,8 @@ class Response:
 class LimitedSocket(socket.socket):
     """A socket with one deadline for all operations, and a limit of MAX_MESSAGE_BYTES on what it receives.
 
-    `http.server` and `http.client` apply a timeout to each read, so a peer that sends a byte now and then could keep a
-    connection open indefinitely. Both read through `recv_into` and write through `sendall`.
+    A socket's timeout applies to each read, so a peer that sends a byte now and then could keep a connection open
+    indefinitely. `socketserver` and `http.client` read through `recv_into` and write through `sendall`.
     """
 
     deadline = 0.0
@@ -82,7 +79,7 @@ class LimitedSocket(socket.socket):
         self.settimeout(remaining_s)
 
 
-def lower_case_headers(headers: Message) -> dict[str, str]:
+def _lower_case_headers(headers: Message) -> dict[str, str]:
     """Return received headers by their names in lower case."""
     return {name.lower(): value.strip() for name, value in headers.items()}
 
@@ -112,13 +109,10 @@ def _send(address: tuple[str, int], request: Request, deadline: float) -> Respon
                 # `read` allocates the announced length before it receives anything.
                 if response.length is None or response.length > MAX_MESSAGE_BYTES:
                     return None
-                return Response(response.status, response.read(), lower_case_headers(response.headers))
+                return Response(response.status, response.read(), _lower_case_headers(response.headers))
     except (OSError, HTTPException):
         return None
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The agent's HTTP server, for the kubelet's probes and the peer API. No request changes the instance.
 
 TIMEOUT_S = 2.0
 """Seconds that a client has to send its whole request, and again to receive the whole response."""
@@ -146,7 +140,7 @@ def probe(check: Check) -> Route:
 class AgentHttpServer(socketserver.ThreadingTCPServer):
     """A server that handles one request per connection, each in its own thread.
 
-    Not an `http.server.HTTPServer`, which looks up its own address in DNS and would delay the start if DNS is down.
+    It does not use `http.server`, which is slow to import and looks up its own address in DNS. Both delay the start.
     """
 
     allow_reuse_address = True
@@ -197,43 +191,40 @@ class AgentHttpServer(socketserver.ThreadingTCPServer):
             return Response(500, b"internal error; see the agent's log\n")
 
 
-class _Handler(BaseHTTPRequestHandler):
-    protocol_version = "HTTP/1.1"
-    default_request_version = "HTTP/1.1"  # With the default, HTTP/0.9, a malformed request gets no status line.
+class _Handler(socketserver.StreamRequestHandler):
     disable_nagle_algorithm = True
 
     def handle(self) -> None:
         """Handle a single request. A client that disconnects or exceeds a limit is dropped without a response."""
         with contextlib.suppress(OSError):
-            self.handle_one_request()
+            try:
+                request = self._read()
+            except HTTPException as error:
+                self._write(Response(400, f"{error}\n".encode()))
+            else:
+                self._write(cast("AgentHttpServer", self.server).dispatch(request), with_body=request.method != "HEAD")
 
-    def log_message(self, format: str, *args: Any) -> None:  # noqa: A002
-        """Write no access log."""
-
-    def _respond(self) -> None:
-        response = self._read_and_dispatch()
-        # A route may take longer than the deadline of the request, so the response has its own.
-        cast("LimitedSocket", self.connection).deadline = time.monotonic() + TIMEOUT_S
-        self.send_response_only(response.status)
-        headers = {**response.headers, "Content-Length": str(len(response.body)), "Connection": "close"}
-        for name, value in headers.items():
-            self.send_header(name, value)
-        self.end_headers()
-        if self.command != "HEAD":
-            self.wfile.write(response.body)
-
-    do_GET = do_HEAD = do_POST = _respond  # noqa: N815
-
-    def _read_and_dispatch(self) -> Response:
-        headers = lower_case_headers(self.headers)
+    def _read(self) -> Request:
+        """Read the request (RFC 9112). Raises HTTPException if it is malformed."""
+        match self.rfile.readline().decode("latin-1").split(maxsplit=3):
+            case ["GET" | "HEAD" | "POST" as method, target, "HTTP/1.0" | "HTTP/1.1"]:
+                headers = _lower_case_headers(parse_headers(self.rfile))
+            case _:
+                raise HTTPException("expected a GET, HEAD or POST request")
         length = headers.get("content-length", "0")
         if "transfer-encoding" in headers:
-            return Response(400, b"Transfer-Encoding is not supported\n")
+            raise HTTPException("Transfer-Encoding is not supported")
         if not length.isdecimal() or len(length) > 9 or int(length) > MAX_MESSAGE_BYTES:
-            return Response(400, b"Content-Length is invalid or too large\n")
+            raise HTTPException("Content-Length is invalid or too large")
         body = self.rfile.read(int(length))
         if len(body) < int(length):
-            return Response(400, b"the body is shorter than Content-Length\n")
-        return cast("AgentHttpServer", self.server).dispatch(
-            Request(self.command, self.path.partition("?")[0], headers, body)
-        )
+            raise HTTPException("the body is shorter than Content-Length")
+        return Request(method, target.partition("?")[0], headers, body)
+
+    def _write(self, response: Response, *, with_body: bool = True) -> None:
+        # A route may take longer than the deadline of the request, so the response has its own.
+        cast("LimitedSocket", self.connection).deadline = time.monotonic() + TIMEOUT_S
+        headers = {**response.headers, "Content-Length": len(response.body), "Connection": "close"}
+        head = f"HTTP/1.1 {response.status} {HTTPStatus(response.status).phrase}\r\n"
+        head += "".join(f"{name}: {value}\r\n" for name, value in headers.items())
+        self.wfile.write(f"{head}\r\n".encode("latin-1") + (response.body if with_body else b""))

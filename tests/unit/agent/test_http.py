@@ -59,7 +59,8 @@ class Server:
 
 
 @pytest.fixture
-def server() -> Iterator[Server]:
+def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    monkeypatch.setattr(http, "_POLL_S", 0.02)
     running = Server()
     yield running
     running.stopping.set()
@@ -127,6 +128,8 @@ def test_a_route_that_raises_is_logged_and_the_server_continues(server: Server) 
     "data",
     [
         b"hello\r\n\r\n",
+        b"DELETE /ready HTTP/1.1\r\n\r\n",
+        pytest.param(b"GET /ready HTTP/1.1\r\n" + b"X: x\r\n" * 101 + b"\r\n", id="too many headers"),
         b"GET /ready HTTP/1.1\r\nContent-Length: -1\r\n\r\n",
         b"GET /ready HTTP/1.1\r\nContent-Length: 1e3\r\n\r\n",
         b"GET /ready HTTP/1.1\r\nContent-Length: \xb2\r\n\r\n",
