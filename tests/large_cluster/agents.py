@@ -17,7 +17,7 @@ from tests.unit.agent.fakes import FakeMonitor, FakeReporter
 from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
 from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.metrics.gauges import AgentCollector
+from valkeyctl.agent.metrics.collector import AgentCollector
 from valkeyctl.agent.reconcile.health import check_cluster
 from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.runtime import Runtime

@@ -14,7 +14,7 @@ from tests.large_cluster import agents, planning
 from tests.large_cluster.instance import REPLICAS, Instance, simulated_instance
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, formed
 from tests.unit.kube.pod_builders import PODS
-from valkeyctl.agent.metrics.gauges import STATUS_SHARDS
+from valkeyctl.agent.metrics.collector import STATUS_SHARDS
 from valkeyctl.agent.reconcile.health import check_cluster
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.reconcile import steps

@@ -26,7 +26,7 @@ from valkeyctl.agent.threads import Beat, ShutdownSignal, Threads
 from valkeyctl.agent.topology.create import create_topology
 
 if TYPE_CHECKING:
-    from valkeyctl.agent.metrics.gauges import AgentCollector
+    from valkeyctl.agent.metrics.collector import AgentCollector
 
 LONG_HOLD_S = 1.0
 """Seconds after which a held start loads the Kubernetes client, because the gate may need new peer addresses."""
@@ -122,7 +122,7 @@ class Agent:
         status = StatusWatch(self._environment, self._local.api, self._log)
 
         def gauges() -> AgentCollector:
-            from valkeyctl.agent.metrics.gauges import AgentCollector  # noqa: PLC0415 - slow import
+            from valkeyctl.agent.metrics.collector import AgentCollector  # noqa: PLC0415 - slow import
 
             return AgentCollector(
                 self._environment,

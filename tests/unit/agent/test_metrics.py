@@ -12,7 +12,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import pytest
-from prometheus_client import REGISTRY, generate_latest
+from prometheus_client import generate_latest
 
 from tests.certificates import Authority
 from tests.metrics import Scrape
@@ -21,8 +21,9 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.http import AgentHttpServer, Request, Response
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics import exporter
+from valkeyctl.agent.metrics.collector import AgentCollector
+from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.metrics.endpoint import metrics_server
-from valkeyctl.agent.metrics.gauges import AgentCollector
 from valkeyctl.agent.metrics.promotions import PromotionCounter, Silence, bus_silence_s, link_silence_s
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.model import Member
@@ -137,7 +138,7 @@ def promotions(silence_s: Silence, *polls: ServerState) -> tuple[float, ...]:
     names = ("failovers_total", "switchovers_total", "failover_duration_seconds_sum")
 
     def read() -> list[float]:
-        return [REGISTRY.get_sample_value(f"valkey_agent_{name}") or 0 for name in names]
+        return [gauges().value(f"valkey_agent_{name}") for name in names]
 
     before, counter = read(), PromotionCounter(silence_s)
     for state in polls:
@@ -167,6 +168,13 @@ def test_cluster_failover_lasts_from_the_first_unanswered_ping() -> None:
     failovers, switchovers, seconds = promotions(bus_silence_s, silent, primary(101))
     assert (failovers, switchovers) == (1, 0)
     assert 61 <= seconds < 120
+
+
+def test_failover_durations_fill_cumulative_buckets(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(counters, "failover_durations_s", (1.0, 7.0, 500.0))
+    scraped, name = gauges(), "valkey_agent_failover_duration_seconds"
+    assert [scraped.value(f"{name}_bucket", le=bound) for bound in ("0.5", "1.0", "10.0", "+Inf")] == [0, 1, 2, 3]
+    assert scraped.value(f"{name}_count") == 3
 
 
 def test_occupied_metrics_port_does_not_stop_the_agent() -> None:

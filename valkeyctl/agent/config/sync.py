@@ -32,7 +32,7 @@ from valkeyctl.agent.config.live import (
 from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
 from valkeyctl.agent.config.user_sync import UserSync
 from valkeyctl.agent.events import PodEvents
-from valkeyctl.agent.metrics import counters
+from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
@@ -352,7 +352,7 @@ class ConfigSync:
 
     def _report_drift(self, restored: Collection[str]) -> None:
         if restored:
-            counters.DRIFT_REVERTED.labels(counters.Drift.CONFIG).inc()
+            counters.drift_reverted["config"] += 1
             self._events.warn(DRIFT_REASON, f"reverted a manual change: {', '.join(restored)}")
 
 

@@ -16,7 +16,7 @@ from valkeyctl.agent.config.render import RenderError
 from valkeyctl.agent.config.users import SOURCE, AppliedUsers, parse_users
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.metrics import counters
+from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, string_reply
 from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.auth.users import UserSpec, dry_run_commands, password_hashes
@@ -208,7 +208,7 @@ class UserSync:
         if planned:
             self._log.info(SOURCE, f"applied the ACL: {_describe(planned, before, after)}")
         if drifted := changed - planned:
-            counters.DRIFT_REVERTED.labels(counters.Drift.ACL).inc()
+            counters.drift_reverted["acl"] += 1
             self._warn(DRIFT_REASON, f"reverted a manual change to the ACL: {_describe(drifted, before, after)}")
 
 

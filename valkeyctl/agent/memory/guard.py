@@ -19,7 +19,7 @@ from valkeyctl.agent.log import Log
 from valkeyctl.agent.memory.container import ServerContainer, Usage
 from valkeyctl.agent.memory.fragmentation import FragmentationCap
 from valkeyctl.agent.memory.pause import WritePause
-from valkeyctl.agent.metrics import counters
+from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, info_fields, string_reply
 from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget, buffer_limits
@@ -100,8 +100,8 @@ class MemoryGuard:
             usage, interval_s = self._container.usage(), IDLE_INTERVAL_S
             if usage is None:
                 continue
-            counters.MEMORY_USAGE.set(usage.used)
-            counters.MEMORY_LIMIT.set(usage.limit)
+            counters.memory_usage_bytes = usage.used
+            counters.memory_limit_bytes = usage.limit
             try:
                 interval_s = self._check(usage)
             except (OSError, MalformedReplyError) as error:
@@ -168,7 +168,7 @@ class MemoryGuard:
             self._gave_up = not usage.child
             self._max_stall_s, self._backoff_until = 2 * self._max_stall_s, now + BACKOFF_RESET_S
             self._release()
-        counters.WRITE_THROTTLE.inc(now - self._paused_at)
+        counters.write_throttle_s += now - self._paused_at
         self._paused_at = now
 
     def _release(self) -> None:
@@ -183,7 +183,7 @@ class MemoryGuard:
         """Report a newly ended child. The server, a replica or the backup Job then starts another attempt."""
         if pid not in (0, self._ended_child):
             self._last_child, self._retrying = pid, True
-            counters.CHILDREN_ENDED.inc()
+            counters.children_ended += 1
             self._warn(CHILD_ENDED_REASON, f"ended the server's child process: {cause}")
         self._ended_child = pid
 

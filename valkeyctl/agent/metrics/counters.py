@@ -1,47 +1,28 @@
-"""The counters that the agent's parts increment. They are in the default registry, and restart from 0 with the process.
+"""The values that the agent's parts record for the metrics. They restart from 0 with the process.
 
-Every labeled series is created in advance, because `increase()` misses the first increment of a new series.
+They are plain numbers that `collector` exports, so that only a scrape imports prometheus_client.
 """
 
-from __future__ import annotations
 
-from enum import StrEnum
+class Counters:
+    """The recorded values. Each has one writing thread, so there is no lock.
 
-from prometheus_client import Counter, Gauge, Histogram, disable_created_metrics
+    The maps are keyed by label value. Their keys are added in advance, because `increase()` misses the first increment
+    of a new series.
+    """
 
-disable_created_metrics()
+    def __init__(self) -> None:
+        self.drift_reverted = {"config": 0, "acl": 0}
+        self.reconciles: dict[str, int] = {}
+        self.reconcile_errors = 0
+        self.failover_durations_s: tuple[float, ...] = ()
+        self.switchovers = 0
+        self.lease_renewals = 0
+        self.lease_renewal_errors = 0
+        self.write_throttle_s = 0.0
+        self.children_ended = 0
+        self.memory_usage_bytes = 0
+        self.memory_limit_bytes = 0
 
 
-class Drift(StrEnum):
-    """The kinds of manual changes that the agent reverts."""
-
-    CONFIG = "config"
-    ACL = "acl"
-
-
-DRIFT_REVERTED = Counter(
-    "valkey_agent_drift_reverted_total", "Manual changes to the local server that the agent reverted.", ["kind"]
-)
-for _kind in Drift:
-    DRIFT_REVERTED.labels(_kind)
-
-RECONCILES = Counter("valkey_agent_reconciles_total", "Reconciles that this agent attempted.", ["outcome"])
-RECONCILE_ERRORS = Counter(
-    "valkey_agent_reconcile_errors_total", "Reconciles in which this agent could not repair the instance."
-)
-
-FAILOVERS = Counter("valkey_agent_failovers_total", "Promotions of the local server after its primary failed.")
-SWITCHOVERS = Counter("valkey_agent_switchovers_total", "Promotions of the local server while its primary was running.")
-FAILOVER_DURATION = Histogram(
-    "valkey_agent_failover_duration_seconds",
-    "Time from the last contact with the failed primary to the promotion of the local server.",
-    buckets=(0.5, 1, 2.5, 5, 10, 15, 30, 60, 120),
-)
-
-LEASE_RENEWALS = Counter("valkey_agent_lease_renewals_total", "Attempts to renew the primary Lease.")
-LEASE_RENEWAL_ERRORS = Counter("valkey_agent_lease_renewal_errors_total", "Failed attempts to renew the primary Lease.")
-
-WRITE_THROTTLE = Counter("valkey_agent_write_throttle_seconds_total", "Time for which the memory guard delayed writes.")
-CHILDREN_ENDED = Counter("valkey_agent_children_ended_total", "Child processes that the memory guard ended.")
-MEMORY_USAGE = Gauge("valkey_agent_memory_usage_bytes", "Memory of the server container, without clean page cache.")
-MEMORY_LIMIT = Gauge("valkey_agent_memory_limit_bytes", "Memory limit of the server container; 0 if it has none.")
+counters = Counters()

@@ -28,13 +28,10 @@ PATH = "/metrics"
 
 
 def metrics_server(environment: Environment, gauges: Callable[[], Collector], log: Log) -> AgentHttpServer | None:
-    """Return a server for the counters and `gauges`, or None if the port is taken, which must not stop the agent."""
+    """Return a server for the metrics, or None if the port is taken, which must not stop the agent."""
 
     def scrape(request: Request) -> Response:
         from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, REGISTRY, generate_latest  # noqa: PLC0415
-
-        # Registers the counters, if nothing has incremented one yet.
-        import valkeyctl.agent.metrics.counters  # noqa: F401, PLC0415 # pyright: ignore[reportUnusedImport]
 
         if request.method not in ("GET", "HEAD"):
             return Response(405, b"method not allowed: use GET\n", {"Allow": "GET"})

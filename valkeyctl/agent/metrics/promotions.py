@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
+from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.status.member import PING_S
 
@@ -73,10 +74,7 @@ class PromotionCounter:
         self._contact_at = state.at - silence_s
 
     def _count(self, since_contact_s: float) -> None:
-        from valkeyctl.agent.metrics import counters  # noqa: PLC0415 - slow import
-
         if self._primary_failed:
-            counters.FAILOVERS.inc()
-            counters.FAILOVER_DURATION.observe(since_contact_s)
+            counters.failover_durations_s += (since_contact_s,)
         else:
-            counters.SWITCHOVERS.inc()
+            counters.switchovers += 1

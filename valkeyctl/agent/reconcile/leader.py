@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from valkeyctl.agent.metrics import counters
+from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.reconcile.health import HealthDebouncer, HealthResult
 from valkeyctl.agent.reconcile.lock import SOURCE, Outcome, ReconcileHooks, ReconcileLock, ReconcileResult
 from valkeyctl.agent.reconcile.role_labels import ClusterRoleLabel
@@ -27,14 +27,13 @@ LOOKUP_MIN_BACKOFF_S, LOOKUP_MAX_BACKOFF_S = 1.0, 30.0
 """The bounds, in seconds, of the backoff between address lookups for peers that do not respond."""
 
 
-for _outcome in Outcome:
-    counters.RECONCILES.labels(_outcome.name.lower())
+counters.reconciles = {outcome.name.lower(): 0 for outcome in Outcome}
 
 
 def _count(outcome: Outcome) -> None:
-    counters.RECONCILES.labels(outcome.name.lower()).inc()
+    counters.reconciles[outcome.name.lower()] += 1
     if outcome in (Outcome.FAILED, Outcome.OUTDATED):
-        counters.RECONCILE_ERRORS.inc()
+        counters.reconcile_errors += 1
 
 
 class Leader:

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 from valkeyctl.agent.failover.lease.fencing import Clock
 from valkeyctl.agent.failover.lease.state import ObservedLease, Timing
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.kube.labels import primary_lease_name
 from valkeyctl.kube.leases.primary import (
     HolderIdentity,
@@ -205,22 +206,21 @@ class LeaseClient:
         self.changed.set()
 
     def _write(self, write: LeaseWrite) -> None:
-        from valkeyctl.agent.metrics import counters  # noqa: PLC0415
         from valkeyctl.kube.api.errors import ApiConflictError, ApiInvalidError, KubeError  # noqa: PLC0415
 
         api = self._connected()
         if api is None:
             return
         sent_at = self.tried_at = self._now()
-        counters.LEASE_RENEWALS.inc(write.is_renewal)
+        counters.lease_renewals += write.is_renewal
         try:
             obj = api.replace(self._path, write.body)
         except (ApiConflictError, ApiInvalidError):
             # The Lease was modified, deleted or recreated since it was read.
-            counters.LEASE_RENEWAL_ERRORS.inc(write.is_renewal)
+            counters.lease_renewal_errors += write.is_renewal
             self._poll()
         except KubeError as error:
-            counters.LEASE_RENEWAL_ERRORS.inc(write.is_renewal)
+            counters.lease_renewal_errors += write.is_renewal
             self._failed(error)
         else:
             self.update_cache(obj)

@@ -1,21 +1,25 @@
-"""The gauges that are computed at each scrape: from the local member, the certificates and the instance's status."""
+"""The metrics of a scrape: from the counters, the local member, the certificates and the instance's status."""
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
-from prometheus_client.metrics_core import GaugeMetricFamily
+from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
+from prometheus_client.utils import floatToGoString
 
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.server.state import ServerState, is_unattached_primary
 from valkeyctl.dataplane.view import Phase, Role, Status
 
 if TYPE_CHECKING:
     from valkeyctl.kube.records.status import InstanceStatus
 
+FAILOVER_BUCKETS_S = (0.5, 1, 2.5, 5, 10, 15, 30, 60, 120, math.inf)
 STATUS_SHARDS = 8
 """The number of shards whose agents report the instance's status.
 
@@ -24,7 +28,7 @@ The status grows with the number of shards, so sending each change to every agen
 
 
 class AgentCollector(Collector):
-    """The collector of all gauges. It sends no request to the server, so a hung server cannot delay a scrape."""
+    """The collector of all metrics. It sends no request to the server, so a hung server cannot delay a scrape."""
 
     def __init__(
         self,
@@ -37,8 +41,9 @@ class AgentCollector(Collector):
         """Store the sources: the latest poll, `StartupGate.held_since`, and the instance's status if it is known."""
         self._environment, self._server, self._held_since, self._status = environment, server, held_since, status
 
-    def collect(self) -> Iterator[GaugeMetricFamily]:
+    def collect(self) -> Iterator[Metric]:
         """Yield the current values."""
+        yield from _recorded_metrics()
         yield from self._member_gauges()
         yield from self._certificate_gauges()
         if self._environment.member.shard < STATUS_SHARDS and (status := self._status()) is not None:
@@ -83,6 +88,40 @@ class AgentCollector(Collector):
         prefix = "valkey_agent_certificate"
         yield _gauge(f"{prefix}_not_before_timestamp_seconds", "Start of a mounted file's validity.", ["file"], starts)
         yield _gauge(f"{prefix}_expiration_timestamp_seconds", "End of a mounted file's validity.", ["file"], ends)
+
+
+def _recorded_metrics() -> Iterator[Metric]:
+    """Yield the values in `counters`."""
+    failovers_s = counters.failover_durations_s
+    for name, description, total in (
+        ("reconcile_errors", "Reconciles that could not repair the instance.", counters.reconcile_errors),
+        ("failovers", "Promotions of the local server after its primary failed.", len(failovers_s)),
+        ("switchovers", "Promotions of the local server while its primary was running.", counters.switchovers),
+        ("lease_renewals", "Attempts to renew the primary Lease.", counters.lease_renewals),
+        ("lease_renewal_errors", "Failed attempts to renew the primary Lease.", counters.lease_renewal_errors),
+        ("write_throttle_seconds", "Time for which the memory guard delayed writes.", counters.write_throttle_s),
+        ("children_ended", "Child processes that the memory guard ended.", counters.children_ended),
+    ):
+        yield CounterMetricFamily(f"valkey_agent_{name}_total", description, total)
+    for name, description, label, totals in (
+        ("drift_reverted", "Manual changes to the server that the agent reverted.", "kind", counters.drift_reverted),
+        ("reconciles", "Reconciles that this agent attempted.", "outcome", counters.reconciles),
+    ):
+        family = CounterMetricFamily(f"valkey_agent_{name}_total", description, labels=[label])
+        for label_value, total in totals.items():
+            family.add_metric([label_value], total)
+        yield family
+    for name, description, size in (
+        ("memory_usage", "Memory of the server container, without clean page cache.", counters.memory_usage_bytes),
+        ("memory_limit", "Memory limit of the server container; 0 if it has none.", counters.memory_limit_bytes),
+    ):
+        yield GaugeMetricFamily(f"valkey_agent_{name}_bytes", description, size)
+    yield HistogramMetricFamily(
+        "valkey_agent_failover_duration_seconds",
+        "Time from the last contact with the failed primary to the promotion of the local server.",
+        buckets=[(floatToGoString(bound), sum(one <= bound for one in failovers_s)) for bound in FAILOVER_BUCKETS_S],
+        sum_value=sum(failovers_s),
+    )
 
 
 def _role_of(state: ServerState, member_name: str) -> Role | None:
