@@ -36,6 +36,10 @@ class UnreachableReason(StrEnum):
     ERROR_REPLY = "error reply"
 
 
+ACCESS_DENIED = frozenset({UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION})
+"""Failures that need manual intervention: rejected authentication and missing ACL permissions."""
+
+
 @dataclass(frozen=True)
 class Peer:
     """Another node's entry in the `CLUSTER NODES` reply of an observed node.
@@ -328,6 +332,29 @@ class Condition:
     status: Status
     reason: str
     message: str = ""
+
+
+class HasConditions:
+    """The base of a report that has conditions."""
+
+    conditions: tuple[Condition, ...]
+
+    def condition(self, kind: str) -> Condition:
+        """Return the condition of type `kind`. Raises KeyError if there is none."""
+        return {condition.type: condition for condition in self.conditions}[kind]
+
+
+def members_present(missing: Mapping[Member, Unreachable | Absent]) -> Condition:
+    """Return the MembersPresent condition, given the required members that did not respond."""
+    if not missing:
+        return Condition("MembersPresent", Status.TRUE, "AllReachable")
+    absent = [str(member) for member, outcome in missing.items() if isinstance(outcome, Absent)]
+    unreachable = [outcome for outcome in missing.values() if not isinstance(outcome, Absent)]
+    parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
+    parts += [outcome.detail for outcome in unreachable]
+    reasons = {"".join(word.capitalize() for word in outcome.reason.split()) for outcome in unreachable}
+    reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoReply"
+    return Condition("MembersPresent", Status.FALSE, reason, join_truncated(parts))
 
 
 class _HasDiskProblem(Protocol):

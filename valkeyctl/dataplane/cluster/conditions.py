@@ -13,42 +13,24 @@ from valkeyctl.dataplane.cluster.shards import Shard, decide_shards
 from valkeyctl.dataplane.cluster.slots.layout import Layout, union
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.model import Member, Spec, pod_name
-from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps, ready_condition
 from valkeyctl.dataplane.view import (
     PERSISTENCE_HEALTHY,
-    Absent,
     Condition,
-    NodeView,
+    HasConditions,
     Phase,
-    Role,
     Status,
     View,
     disks_written,
     join_truncated,
+    members_present,
     not_ready,
 )
 
 
 @dataclass(frozen=True)
-class MemberReport:
-    """The status of one member.
-
-    `state` is "primary", "replica" or the reason why the member could not be observed. Unknown fields are empty.
-    """
-
-    member: Member
-    pod: str
-    state: str
-    node_id: str = ""
-    slots: str = ""
-    keys: int = 0
-    in_sync: bool = False
-    version: str = ""
-
-
-@dataclass(frozen=True)
-class Report:
+class Report(HasConditions):
     """The status of an instance, derived from one observation.
 
     Attributes:
@@ -62,15 +44,10 @@ class Report:
     primaries: Mapping[str, str]
     layout: Layout
     server_version: str
-    members: tuple[MemberReport, ...]
-
-    def condition(self, kind: str) -> Condition:
-        """Return the condition of type `kind`. Raises KeyError if there is none."""
-        return {condition.type: condition for condition in self.conditions}[kind]
 
 
 def report(spec: Spec, view: View) -> Report:
-    """Derive the phase, conditions and member table from an observation. Pure.
+    """Derive the phase and conditions from an observation. Pure.
 
     The phase is Ready exactly when `plan` returns `Done` and no member fails to write to its PVC. Disks are checked
     separately because no plan step can free disk space.
@@ -80,8 +57,8 @@ def report(spec: Spec, view: View) -> Report:
     current_plan = plan(spec, view)
     owners = {shard.index: shard.primary for shard in shards if shard.primary and shard.primary.member in state.owned}
     conditions = (
-        _ready(current_plan),
-        _members_present(state),
+        ready_condition(current_plan),
+        members_present(state.awaited),
         _members_known(state),
         _slots_covered(state, shards),
         _no_open_slots(state),
@@ -103,7 +80,6 @@ def report(spec: Spec, view: View) -> Report:
         primaries={f"s{index}": primary.endpoint.pod for index, primary in owners.items()},
         layout=_layout(state),
         server_version=", ".join(sorted({node.version for node in view.nodes.values()})),
-        members=tuple(_member(state, shards, member) for member in spec.members),
     )
 
 
@@ -127,28 +103,6 @@ def _phase(state: ClusterState, next_plan: ClusterPlan) -> Phase:
     if isinstance(next_plan, Blocked) or (state.spec.formed and not covered):
         return Phase.FAILED
     return Phase.DEGRADED if state.spec.formed else Phase.INITIALIZING
-
-
-def _ready(next_plan: ClusterPlan) -> Condition:
-    if isinstance(next_plan, Done):
-        return Condition("Ready", Status.TRUE, "Reconciled")
-    if isinstance(next_plan, Blocked):
-        return Condition("Ready", Status.FALSE, "Blocked", f"{next_plan.reason}. {next_plan.remedy}".rstrip(". ") + ".")
-    blocked = f"{next_plan.blocked.reason}. {next_plan.blocked.remedy}".rstrip(". ") + ". " if next_plan.blocked else ""
-    return Condition("Ready", Status.FALSE, "Reconciling", blocked + join_truncated(next_plan.describe()))
-
-
-def _members_present(state: ClusterState) -> Condition:
-    missing = state.awaited
-    if not missing:
-        return Condition("MembersPresent", Status.TRUE, "AllReachable")
-    absent = [str(member) for member, outcome in missing.items() if isinstance(outcome, Absent)]
-    unreachable = {member: outcome for member, outcome in missing.items() if not isinstance(outcome, Absent)}
-    parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
-    parts += [outcome.detail for outcome in unreachable.values()]
-    reasons = {"".join(word.capitalize() for word in outcome.reason.split()) for outcome in unreachable.values()}
-    reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoReply"
-    return Condition("MembersPresent", Status.FALSE, reason, join_truncated(parts))
 
 
 def _members_known(state: ClusterState) -> Condition:
@@ -224,22 +178,3 @@ def _unless_missing(state: ClusterState, kind: str, reason: str) -> Condition:
         return Condition(kind, Status.TRUE, reason)
     names = ", ".join(str(member) for member in state.awaited)
     return Condition(kind, Status.UNKNOWN, "MembersMissing", f"unknown for {names}")
-
-
-def _member(state: ClusterState, shards: Sequence[Shard], member: Member) -> MemberReport:
-    outcome = state.view.outcomes[member]
-    if isinstance(outcome, Absent):
-        return MemberReport(member, pod_name(state.spec.instance, member), "absent")
-    if not isinstance(outcome, NodeView):
-        return MemberReport(member, outcome.endpoint.pod, outcome.reason.value, node_id=outcome.node_id)
-    primary = shards[member.shard].primary
-    return MemberReport(
-        member,
-        outcome.endpoint.pod,
-        outcome.role.value,
-        node_id=outcome.node_id,
-        slots=str(state.owned.get(member, "")),
-        keys=outcome.keys,
-        in_sync=outcome.role is Role.PRIMARY or (primary is not None and in_sync(outcome, primary)),
-        version=outcome.version,
-    )

@@ -14,7 +14,6 @@ from valkeyctl.dataplane.cluster.slots.layout import union
 from valkeyctl.dataplane.cluster.slots.open_slots import close_open_slots
 from valkeyctl.dataplane.cluster.slots.rebalance import migrate_slots, reset_banned_nodes
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import (
     CLIENT_PORT_DIRECTIVE,
     HOSTNAME_DIRECTIVE,
@@ -25,21 +24,15 @@ from valkeyctl.dataplane.model import (
 )
 from valkeyctl.dataplane.reconcile.plan import WAIT_FOR_REPLACEMENT, Blocked, Done, PlanBuilder, Steps, merge_blocked
 from valkeyctl.dataplane.reconcile.steps import Action, SetClientAddress, SetNodeTimeout
-from valkeyctl.dataplane.view import Absent, NodeView, Role, UnreachableReason, View
+from valkeyctl.dataplane.view import NodeView, Role, View
 
 WAIT_FOR_BAN_EXPIRY = "all nodes keep it in CLUSTER NODES, which takes up to a minute after a CLUSTER FORGET"
-ACCESS_DENIED = frozenset({UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION})
 
 
 def await_members(state: ClusterState, builder: PlanBuilder[Action]) -> None:
     """Wait for missing members and Pods that are being replaced. AUTH and ACL failures block the plan instead."""
-    for member, outcome in state.awaited.items():
-        if isinstance(outcome, Absent):
-            builder.wait(member, "its Pod is running", WaitReason.POD_MISSING)
-        elif outcome.reason in ACCESS_DENIED:
-            builder.block(outcome.detail, "", member)
-        else:
-            builder.wait(member, f"it responds ({outcome.detail})")
+    for outcome in state.awaited.values():
+        builder.await_member(outcome)
     for node in state.nodes.values():
         if node.endpoint.terminating:
             builder.wait(node.member, WAIT_FOR_REPLACEMENT)

@@ -4,43 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, field
-from typing import ClassVar, Generic, Protocol, TypeAlias, TypeVar
+from typing import Generic, TypeAlias, TypeVar
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
+from valkeyctl.dataplane.reconcile.steps import BaseStep, Wait
+from valkeyctl.dataplane.view import ACCESS_DENIED, Absent, Condition, Status, Unreachable, join_truncated
 
 WAIT_FOR_REPLACEMENT = "a replica has its data and its Pod is replaced"
-"""The text of the wait for a member whose endpoint is `leaving`."""
+"""The text of the wait for a member whose endpoint is `terminating`."""
 
 
-class PlanStep(Protocol):
-    """A plan step of any topology: an immutable record with a target member and a description.
-
-    See `steps.BaseStep` for `retry_after_s` and `confirm_after_s`.
-    """
-
-    retry_after_s: ClassVar[float]
-    confirm_after_s: ClassVar[float]
-
-    @property
-    def member(self) -> Member:
-        """Return the member that the step is applied to."""
-        ...
-
-    def describe(self) -> str:
-        """Return a one-line description, for display only."""
-        ...
-
-    def completed(self) -> CompletedStep:
-        """Return the record that reports this step as applied."""
-        ...
-
-    def __hash__(self) -> int: ...
-
-
-StepT = TypeVar("StepT", bound=PlanStep)
+StepT = TypeVar("StepT", bound=BaseStep)
 
 
 @dataclass(frozen=True)
@@ -63,6 +39,10 @@ class Blocked:
     remedy: str
     members: tuple[Member, ...] = ()
     grace_s: float = 0.0
+
+    def describe(self) -> str:
+        """Return the reason and the remedy as sentences, for display only."""
+        return f"{self.reason}. {self.remedy}".rstrip(". ") + "."
 
 
 @dataclass(frozen=True)
@@ -107,7 +87,7 @@ class PlanLine:
 def lines_of(planned: Plan[StepT]) -> tuple[PlanLine, ...]:
     """Describe a plan's steps for display, followed by what blocks it, if anything. Empty if the plan is Done."""
     if isinstance(planned, Blocked):
-        return (PlanLine(f"fail: {planned.reason}. {planned.remedy}".rstrip(". ") + ".", blocked=planned),)
+        return (PlanLine(f"fail: {planned.describe()}", blocked=planned),)
     if isinstance(planned, Steps):
         steps = planned.steps
         lines = (
@@ -115,6 +95,16 @@ def lines_of(planned: Plan[StepT]) -> tuple[PlanLine, ...]:
         )
         return (*lines, *(lines_of(planned.blocked) if planned.blocked else ()))
     return ()
+
+
+def ready_condition(planned: Plan[StepT]) -> Condition:
+    """Return the Ready condition, which is true exactly if the plan is Done."""
+    if isinstance(planned, Done):
+        return Condition("Ready", Status.TRUE, "Reconciled")
+    if isinstance(planned, Blocked):
+        return Condition("Ready", Status.FALSE, "Blocked", planned.describe())
+    blocked = f"{planned.blocked.describe()} " if planned.blocked else ""
+    return Condition("Ready", Status.FALSE, "Reconciling", blocked + join_truncated(planned.describe()))
 
 
 @dataclass
@@ -142,6 +132,15 @@ class PlanBuilder(Generic[StepT]):
     def wait(self, member: Member, what: str, reason: WaitReason = WaitReason.OTHER) -> None:
         """Add a condition that will be reached without a command."""
         self.waits.append(Wait(member, what, reason))
+
+    def await_member(self, outcome: Unreachable | Absent) -> None:
+        """Wait for a member that did not respond, or block if it denies access."""
+        if isinstance(outcome, Absent):
+            self.wait(outcome.member, "its Pod is running", WaitReason.POD_MISSING)
+        elif outcome.reason in ACCESS_DENIED:
+            self.block(outcome.detail, "", outcome.member)
+        else:
+            self.wait(outcome.member, f"it responds ({outcome.detail})")
 
     def symptom(self, member: Member, what: str, reason: WaitReason = WaitReason.OTHER) -> None:
         """Add a condition that follows once everything else is fixed."""

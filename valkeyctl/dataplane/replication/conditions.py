@@ -5,9 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.cluster.conditions import MemberReport
-from valkeyctl.dataplane.model import Member, pod_name
-from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, ready_condition
 from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import plan
@@ -16,20 +14,22 @@ from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.conditions import SentinelReport
 from valkeyctl.dataplane.view import (
     PERSISTENCE_HEALTHY,
-    Absent,
     Condition,
+    HasConditions,
     Phase,
-    Role,
     Status,
     disks_written,
     join_truncated,
+    members_present,
     not_ready,
 )
 
+ENDPOINTS = "EndpointsSynced"
+
 
 @dataclass(frozen=True)
-class ReplicationReport:
-    """The phase and conditions of a replication group's servers.
+class GroupReport(HasConditions):
+    """The phase and conditions of a replication group.
 
     Attributes:
         primary: The primary's Pod name, or "" if no primary responds or it is ambiguous.
@@ -40,14 +40,19 @@ class ReplicationReport:
     conditions: tuple[Condition, ...]
     primary: str
     server_version: str
-    members: tuple[MemberReport, ...]
 
-    def condition(self, kind: str) -> Condition:
-        """Return the condition of the given type. Raises KeyError if there is none."""
-        return {condition.type: condition for condition in self.conditions}[kind]
+    @property
+    def primaries(self) -> dict[str, str]:
+        """The primary's Pod name by shard, in the format of the status ConfigMap."""
+        return {"s0": self.primary} if self.primary else {}
+
+    @property
+    def phase_after_failure(self) -> Phase:
+        """The phase to record after a reconcile has given up: Degraded without a primary becomes Failed."""
+        return Phase.FAILED if self.phase is Phase.DEGRADED and not self.primary else self.phase
 
 
-def report(spec: ReplicationSpec, view: ReplicationView) -> ReplicationReport:
+def report(spec: ReplicationSpec, view: ReplicationView) -> GroupReport:
     """Derive the phase and conditions from an observation. Pure.
 
     The phase is Ready exactly when `plan` returns Done: every desired member responds, one is the primary, and all
@@ -56,11 +61,11 @@ def report(spec: ReplicationSpec, view: ReplicationView) -> ReplicationReport:
     state = ReplicationState(spec, view)
     planned = plan(spec, view)
     primary = decide_primary(state).primary
-    return ReplicationReport(
+    return GroupReport(
         phase=_phase(state, planned, primary),
         conditions=(
-            _ready(planned),
-            _members_present(state),
+            ready_condition(planned),
+            members_present({member: outcome for member, outcome in view.missing.items() if member in spec.members}),
             _source_linked(primary) if spec.has_source else _one_primary(state, primary),
             _replicas_in_sync(state, primary),
             *(() if spec.has_source else _writes_refused(primary)),
@@ -68,7 +73,6 @@ def report(spec: ReplicationSpec, view: ReplicationView) -> ReplicationReport:
         ),
         primary=primary.endpoint.pod if primary else "",
         server_version=", ".join(sorted({node.version for node in view.nodes.values()})),
-        members=tuple(_member(state, member, primary) for member in spec.members),
     )
 
 
@@ -79,34 +83,8 @@ def _phase(state: ReplicationState, planned: Plan[Action], primary: ServerView |
         return Phase.READY
     if isinstance(planned, Blocked):
         return Phase.FAILED if primary is None else Phase.DEGRADED
-    # Not Failed even without a primary, since every failover starts that way. See `GroupReport.given_up`.
+    # Not Failed even without a primary, since every failover starts that way. See `GroupReport.phase_after_failure`.
     return Phase.DEGRADED if state.spec.formed else Phase.INITIALIZING
-
-
-def _ready(planned: Plan[Action]) -> Condition:
-    if isinstance(planned, Done):
-        return Condition("Ready", Status.TRUE, "Reconciled")
-    if isinstance(planned, Blocked):
-        return Condition("Ready", Status.FALSE, "Blocked", _sentence(planned))
-    blocked = f"{_sentence(planned.blocked)} " if planned.blocked else ""
-    return Condition("Ready", Status.FALSE, "Reconciling", blocked + join_truncated(planned.describe()))
-
-
-def _sentence(blocked: Blocked) -> str:
-    return f"{blocked.reason}. {blocked.remedy}".rstrip(". ") + "."
-
-
-def _members_present(state: ReplicationState) -> Condition:
-    missing = {member: outcome for member, outcome in state.view.missing.items() if member in state.spec.members}
-    if not missing:
-        return Condition("MembersPresent", Status.TRUE, "AllReachable")
-    absent = [str(member) for member, outcome in missing.items() if isinstance(outcome, Absent)]
-    unreachable = [outcome for outcome in missing.values() if not isinstance(outcome, Absent)]
-    parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
-    parts += [outcome.detail for outcome in unreachable]
-    reasons = {"".join(word.capitalize() for word in outcome.reason.split()) for outcome in unreachable}
-    reason = "PodAbsent" if absent else reasons.pop() if len(reasons) == 1 else "NoReply"
-    return Condition("MembersPresent", Status.FALSE, reason, join_truncated(parts))
 
 
 def _one_primary(state: ReplicationState, primary: ServerView | None) -> Condition:
@@ -161,48 +139,8 @@ def _writes_refused(primary: ServerView | None) -> Iterator[Condition]:
         yield Condition("Writable", Status.FALSE, "NotEnoughReplicas", message)
 
 
-def _member(state: ReplicationState, member: Member, primary: ServerView | None) -> MemberReport:
-    outcome = state.view.outcomes[member]
-    if isinstance(outcome, Absent):
-        return MemberReport(member, pod_name(state.spec.instance, member), "absent")
-    if not isinstance(outcome, ServerView):
-        return MemberReport(member, outcome.endpoint.pod, outcome.reason.value)
-    in_sync = outcome is primary or (primary is not None and state.in_sync(outcome, primary))
-    return MemberReport(
-        member,
-        outcome.endpoint.pod,
-        Role(outcome.role).value,
-        keys=outcome.keys,
-        in_sync=in_sync,
-        version=outcome.version,
-    )
-
-
-ENDPOINTS = "EndpointsSynced"
-
-
-@dataclass(frozen=True)
-class GroupReport:
-    """The combined report on a replication group. `primary` and `server_version` are as in `ReplicationReport`."""
-
-    phase: Phase
-    conditions: tuple[Condition, ...]
-    primary: str
-    server_version: str
-
-    @property
-    def primaries(self) -> dict[str, str]:
-        """The primary's Pod name by shard, in the format of the status ConfigMap."""
-        return {"s0": self.primary} if self.primary else {}
-
-    @property
-    def phase_after_failure(self) -> Phase:
-        """The phase to record after a reconcile has given up: Degraded without a primary becomes Failed."""
-        return Phase.FAILED if self.phase is Phase.DEGRADED and not self.primary else self.phase
-
-
 def combine_reports(
-    servers: ReplicationReport,
+    servers: GroupReport,
     sentinels: SentinelReport | None = None,
     endpoints: Condition | None = None,
     *,

@@ -13,8 +13,8 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, Tier, failover_target, initial_primary, least_data_loss, tier_of
 from valkeyctl.dataplane.reconcile.plan import Blocked
 from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, ServerView
-from valkeyctl.dataplane.replication.state import NEEDS_INTERVENTION, ReplicationState
-from valkeyctl.dataplane.view import Absent, Unreachable
+from valkeyctl.dataplane.replication.state import ReplicationState
+from valkeyctl.dataplane.view import ACCESS_DENIED, Absent, Unreachable
 
 _ALLOW_DATA_LOSS = "set `allowDataLoss: true` on the instance"
 
@@ -238,7 +238,7 @@ def _promotion_blockers(
 
 def _needs_intervention(state: ReplicationState, member: Member) -> bool:
     outcome = state.view.missing[member]
-    return isinstance(outcome, Unreachable) and outcome.reason in NEEDS_INTERVENTION
+    return isinstance(outcome, Unreachable) and outcome.reason in ACCESS_DENIED
 
 
 def _detail(state: ReplicationState, member: Member) -> str:

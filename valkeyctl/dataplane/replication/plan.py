@@ -12,7 +12,7 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import WAIT_FOR_REPLACEMENT, Plan, PlanBuilder
 from valkeyctl.dataplane.replication.election import PrimaryChoice, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, SwitchoverState
-from valkeyctl.dataplane.replication.state import NEEDS_INTERVENTION, ReplicationState
+from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import (
     AbortSwitchover,
     Action,
@@ -258,14 +258,8 @@ def plan(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
 def _await_members(state: ReplicationState, skip: Collection[Member], builder: PlanBuilder[Action]) -> None:
     """Plan to wait for desired members that are unresponsive (except those in `skip`) and for terminating Pods."""
     for member, outcome in state.view.missing.items():
-        if member in skip or member in state.spec.leaving:
-            continue
-        if isinstance(outcome, Absent):
-            builder.wait(member, "its Pod is running", WaitReason.POD_MISSING)
-        elif outcome.reason in NEEDS_INTERVENTION:
-            builder.block(outcome.detail, "", member)
-        else:
-            builder.wait(member, f"it responds ({outcome.detail})")
+        if member not in skip and member not in state.spec.leaving:
+            builder.await_member(outcome)
     for node in state.nodes.values():
         if node.endpoint.terminating:
             builder.wait(node.member, WAIT_FOR_REPLACEMENT)

@@ -11,15 +11,13 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import Candidate
 from valkeyctl.dataplane.replication.lineage import Lineage
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
-from valkeyctl.dataplane.view import Absent, Role, Unreachable, UnreachableReason
+from valkeyctl.dataplane.view import ACCESS_DENIED, Absent, Role, Unreachable, UnreachableReason
 
 MAX_LAG_BYTES = 1 << 20
 """The maximum lag, in bytes, of a replica that counts as in sync. It covers only data in flight under load."""
-NEEDS_INTERVENTION = frozenset({UnreachableReason.AUTH_FAILED, UnreachableReason.NO_PERMISSION})
-"""Failures that need manual intervention: rejected authentication and missing ACL permissions."""
 RESTART_MARGIN_S = 10
 """A replica whose link broke at most this many seconds before its primary restarted replicated it to the end."""
-ALIVE = NEEDS_INTERVENTION | {UnreachableReason.ERROR_REPLY, UnreachableReason.BUSY, UnreachableReason.TOO_MANY_CLIENTS}
+ALIVE = ACCESS_DENIED | {UnreachableReason.ERROR_REPLY, UnreachableReason.BUSY, UnreachableReason.TOO_MANY_CLIENTS}
 """Failures that prove that the server is running, so it may be the primary."""
 
 

@@ -7,13 +7,14 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Done
-from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView
+from valkeyctl.dataplane.sentinel.model import Monitored, SentinelSpec, SentinelsView
 from valkeyctl.dataplane.sentinel.plan import plan
 from valkeyctl.dataplane.sentinel.stale_entries import stale_entries
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.view import (
     Absent,
     Condition,
+    HasConditions,
     Status,
     Unreachable,
     join_truncated,
@@ -23,7 +24,7 @@ PRESENT, AGREE, QUORUM = "SentinelsPresent", "SentinelsAgree", "Quorum"
 
 
 @dataclass(frozen=True)
-class SentinelReport:
+class SentinelReport(HasConditions):
     """The health of Sentinel monitoring.
 
     Attributes:
@@ -35,10 +36,6 @@ class SentinelReport:
     ready: bool
     primary: Member | None
     conditions: tuple[Condition, ...]
-
-    def condition(self, kind: str) -> Condition:
-        """Return the condition of type `kind`. Raises KeyError for an unknown type."""
-        return {condition.type: condition for condition in self.conditions}[kind]
 
 
 def report_sentinels(spec: SentinelSpec, view: SentinelsView) -> SentinelReport:
@@ -74,7 +71,11 @@ def _sentinels_agree(state: SentinelState) -> Condition:
         ("NotMonitoring", [f"{m} does not monitor {state.spec.name}" for m in state.not_monitoring]),
         (
             "ParametersDiffer",
-            [f"{m} has parameters that differ from the spec" for m in state.agreeing if not _matches_spec(state, m)],
+            [
+                f"{m} has parameters that differ from the spec"
+                for m in state.agreeing
+                if not _matches_spec(state, state.monitoring[m])
+            ],
         ),
         (
             "DiscoveryPending",
@@ -108,7 +109,14 @@ def _sentinels_agree(state: SentinelState) -> Condition:
                 for server in state.misdirected(m)
             ],
         ),
-        ("StaleConfigEpoch", [f"{m} has an older config epoch" for m in state.agreeing if _is_behind(state, m)]),
+        (
+            "StaleConfigEpoch",
+            [
+                f"{m} has an older config epoch"
+                for m in state.agreeing
+                if state.monitoring[m].config_epoch != state.newest_epoch
+            ],
+        ),
     ]
     for reason, messages in reasons:
         if texts := list(messages):
@@ -129,16 +137,8 @@ def _quorum(state: SentinelState) -> Condition:
     return Condition(QUORUM, Status.TRUE, "Reachable")
 
 
-def _matches_spec(state: SentinelState, member: Member) -> bool:
-    monitored = next(entry for watching, entry in state.monitoring.items() if watching == member)
+def _matches_spec(state: SentinelState, monitored: Monitored) -> bool:
     return monitored.parameters == state.spec.parameters and monitored.quorum == state.spec.quorum
-
-
-def _is_behind(state: SentinelState, member: Member) -> bool:
-    return (
-        next(entry for watching, entry in state.monitoring.items() if watching == member).config_epoch
-        != state.newest_epoch
-    )
 
 
 def _unless_missing(state: SentinelState, kind: str, reason: str) -> Condition:

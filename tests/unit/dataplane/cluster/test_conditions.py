@@ -25,7 +25,6 @@ def test_converged_cluster_is_ready() -> None:
     assert report.primaries == {"s0": "t-s0-0", "s1": "t-s1-0", "s2": "t-s2-0"}
     assert report.layout == SPEC.layout
     assert report.server_version == "9.1.2"
-    assert all(member.in_sync for member in report.members)
 
 
 def test_disk_write_failure_degrades_persistent_cluster() -> None:

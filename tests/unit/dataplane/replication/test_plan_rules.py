@@ -106,11 +106,6 @@ def test_converged_group_needs_no_steps() -> None:
     assert plan(SPEC, view) == Done()
     result = report(SPEC, view)
     assert (result.phase, result.primary, result.server_version) == (Phase.READY, "t-s0-0", "9.1.2")
-    assert [(each.state, each.in_sync) for each in result.members] == [
-        ("primary", True),
-        ("replica", True),
-        ("replica", True),
-    ]
 
 
 def test_replica_with_highest_offset_is_promoted() -> None:
