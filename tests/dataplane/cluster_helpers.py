@@ -10,8 +10,8 @@ import valkey
 from valkey.crc import key_slot
 
 from tests.dataplane.servers import Fleet
+from tests.dataplane.single_step import apply
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.apply import apply
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan

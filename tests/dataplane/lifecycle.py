@@ -11,9 +11,9 @@ import valkey
 from tests.dataplane import cluster_helpers
 from tests.dataplane.faults import Faults
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
+from tests.dataplane.single_step import apply
 from tests.dataplane.write_tracker import WriteTracker
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.apply import apply
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.replicas import in_sync
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s

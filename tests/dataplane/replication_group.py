@@ -21,11 +21,12 @@ import valkey
 from tests.dataplane.background import Background
 from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.servers import PORT, READY_S, Server, kill_at_once, new_address
+from tests.dataplane.single_step import apply
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.reconcile.plan import Plan, Steps
-from valkeyctl.dataplane.replication.apply import apply, reconcile_replication
+from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.observe import observe

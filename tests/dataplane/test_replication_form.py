@@ -11,12 +11,12 @@ from tests.dataplane import replication_group
 from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, spec_of
 from tests.dataplane.servers import NEWEST, PORT
+from tests.dataplane.single_step import apply
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.auth.acl import GROUP_COMMANDS
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import Done
-from valkeyctl.dataplane.replication.apply import apply
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.steps import Promote, SetAnnounceIp, Switchover
 from valkeyctl.dataplane.view import Phase, Unreachable, UnreachableReason

@@ -8,8 +8,8 @@ from tests.dataplane import replication_group
 from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, Writer, spec_of
 from tests.dataplane.servers import PORT
+from tests.dataplane.single_step import apply
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.replication.apply import apply
 from valkeyctl.dataplane.replication.model import SwitchoverState
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import AbortSwitchover, Switchover

@@ -13,9 +13,9 @@ from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
+from tests.dataplane.single_step import apply
 from tests.dataplane.writer import Writer
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.apply import apply
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import RETRY_SUFFIX, reconcile_cluster
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_roles, plan_scale_in

@@ -7,7 +7,7 @@ import time
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane.cluster.apply import apply
+from tests.dataplane.single_step import apply
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.steps import ClusterSwitchover
 

@@ -48,7 +48,7 @@ def changed_settings(desired: Mapping[str, str], actual: Mapping[str, str]) -> d
 
 
 def parse_config_get(reply: list[object]) -> dict[str, str]:
-    """Convert a `CONFIG GET` reply to a map from name to value."""
+    """Convert a `CONFIG GET` reply, or any other list of alternating names and values, to a map."""
     texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in reply]
     return dict(zip(texts[::2], texts[1::2], strict=True))
 

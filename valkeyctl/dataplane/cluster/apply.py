@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.migrate import Move, apply_migrations
-from valkeyctl.dataplane.connection.client import Client, Command, Dialer
+from valkeyctl.dataplane.connection.client import Client, Command
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.reconcile import steps
@@ -30,18 +30,6 @@ _FAILOVER_OPTIONS: Mapping[type[Action], tuple[str, ...]] = {
     # Without an option, the primary takes part and no acknowledged write is lost.
     steps.ClusterSwitchover: (),
 }
-
-
-def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = 2.0) -> None:
-    """Apply one step to its member. Repeating a step that has already taken effect is not an error.
-
-    Connects only to addresses in `endpoints`. Raises `errors.UnreachableError`, `errors.AccessDeniedError` or
-    `errors.ReplyError`.
-    """
-    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as pool:
-        failed = apply_all(pool, [step], endpoints)
-    for error in failed.values():
-        raise error
 
 
 def apply_all(

@@ -7,14 +7,13 @@ from dataclasses import replace
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.connection.client import Client, Dialer, Reply
+from valkeyctl.dataplane.connection.client import Client, Dialer, Reply, raise_errors
 from valkeyctl.dataplane.connection.pool import (
-    MAX_PARALLEL,
     TIMEOUT_S,
     ConnectionPool,
     confirm_disk_problem,
+    observe_members,
     observe_with_retry,
-    outcome_of,
     still_loading,
     unreachable,
 )
@@ -29,9 +28,8 @@ def observe(
     dialer: Dialer,
     *,
     timeout_s: float = TIMEOUT_S,
-    max_parallel: int = MAX_PARALLEL,
 ) -> View:
-    """Query every desired and leaving member, at most `max_parallel` at a time. Read-only.
+    """Query every desired and leaving member in parallel. Read-only.
 
     Does not raise for a member's failure: a member without an endpoint is `Absent`, and one that returns an error or
     does not reply within `timeout_s` is `Unreachable`. After a timeout or connection failure, all members are observed
@@ -39,7 +37,7 @@ def observe(
     """
 
     def once() -> View:
-        with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=max_parallel) as pool:
+        with ConnectionPool(dialer, timeout_s=timeout_s) as pool:
             return observe_over(pool, spec, endpoints)
 
     return observe_with_retry(once)
@@ -47,13 +45,12 @@ def observe(
 
 def observe_over(pool: ConnectionPool, spec: Spec, endpoints: Mapping[Member, Endpoint]) -> View:
     """Observe like `observe`, but over an existing connection pool and without the retry."""
-    wanted = {member: endpoints[member] for member in spec.all_members if member in endpoints}
 
     def query(session: Client) -> Outcome:
         return _query_node(session, with_settings=spec.node_timeout_ms is not None or bool(spec.external))
 
-    results = pool.each(wanted, query)
-    view = View({member: _unless_stopping_replica(outcome_of(member, wanted, results)) for member in spec.all_members})
+    outcomes = observe_members(pool, spec.all_members, endpoints, query)
+    view = View({member: _unless_stopping_replica(outcome) for member, outcome in outcomes.items()})
     return _with_open_slot_keys(pool, view)
 
 
@@ -71,9 +68,7 @@ def _query_node(session: Client, *, with_settings: bool) -> Outcome:
     jobs_reply, *replies = (
         session.execute([parse.JOBS, *commands]) if supports_jobs else [None, *session.execute(commands)]
     )
-    for reply in (jobs_reply, *replies):
-        if isinstance(reply, errors.ValkeyctlError):
-            raise reply
+    raise_errors([jobs_reply, *replies])
     texts = [reply for reply in replies[: len(parse.OBSERVATION)] if isinstance(reply, bytes)]
     _check_identity(session.endpoint, parse.own_host(texts[0]) if texts else "")
     try:
@@ -89,9 +84,7 @@ def _query_node(session: Client, *, with_settings: bool) -> Outcome:
 def _supports_jobs(session: Client) -> bool:
     """Return whether the server accepts `parse.JOBS`. Queries its version once per connection."""
     if session.supports_atomic_migration is None:
-        (reply,) = session.execute([parse.SERVER_STATE])
-        if isinstance(reply, errors.ValkeyctlError):
-            raise reply
+        (reply,) = raise_errors(session.execute([parse.SERVER_STATE]))
         try:
             info = parse_info(reply)
             if is_loading(info):
@@ -139,9 +132,5 @@ def _with_open_slot_keys(pool: ConnectionPool, view: View) -> View:
             outcomes[member] = unreachable(node.endpoint, failed)
         else:
             keys = {slot: count for slot, count in zip(slots, counts, strict=True) if isinstance(count, int) and count}
-            outcomes[member] = _with_key_counts(node, keys)
+            outcomes[member] = replace(node, open_slot_keys=keys)
     return View(outcomes)
-
-
-def _with_key_counts(node: NodeView, keys: Mapping[int, int]) -> NodeView:
-    return replace(node, open_slot_keys=keys)

@@ -119,9 +119,7 @@ def jobs(reply: object) -> tuple[Job, ...]:
     if not isinstance(reply, list):
         raise ValueError("unexpected reply type")  # noqa: TRY004  (malformed input, not a type error)
     result: list[Job] = []
-    for entry in cast("list[list[bytes | int]]", reply):
-        texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in entry]
-        fields = dict(zip(texts[::2], texts[1::2], strict=True))
+    for fields in map(parse_config_get, cast("list[list[object]]", reply)):
         is_source = fields["operation"].upper() == "EXPORT"
         other = fields.get("target_node" if is_source else "source_node", "")
         if not other:

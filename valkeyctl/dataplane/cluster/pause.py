@@ -9,7 +9,7 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.replicas import in_sync, lag_bytes, owner_of
 from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.connection.client import Client, Command, Dialer
+from valkeyctl.dataplane.connection.client import Client, Command, Dialer, raise_errors
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ReplyTimeoutError, ValkeyctlError
 from valkeyctl.dataplane.info import aof_problem, parse_info, persistence_problem
@@ -61,9 +61,7 @@ def _persistence_problems(
     dialer: Dialer, endpoints: Endpoints, problem_of: Callable[[Mapping[str, str]], str]
 ) -> Mapping[Member, str]:
     def query(session: Client) -> str:
-        reply = session.execute([("INFO", "persistence")])[0]
-        if isinstance(reply, ValkeyctlError):
-            raise reply
+        reply = raise_errors(session.execute([("INFO", "persistence")]))[0]
         return problem_of(parse_info(reply) if isinstance(reply, bytes) else {})
 
     results = _each_with_retry(dialer, endpoints, query)
@@ -72,12 +70,7 @@ def _persistence_problems(
 
 
 def _execute(dialer: Dialer, endpoints: Endpoints, commands: list[Command]) -> Mapping[Member, ValkeyctlError]:
-    def execute(session: Client) -> None:
-        for reply in session.execute(commands):
-            if isinstance(reply, ValkeyctlError):
-                raise reply
-
-    results = _each_with_retry(dialer, endpoints, execute)
+    results = _each_with_retry(dialer, endpoints, lambda session: raise_errors(session.execute(commands)))
     return {member: error for member, error in results.items() if isinstance(error, ValkeyctlError)}
 
 

@@ -236,6 +236,14 @@ Command = tuple[str | int | bytes, ...]
 Reply = bytes | int | list[object] | ValkeyctlError | None
 
 
+def raise_errors(replies: list[Reply]) -> list[Reply]:
+    """Raise the first error among the replies, or return them if there is none."""
+    for reply in replies:
+        if isinstance(reply, ValkeyctlError):
+            raise reply
+    return replies
+
+
 class Client:
     """One open connection to a server. Not thread-safe, and unusable after any error other than an error reply."""
 
@@ -259,8 +267,8 @@ class Client:
         An error reply is returned as a `ValkeyctlError`, not raised, and does not stop the other commands.
 
         Raises:
-            errors.Unreachable: The connection failed. Some of the commands may have run.
-            errors.AuthFailedError, errors.Loading: The server does not accept commands on this connection now.
+            errors.UnreachableError: The connection failed. Some of the commands may have run.
+            errors.AuthFailedError, errors.LoadingError: The server does not accept commands on this connection now.
         """
         replies: list[Reply] = []
         if self._closed:  # otherwise valkey-py would reconnect and continue after `close`

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from dataclasses import replace
 from typing import Generic, Protocol, Self, TypeVar
 
@@ -15,6 +15,11 @@ from valkeyctl.dataplane.info import DiskProblem
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
 from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
+
+TIMEOUT_S = 2.0
+#: A longer timeout for results that are shown to the user, so that a briefly busy server is not reported as down.
+STATUS_TIMEOUT_S = 4.0
+MAX_PARALLEL = 32
 
 Key = TypeVar("Key")
 Result = TypeVar("Result")
@@ -30,9 +35,9 @@ def fan_out(
 ) -> Mapping[Key, Result]:
     """Call `work(key)` for every key, at most `max_parallel` at a time, and return the results in key order.
 
-    `work` must not raise. Each call has `timeout_s` from its own start. After that, its result is `late(key)` and its
-    daemon thread is abandoned, so one unresponsive server delays neither the other calls nor process exit. `on_timeout`
-    should unblock that thread, e.g. by closing its connection.
+    `work` must not raise. Each call has `timeout_s` from its own start. After that, its result is `on_timeout(key)`
+    and its daemon thread is abandoned, so one unresponsive server delays neither the other calls nor process exit.
+    `on_timeout` should unblock that thread, e.g. by closing its connection.
     """
     wanted = list(keys)
     waiting, started, done = deque(wanted), dict[Key, float](), dict[Key, Result]()
@@ -74,7 +79,7 @@ def fan_out(
 class ConnectionPool:
     """A context manager with at most one connection per member, opened on first use and reopened after a failure."""
 
-    def __init__(self, dialer: Dialer, *, timeout_s: float, max_parallel: int) -> None:
+    def __init__(self, dialer: Dialer, *, timeout_s: float, max_parallel: int = MAX_PARALLEL) -> None:
         """Create an empty pool. `timeout_s` limits connecting, each reply, and one member's whole part of `each`."""
         self._dialer = dialer
         self._timeout_s = timeout_s
@@ -190,10 +195,6 @@ class ConnectionPool:
             session.close()
 
 
-TIMEOUT_S = 2.0
-#: A longer timeout for results that are shown to the user, so that a briefly busy server is not reported as down.
-STATUS_TIMEOUT_S = 4.0
-MAX_PARALLEL = 32
 _STOPS_WRITES = "stop-writes-on-bgsave-error"
 
 ObservedT = TypeVar("ObservedT")
@@ -247,16 +248,19 @@ def confirm_disk_problem(session: Client, problem: str) -> str:
     return "" if settings.get("save") == "" or settings.get(_STOPS_WRITES) == "no" else problem
 
 
-def outcome_of(
-    member: Member, queried: Mapping[Member, Endpoint], results: Mapping[Member, ObservedT | errors.ValkeyctlError]
-) -> ObservedT | Unreachable | Absent:
-    """Return a member's outcome in any topology, given the `queried` endpoints and their `results`."""
-    outcome = results.get(member)
-    if outcome is None:
-        return Absent(member)
-    if isinstance(outcome, errors.ValkeyctlError):
-        return unreachable(queried[member], outcome)
-    return outcome
+def observe_members(
+    pool: ConnectionPool,
+    members: Collection[Member],
+    endpoints: Mapping[Member, Endpoint],
+    query: Callable[[Client], ObservedT],
+) -> Mapping[Member, ObservedT | Unreachable | Absent]:
+    """Query the members in parallel. One without an endpoint is `Absent`, and one that fails is `Unreachable`."""
+    outcomes: dict[Member, ObservedT | Unreachable | Absent] = {member: Absent(member) for member in members}
+    for member, result in pool.each({m: endpoints[m] for m in members if m in endpoints}, query).items():
+        outcomes[member] = (
+            unreachable(endpoints[member], result) if isinstance(result, errors.ValkeyctlError) else result
+        )
+    return outcomes
 
 
 def unreachable(endpoint: Endpoint, error: errors.ValkeyctlError) -> Unreachable:
@@ -309,7 +313,7 @@ class MemberTracker(Generic[NodeT]):
         self.endpoints: Mapping[Member, Endpoint] = {}
 
     def observe(self) -> Mapping[Member, NodeT | Unreachable | Absent]:
-        """Observe all members once and set `for_s` on the missing ones. Raises what `directory` raises."""
+        """Observe all members once and set `for_s` on the missing ones. Raises what `discovery` raises."""
         now = time.monotonic()
         if now - self._discovered_at >= (DISCOVERY_TTL_WHEN_MISSING_S if self._missing_since else DISCOVERY_TTL_S):
             self.endpoints, self._discovered_at = self._discovery(), now

@@ -40,17 +40,6 @@ _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
 }
 
 
-def apply(step: Action, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = TIMEOUT_S) -> None:
-    """Execute one step on its member. Repeating a step that has already taken effect is not an error.
-
-    Raises `errors.UnreachableError`, `errors.AccessDeniedError` or `errors.ReplyError`.
-    """
-    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=1) as pool:
-        failed = apply_all(pool, [step], endpoints)
-    for error in failed.values():
-        raise error
-
-
 def apply_all(
     pool: ConnectionPool, steps: Sequence[Action], endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Action, errors.ValkeyctlError]:

@@ -6,14 +6,13 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.client import Client, Dialer
+from valkeyctl.dataplane.connection.client import Client, Dialer, raise_errors
 from valkeyctl.dataplane.connection.pool import (
-    MAX_PARALLEL,
     TIMEOUT_S,
     ConnectionPool,
     confirm_disk_problem,
+    observe_members,
     observe_with_retry,
-    outcome_of,
     still_loading,
 )
 from valkeyctl.dataplane.info import StillLoadingError
@@ -37,12 +36,11 @@ def observe(
     """Query every desired or leaving member in parallel. Read-only, and does not raise for a member's failure.
 
     A member without an endpoint is Absent. One that returns an error or does not respond within `timeout_s` seconds is
-    UnreachableError, with the reason. If a member times out or cannot be connected to, all members are queried once
-    more.
+    Unreachable, with the reason. If a member times out or cannot be connected to, all members are queried once more.
     """
 
     def once() -> ReplicationView:
-        with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as pool:
+        with ConnectionPool(dialer, timeout_s=timeout_s) as pool:
             return ReplicationView(spec.instance, query_members(pool, spec, endpoints), external=spec.external)
 
     return observe_with_retry(once)
@@ -52,16 +50,11 @@ def query_members(
     pool: ConnectionPool, spec: ReplicationSpec, endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Member, Outcome]:
     """Query every desired or leaving member once over existing connections, and return each one's outcome."""
-    wanted = {member: endpoints[member] for member in spec.all_members if member in endpoints}
-    results = pool.each(wanted, _query)
-    return {member: outcome_of(member, wanted, results) for member in spec.all_members}
+    return observe_members(pool, spec.all_members, endpoints, _query)
 
 
 def _query(session: Client) -> Outcome:
-    info, announced = session.execute(FULL_OBSERVATION)
-    for reply in (info, announced):
-        if isinstance(reply, errors.ValkeyctlError):
-            raise reply
+    info, announced = raise_errors(session.execute(FULL_OBSERVATION))
     try:
         node = server_view(session.endpoint, info, announced)
     except StillLoadingError as e:

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
-from valkeyctl.dataplane.connection.client import Client, Command, Credentials, Dialer
+from valkeyctl.dataplane.connection.client import Client, Command, Credentials, Dialer, raise_errors
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
@@ -119,9 +119,7 @@ def run_switchover(session: Client, within_s: float, command: Command | None) ->
             raise result
     deadline = time.monotonic() + within_s
     while time.monotonic() < deadline:
-        reply = session.execute([observe.ROLE])[0]
-        if isinstance(reply, errors.ValkeyctlError):
-            raise reply
+        reply = raise_errors(session.execute([observe.ROLE]))[0]
         switched = switchover_result(parse_info(reply) if isinstance(reply, bytes) else {})
         if switched:
             return

@@ -7,13 +7,20 @@ IndexError, which the caller converts to InvalidReplyError.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar, cast
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.client import Client, Dialer, Reply
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, outcome_of, still_loading
+from valkeyctl.dataplane.connection.client import Client, Dialer, raise_errors
+from valkeyctl.dataplane.connection.pool import (
+    TIMEOUT_S,
+    ConnectionPool,
+    observe_members,
+    still_loading,
+)
 from valkeyctl.dataplane.info import (
     is_loading,
+    is_replica_entry,
     parse_info,
     parse_subfields,
     server_version,
@@ -34,6 +41,7 @@ from valkeyctl.dataplane.sentinel.model import (
     is_rejected,
     reported_primary_entry,
 )
+from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
 if TYPE_CHECKING:
@@ -76,7 +84,7 @@ def ckquorum_command(name: str) -> Command:
 
 
 def parse_monitored_names(reply: object) -> Mapping[str, tuple[bool, int]]:
-    """Parse the reply to `NAMES`: for each monitored name, whether its primary is up, and its number of Sentinels."""
+    """Parse the reply to `INFO_SENTINEL`: for each monitored name, whether its primary is up, and its number of Sentinels."""
     lines = (value for key, value in parse_info(reply).items() if key.startswith("master") and "name=" in value)
     entries = [parse_subfields(line) for line in lines]
     return {entry["name"]: (entry.get("status") == "ok", int(entry["sentinels"])) for entry in entries}
@@ -90,7 +98,7 @@ def is_expected_error(index: int, error: str) -> bool:
 def sentinel_view(endpoint: Endpoint, replies: Sequence[object], error_replies: Mapping[int, str]) -> SentinelView:
     """Parse a Sentinel's replies to `observation_commands`. `error_replies` holds each error text by index."""
     info = parse_info(replies[0])
-    own_id = _text(replies[1])
+    own_id = replies[1].decode(errors="replace") if isinstance(replies[1], bytes) else str(replies[1])
     if len(own_id) != _ID_LENGTH:
         raise ValueError("a Sentinel ID must have 40 digits")
     base = SentinelView(
@@ -103,17 +111,13 @@ def sentinel_view(endpoint: Endpoint, replies: Sequence[object], error_replies: 
     if 2 in error_replies:
         return base
     replicas = _entries(replies[3])
-    return SentinelView(
-        endpoint=endpoint,
-        sentinel_id=own_id,
-        version=base.version,
-        in_tilt=base.in_tilt,
+    return replace(
+        base,
         monitored=_monitored(_pairs(replies[2]), replicas),
         replicas=tuple(_replica(entry) for entry in replicas),
         others=tuple(_other_sentinel(entry) for entry in _entries(replies[4])),
         reaches_quorum=5 not in error_replies,
         quorum_error=error_replies.get(5, "").partition(_NO_QUORUM)[2].strip(),
-        info_period_ms=base.info_period_ms,
     )
 
 
@@ -131,7 +135,7 @@ def server_view(endpoint: Endpoint, replies: Sequence[object]) -> MonitoredServe
         priority=int(_pairs(replies[1])["replica-priority"]),
         primary=Address(info["master_host"], int(info["master_port"])) if replica else None,
         link=ReplicaLink.from_info(info) if replica else None,
-        replicas=tuple(_follower(text) for name, text in info.items() if _is_follower(name)),
+        replicas=tuple(_follower(text) for name, text in info.items() if is_replica_entry(name)),
         failing_over=info.get("master_failover_state", "no-failover") != "no-failover",
         run_id=info.get("run_id", ""),
         uptime_s=int(info.get("uptime_in_seconds", "0")),
@@ -199,10 +203,6 @@ def _address(entry: Mapping[str, str]) -> Address:
     return Address(entry["ip"], int(entry["port"]))
 
 
-def _is_follower(name: str) -> bool:
-    return name.startswith("slave") and name[5:].isdigit()
-
-
 def _follower(text: str) -> Address:
     """Parse a replica's address from an `INFO` value of the form `ip=…,port=…,state=…,…`."""
     values = parse_subfields(text)
@@ -218,12 +218,7 @@ def _entries(reply: object) -> list[Mapping[str, str]]:
 def _pairs(reply: object) -> dict[str, str]:
     if not isinstance(reply, list):
         raise ValueError("unexpected reply type")  # noqa: TRY004
-    texts = [_text(part) for part in cast("list[object]", reply)]
-    return dict(zip(texts[::2], texts[1::2], strict=True))
-
-
-def _text(part: object) -> str:
-    return part.decode(errors="replace") if isinstance(part, bytes) else str(part)
+    return parse_config_get(cast("list[object]", reply))
 
 
 _Parsed = TypeVar("_Parsed")
@@ -237,7 +232,6 @@ def observe(
     server_dialer: Dialer,
     *,
     timeout_s: float = TIMEOUT_S,
-    max_parallel: int = MAX_PARALLEL,
 ) -> SentinelsView:
     """Observe every desired or leaving Sentinel and every server in the spec. Read-only.
 
@@ -246,8 +240,8 @@ def observe(
     different credentials.
     """
     with (
-        ConnectionPool(sentinel_dialer, timeout_s=timeout_s, max_parallel=max_parallel) as to_sentinels,
-        ConnectionPool(server_dialer, timeout_s=timeout_s, max_parallel=max_parallel) as to_servers,
+        ConnectionPool(sentinel_dialer, timeout_s=timeout_s) as to_sentinels,
+        ConnectionPool(server_dialer, timeout_s=timeout_s) as to_servers,
     ):
         return SentinelsView(
             query_sentinels(to_sentinels, spec, sentinels),
@@ -259,7 +253,6 @@ def query_sentinels(
     pool: ConnectionPool, spec: SentinelSpec, endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Member, SentinelOutcome]:
     """Observe the Sentinels over pooled connections, with one round trip each."""
-    targets: dict[Member, Endpoint] = {member: endpoints[member] for member in spec.all_members if member in endpoints}
 
     def run(session: Client) -> SentinelOutcome:
         error_replies: dict[int, str] = {}
@@ -271,32 +264,22 @@ def query_sentinels(
                 error_replies[index] = reply.problem
         return _parse_or_raise(session, lambda: sentinel_view(session.endpoint, replies, error_replies))
 
-    results = pool.each(targets, run)
-    return {member: outcome_of(member, targets, results) for member in spec.all_members}
+    return observe_members(pool, spec.all_members, endpoints, run)
 
 
 def query_servers(
     pool: ConnectionPool, spec: SentinelSpec, endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Member, ServerOutcome]:
     """Observe the servers over pooled connections, with one round trip each."""
-    targets = {member: endpoints[member] for member in spec.servers if member in endpoints}
 
     def run(session: Client) -> ServerOutcome:
-        replies = _without_errors(session.execute(SERVER_COMMANDS))
+        replies = raise_errors(session.execute(SERVER_COMMANDS))
         view = _parse_or_raise(session, lambda: server_view(session.endpoint, replies))
         if view is None:
             return still_loading(session.endpoint)
         return view
 
-    results = pool.each(targets, run)
-    return {member: outcome_of(member, targets, results) for member in spec.servers}
-
-
-def _without_errors(replies: Sequence[Reply]) -> Sequence[Reply]:
-    for reply in replies:
-        if isinstance(reply, errors.ValkeyctlError):
-            raise reply
-    return replies
+    return observe_members(pool, spec.servers, endpoints, run)
 
 
 def _parse_or_raise(session: Client, read: Callable[[], _Parsed]) -> _Parsed:

@@ -24,7 +24,7 @@ from valkeyctl.dataplane.cluster.slots.migrate import (
     Move,
     find_large_keys,
 )
-from valkeyctl.dataplane.connection.client import Client, Command
+from valkeyctl.dataplane.connection.client import Client, Command, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import keys_by_database, parse_info
@@ -422,10 +422,7 @@ class LargeKeyCheck:
 
 
 def _query_server(session: Client) -> Server:
-    info, config = session.execute([_STATE, _CONFIG])
-    for reply in (info, config):
-        if isinstance(reply, errors.ValkeyctlError):
-            raise reply
+    info, config = raise_errors(session.execute([_STATE, _CONFIG]))
     return Server(session.endpoint.member, parse_info(info), parse_config_get(cast("list[object]", config)))
 
 

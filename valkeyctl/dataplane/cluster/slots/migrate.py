@@ -24,7 +24,7 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.connection.client import Client, Command, Reply
+from valkeyctl.dataplane.connection.client import Client, Command, Reply, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool, fan_out
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
@@ -349,10 +349,7 @@ class _Sender:
         replies = self._session.execute(commands)
         # The fastest pipeline approximates the network latency; the first one migrates no keys.
         self._round_trip_s = min(self._round_trip_s, time.monotonic() - start)
-        for reply in replies:
-            if isinstance(reply, errors.ValkeyctlError):
-                raise reply
-        return replies
+        return raise_errors(replies)
 
 
 def outgoing_slots(state: ClusterState) -> Mapping[Member, SlotSet]:
@@ -375,10 +372,7 @@ def measure_slots(
 
     def query(session: Client) -> tuple[list[int], float]:
         slots = list(outgoing[session.endpoint.member])
-        result, *counts = session.execute([parse.DATASET, *(parse.count_keys(slot) for slot in slots)])
-        for reply in (result, *counts):
-            if isinstance(reply, errors.ValkeyctlError):
-                raise reply
+        result, *counts = raise_errors(session.execute([parse.DATASET, *(parse.count_keys(slot) for slot in slots)]))
         try:
             return parse.numbers(counts), parse.bytes_per_key(result)
         except (ValueError, LookupError) as e:
@@ -459,9 +453,7 @@ def find_large_keys(session: Client, databases: Iterable[str], slots: SlotSet, s
     while scans:
         batch = [scans.popleft() for _ in range(min(_SCANS_PER_PIPELINE, len(scans)))]
         replies = session.execute([("EVAL_RO", _SCAN_SLOTS, 0, *scan, small_bytes) for scan in batch])
-        for (database, _, first, last), reply in zip(batch, replies, strict=True):
-            if isinstance(reply, errors.ValkeyctlError):
-                raise reply
+        for (database, _, first, last), reply in zip(batch, raise_errors(replies), strict=True):
             cursor, scanned_bytes, large = cast("tuple[bytes, int, list[list[int]]]", reply)
             total += scanned_bytes
             for slot, size, command in large:
