@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from typing import ClassVar
@@ -10,6 +9,7 @@ from typing import ClassVar
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.wait import Poll
 
 
 @dataclass(frozen=True)
@@ -454,9 +454,6 @@ def retry_election(is_over: Callable[[], bool], retry: Callable[[], object]) -> 
     command starts a new election with a higher epoch (measured: 0.2 s).
     """
     for pause_s in ELECTION_RETRY_DELAYS_S:
-        deadline = time.monotonic() + pause_s
-        while time.monotonic() < deadline:
-            if is_over():
-                return
-            time.sleep(_POLL_INTERVAL_S)
+        if Poll("the election", pause_s, _POLL_INTERVAL_S).until(is_over):
+            return
         retry()

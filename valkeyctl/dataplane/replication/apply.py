@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -29,6 +28,7 @@ from valkeyctl.dataplane.replication.steps import (
     SetAnnounceIp,
     Switchover,
 )
+from valkeyctl.dataplane.wait import Poll
 
 ACK_POLL_S, ACK_INTERVAL_S = 0.5, 0.005
 """The duration and interval, in seconds, of the `REPLCONF GETACK` polling during a switchover."""
@@ -117,13 +117,11 @@ def _request_acks(session: Client) -> None:
     A replica acknowledges only once a second by itself, and the primary pauses writes until it does. In measurements,
     this shortened the pause from up to 1 s to 10 ms.
     """
-    deadline = time.monotonic() + ACK_POLL_S
-    while time.monotonic() < deadline:
+    for _ in Poll("the switchover", ACK_POLL_S, ACK_INTERVAL_S):
         session.send(REQUEST_ACK)
         role = session.execute([ROLE])[0]
         if not isinstance(role, bytes) or is_primary(role):
             return
-        time.sleep(ACK_INTERVAL_S)
 
 
 Planner = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]

@@ -24,6 +24,7 @@ from valkeyctl.dataplane.sentinel.observe import query_sentinels, query_servers
 from valkeyctl.dataplane.sentinel.plan import await_reachable_replicas, plan
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import Action
+from valkeyctl.dataplane.wait import Poll
 
 GRACE_S = 3.0
 COORDINATED_S = 3.0
@@ -108,7 +109,7 @@ def run_switchover(session: Client, within_s: float, command: Command | None) ->
 
     Raises:
         errors.ReplyError: The server rejected the command or aborted the switchover.
-        errors.NoAnswer: The switchover neither completed nor was aborted in time.
+        errors.ReplyTimeoutError: The switchover neither completed nor was aborted in time.
     """
     if command is not None:
         result = session.execute([command])[0]
@@ -117,8 +118,7 @@ def run_switchover(session: Client, within_s: float, command: Command | None) ->
             text in result.problem for text in ("already in progress", "not valid when server is a replica")
         ):
             raise result
-    deadline = time.monotonic() + within_s
-    while time.monotonic() < deadline:
+    for _ in Poll("the switchover", within_s, _POLL_S):
         reply = raise_errors(session.execute([observe.ROLE]))[0]
         switched = switchover_result(parse_info(reply) if isinstance(reply, bytes) else {})
         if switched:
@@ -129,7 +129,6 @@ def run_switchover(session: Client, within_s: float, command: Command | None) ->
                 where=describe_endpoint(session.endpoint),
                 cause="the replica did not catch up before the FAILOVER timeout",
             )
-        time.sleep(_POLL_S)
     raise errors.ReplyTimeoutError(
         "the switchover neither completed nor aborted in time", where=describe_endpoint(session.endpoint)
     )

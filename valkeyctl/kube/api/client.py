@@ -9,13 +9,13 @@ import contextlib
 import json
 import re
 import ssl
-import time
 from collections.abc import Generator, Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
 import urllib3
 
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.connection import ApiConnection, proxy_of
 from valkeyctl.kube.api.errors import (
     ApiBusyError,
@@ -25,6 +25,7 @@ from valkeyctl.kube.api.errors import (
     ApiInvalidError,
     ApiNotFoundError,
     ApiUnreachableError,
+    KubeError,
 )
 from valkeyctl.kube.api.kubeconfig import ApiTarget, resolve
 from valkeyctl.kube.api.objects import Object
@@ -105,7 +106,7 @@ class Api:
 
     def get(self, path: str, query: Mapping[str, Any] | None = None) -> Object:
         """Read one object. Raises ApiNotFoundError if it does not exist."""
-        return self._read("GET", path, query, "application/json")
+        return self._read(path, query, "application/json")
 
     def find(self, path: str) -> Object | None:
         """Read one object. Returns None if the API server responds with 404."""
@@ -186,23 +187,22 @@ class Api:
     def _pages(self, path: str, query: Mapping[str, Any] | None, accept: str) -> Iterator[Object]:
         parameters: dict[str, Any] = {"limit": PAGE_SIZE, **(query or {})}
         while True:
-            page = self._read("GET", path, parameters, accept)
+            page = self._read(path, parameters, accept)
             yield from page.get("items") or []
             token = (page.get("metadata") or {}).get("continue")
             if not token:
                 return
             parameters["continue"] = token
 
-    def _read(self, method: str, path: str, query: Mapping[str, Any] | None, accept: str) -> Object:
-        deadline = time.monotonic() + self.retry_s
+    def _read(self, path: str, query: Mapping[str, Any] | None, accept: str) -> Object:
         url = f"{path}?{urlencode(query)}" if query else path
-        while True:
+        failures: list[KubeError] = []
+        for _ in Poll("the API server", self.retry_s, _RETRY_INTERVAL_S):
             try:
-                return self._request(method, url, None, {"Accept": accept})
-            except (ApiUnreachableError, ApiBusyError):
-                if time.monotonic() >= deadline:
-                    raise
-            time.sleep(_RETRY_INTERVAL_S)
+                return self._request("GET", url, None, {"Accept": accept})
+            except (ApiUnreachableError, ApiBusyError) as error:
+                failures.append(error)
+        raise failures[-1]
 
     def _send(self, method: str, path: str, body: Object, content: str = "application/json") -> Object:
         return self._request(method, path, body, {"Accept": "application/json", "Content-Type": content})
