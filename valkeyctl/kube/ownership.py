@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundError, OwnershipError
-from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.api.objects import Object, owner_of, path_of, terminating
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REVISION_ANNOTATION
 from valkeyctl.kube.pods.workloads import kind_of, workload_path
 
@@ -81,11 +81,6 @@ def is_claim_of(ref: ObjectRef, workloads: Collection[str]) -> bool:
     """
     workload, _, ordinal = ref.name.partition("-")[2].rpartition("-")
     return ref.kind == "PersistentVolumeClaim" and ordinal.isdecimal() and workload in workloads
-
-
-def owner_of(item: Object) -> str:
-    """Return the object's owner annotation, or "" if it has none."""
-    return str((item["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
 
 
 def find_objects(api: Api, namespace: str, wanted: Collection[ObjectRef]) -> dict[ObjectRef, Object]:

@@ -15,7 +15,7 @@ from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, OwnershipError, SecretMissingError
-from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.api.objects import Object, owner_of, path_of, terminating
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     OWNER_ANNOTATION,
@@ -244,7 +244,7 @@ def ensure_passwords(
 
 def check_secret_owner(secret: Object, *owners: str) -> None:
     """Raise OwnershipError unless the Secret's owner annotation is one of `owners`."""
-    owner = str((secret["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
+    owner = owner_of(secret)
     if owner not in owners:
         raise OwnershipError(
             f"Secret '{secret['metadata']['name']}' exists and " + (f"belongs to {owner}" if owner else "has no owner"),

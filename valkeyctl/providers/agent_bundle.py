@@ -83,8 +83,7 @@ class AgentCodeProvider(Provider):
 
     def on_delete(self, props: Props) -> None:
         """Delete the ConfigMap unless it has another owner. Idempotent."""
-        from valkeyctl.kube.api.objects import path_of
-        from valkeyctl.kube.ownership import owner_of
+        from valkeyctl.kube.api.objects import owner_of, path_of
         from valkeyctl.operations.session import kube_client
 
         ref = instance_ref_of(props)

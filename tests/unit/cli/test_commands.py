@@ -157,7 +157,7 @@ def test_report_omits_literal_variables_and_finds_every_secret() -> None:
 
 def test_last_failover_is_recorded_across_a_time_without_primary(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     def observe(time: str, **primaries: str) -> PrimaryChange | None:
-        monkeypatch.setattr("valkeyctl.kube.records.status._now", lambda: time)
+        monkeypatch.setattr("valkeyctl.kube.records.status.timestamp", lambda: time)
         status = InstanceStatus("Ready", primaries=primaries, formed=True, observed_at="an earlier update")
         write_observed_status(api, "valkey", "sessions", status)
         stored = read_status(api, "valkey", "sessions")

@@ -1,4 +1,4 @@
-"""Kubernetes objects as JSON: their API paths and timestamps. Importing this module loads no HTTP client."""
+"""Kubernetes objects as JSON: API paths, annotations and timestamps. Importing this module loads no HTTP client."""
 
 from __future__ import annotations
 
@@ -6,12 +6,29 @@ import datetime
 from typing import Any
 from urllib.parse import quote
 
+from valkeyctl.kube.labels import OWNER_ANNOTATION
+
 Object = dict[str, Any]
 
 
 def terminating(item: Object) -> bool:
     """Return whether the object has a `deletionTimestamp`."""
     return bool(item["metadata"].get("deletionTimestamp"))
+
+
+def annotation_of(item: Object, name: str) -> str:
+    """Return the value of an annotation, or "" if the object does not have it."""
+    return str(((item.get("metadata") or {}).get("annotations") or {}).get(name) or "")
+
+
+def owner_of(item: Object) -> str:
+    """Return the object's owner annotation, or "" if it has none."""
+    return annotation_of(item, OWNER_ANNOTATION)
+
+
+def timestamp(*, microseconds: bool = False) -> str:
+    """Return the current time as the API's `Time`, or as the `MicroTime` that a Lease needs."""
+    return datetime.datetime.now(tz=datetime.UTC).strftime(f"%Y-%m-%dT%H:%M:%S{'.%f' if microseconds else ''}Z")
 
 
 def age_s(at: object) -> float:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import datetime
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.model import Member, member_of_host, pod_name
 from valkeyctl.kube.api.errors import ApiConflictError
-from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.api.objects import Object, annotation_of, path_of, timestamp
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REPLICA, instance_labels, primary_lease_name
 
 if TYPE_CHECKING:
@@ -137,16 +136,12 @@ def request_switchover(api: Api, namespace: str, instance: str, member: Member |
     A request for the current holder has no effect. Raises KubeError if the request fails.
     """
     target = ANY if member is None else pod_name(instance, member)
-    api.merge(
-        primary_lease_path(namespace, instance), {"metadata": {"annotations": {SWITCHOVER_REQUEST_ANNOTATION: target}}}
-    )
+    _annotate(api, namespace, instance, SWITCHOVER_REQUEST_ANNOTATION, target)
 
 
 def cancel_switchover(api: Api, namespace: str, instance: str) -> None:
     """Withdraw the switchover request. Idempotent. Raises KubeError if the request fails."""
-    api.merge(
-        primary_lease_path(namespace, instance), {"metadata": {"annotations": {SWITCHOVER_REQUEST_ANNOTATION: None}}}
-    )
+    _annotate(api, namespace, instance, SWITCHOVER_REQUEST_ANNOTATION, None)
 
 
 def record_data_loss_consent(api: Api, namespace: str, instance: str, holder: Member) -> None:
@@ -155,7 +150,7 @@ def record_data_loss_consent(api: Api, namespace: str, instance: str, holder: Me
     Another member may then take over once the Lease has expired. Raises KubeError if the request fails.
     """
     given_up = pod_name(instance, holder)
-    api.merge(primary_lease_path(namespace, instance), {"metadata": {"annotations": {DATA_LOSS_ANNOTATION: given_up}}})
+    _annotate(api, namespace, instance, DATA_LOSS_ANNOTATION, given_up)
 
 
 def clear_holder(api: Api, namespace: str, lease: PrimaryLease) -> None:
@@ -187,19 +182,18 @@ def primary_lease_path(namespace: str, instance: str | None = None) -> str:
 def parse_primary_lease(body: Object, instance: str) -> PrimaryLease:
     """Parse a Lease object. Unrecognized identities and annotations are treated as absent."""
     metadata, spec = body.get("metadata") or {}, body.get("spec") or {}
-    annotations = metadata.get("annotations") or {}
-    requested = str(annotations.get(SWITCHOVER_REQUEST_ANNOTATION) or "")
-    ordinals = str(annotations.get(CANDIDATES_ANNOTATION) or "").split(",")
+    requested = annotation_of(body, SWITCHOVER_REQUEST_ANNOTATION)
+    ordinals = annotation_of(body, CANDIDATES_ANNOTATION).split(",")
     return PrimaryLease(
         instance=instance,
         holder=_parse_identity(str(spec.get("holderIdentity") or ""), instance),
-        previous_holder=_parse_identity(str(annotations.get(PREVIOUS_HOLDER_ANNOTATION) or ""), instance),
+        previous_holder=_parse_identity(annotation_of(body, PREVIOUS_HOLDER_ANNOTATION), instance),
         candidates=frozenset(Member(0, int(candidate)) for candidate in ordinals if candidate.isdigit()),
         switchover_target=member_of_host(instance, requested),
         switchover_to_any=requested == ANY,
-        data_loss_accepted_for=member_of_host(instance, str(annotations.get(DATA_LOSS_ANNOTATION) or "")),
-        last_primary=member_of_host(instance, str(annotations.get(LAST_PRIMARY_ANNOTATION) or "")),
-        unreachable_from=_parse_identity(str(annotations.get(UNREACHABLE_FROM_ANNOTATION) or ""), instance),
+        data_loss_accepted_for=member_of_host(instance, annotation_of(body, DATA_LOSS_ANNOTATION)),
+        last_primary=member_of_host(instance, annotation_of(body, LAST_PRIMARY_ANNOTATION)),
+        unreachable_from=_parse_identity(annotation_of(body, UNREACHABLE_FROM_ANNOTATION), instance),
         duration_s=int(spec.get("leaseDurationSeconds") or DEFAULT_DURATION_S),
         version=str(metadata.get("resourceVersion") or ""),
         transitions=int(spec.get("leaseTransitions") or 0),
@@ -241,7 +235,7 @@ def with_holder(
         else:
             annotations[name] = value
     spec = dict(lease.body.get("spec") or {})
-    now = datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
+    now = timestamp(microseconds=True)
     spec |= {
         "holderIdentity": holder.identity(lease.instance),
         "leaseDurationSeconds": duration_s or lease.duration_s,
@@ -257,6 +251,10 @@ def with_unreachable_report(lease: PrimaryLease, by: HolderIdentity) -> Object:
     metadata = dict(lease.body.get("metadata") or {})
     annotations = {**(metadata.get("annotations") or {}), UNREACHABLE_FROM_ANNOTATION: by.identity(lease.instance)}
     return {**lease.body, "metadata": {**metadata, "annotations": annotations}}
+
+
+def _annotate(api: Api, namespace: str, instance: str, name: str, value: str | None) -> None:
+    api.merge(primary_lease_path(namespace, instance), {"metadata": {"annotations": {name: value}}})
 
 
 def _parse_identity(identity: str, instance: str) -> HolderIdentity | None:

@@ -12,7 +12,6 @@ renewal, stops before its next step and releases the Lease. Agents then leave th
 
 from __future__ import annotations
 
-import datetime
 import threading
 import time
 from collections.abc import Callable, Generator
@@ -23,7 +22,7 @@ from typing import Any
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundError, KubeError, LeaseHeldError
-from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.api.objects import Object, age_s, annotation_of, path_of, timestamp
 from valkeyctl.kube.labels import CLUSTER, OWNER_ANNOTATION, instance_labels
 from valkeyctl.kube.leases.holder import Holder, locked_holder, parse_holder, this_process
 
@@ -135,7 +134,7 @@ class Lease:
         if self._lost_reason:
             return
         for _ in range(2):  # Retry once, because a concurrent release request causes a conflict.
-            spec = {**self._body["spec"], "holderIdentity": "", "renewTime": _now()}
+            spec = {**self._body["spec"], "holderIdentity": "", "renewTime": timestamp(microseconds=True)}
             try:
                 self._api.replace(self._path, {**self._body, "spec": spec})
             except ApiConflictError:
@@ -304,7 +303,7 @@ def ensure_lease(api: Api, namespace: str, instance: str, owner: str, *, archite
 
 def is_held_by_agent(lease: Object) -> bool:
     """Return whether the current holder is an agent, which releases the Lease on request."""
-    agent = (lease["metadata"].get("annotations") or {}).get(AGENT_ANNOTATION)
+    agent = annotation_of(lease, AGENT_ANNOTATION)
     return bool(agent) and agent == (lease.get("spec") or {}).get("holderIdentity")
 
 
@@ -318,22 +317,18 @@ def held_by(lease: Object) -> str:
     identity = str(spec.get("holderIdentity") or "")
     if not identity or _holder_is_dead(lease):
         return ""
-    with suppress(ValueError):
-        renewed = datetime.datetime.fromisoformat(str(spec.get("renewTime")))
-        age_s = (datetime.datetime.now(tz=datetime.UTC) - renewed).total_seconds()
-        if age_s > float(spec.get("leaseDurationSeconds") or 0) + _MAX_CLOCK_SKEW_S:
-            return ""
-    return identity
+    expired = age_s(spec.get("renewTime")) > float(spec.get("leaseDurationSeconds") or 0) + _MAX_CLOCK_SKEW_S
+    return "" if expired else identity
 
 
 def _holder_is_dead(lease: Object) -> bool:
     """Return whether the current holder is a process on this machine that has died."""
-    holder = parse_holder((lease["metadata"].get("annotations") or {}).get(HOLDER_ANNOTATION))
+    holder = parse_holder(annotation_of(lease, HOLDER_ANNOTATION))
     return holder is not None and holder.identity == lease["spec"].get("holderIdentity") and holder.is_dead()
 
 
 def _requester_of(lease: Object) -> str:
-    return str((lease["metadata"].get("annotations") or {}).get(RELEASE_REQUEST_ANNOTATION) or "")
+    return annotation_of(lease, RELEASE_REQUEST_ANNOTATION)
 
 
 def _transitions(lease: Object) -> int:
@@ -391,10 +386,6 @@ class _LeaseObserver:
         time.sleep(self._timing.poll_s)
 
 
-def _now() -> str:
-    return datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
-
-
 def _new_lease(claim: LeaseRequest) -> Object:
     return {
         "apiVersion": "coordination.k8s.io/v1",
@@ -421,12 +412,11 @@ def _acquired(current: Object, claim: LeaseRequest) -> Object:
     stale = (RELEASE_REQUEST_ANNOTATION, AGENT_ANNOTATION)
     kept: dict[str, str] = {k: v for k, v in (metadata.get("annotations") or {}).items() if k not in stale}
     metadata["annotations"] = {**kept, **_annotations(claim)}
-    transitions = int((current.get("spec") or {}).get("leaseTransitions") or 0) + 1
-    return {**current, "metadata": metadata, "spec": _spec(claim, transitions)}
+    return {**current, "metadata": metadata, "spec": _spec(claim, _transitions(current) + 1)}
 
 
 def _spec(claim: LeaseRequest, transitions: int) -> Object:
-    now = _now()
+    now = timestamp(microseconds=True)
     return {
         "holderIdentity": claim.holder.identity,
         "leaseDurationSeconds": claim.timing.duration_s,
@@ -437,4 +427,4 @@ def _spec(claim: LeaseRequest, transitions: int) -> Object:
 
 
 def _renewed(body: Object) -> Object:
-    return {**body, "spec": {**body["spec"], "renewTime": _now()}}
+    return {**body, "spec": {**body["spec"], "renewTime": timestamp(microseconds=True)}}

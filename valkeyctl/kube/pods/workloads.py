@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.api.objects import Object, annotation_of, path_of, terminating
 from valkeyctl.kube.labels import INSTANCE_LABEL, ORDINAL_LABEL, REVISION_ANNOTATION, SHARD_LABEL, WorkloadKind
 
 
@@ -80,7 +80,7 @@ def is_observed(workload: Object) -> bool:
 
 def revision_of(item: Object) -> str:
     """Return the revision annotation of a Pod or of a Pod template, or "" if it has none."""
-    return str(((item.get("metadata") or {}).get("annotations") or {}).get(REVISION_ANNOTATION) or "")
+    return annotation_of(item, REVISION_ANNOTATION)
 
 
 def template_of(workload: Object) -> Object:

@@ -34,7 +34,7 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, DesiredStateError
-from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.api.objects import Object, owner_of, path_of
 from valkeyctl.kube.labels import (
     CLUSTER,
     FAILOVER,
@@ -391,7 +391,7 @@ def parse_desired_state(config_map: Object, instance: str) -> DesiredState | Non
         raise _invalid(instance, f"{KEY} is not a JSON object")
     if document.get("format") != FORMAT:
         raise _invalid(instance, f"{KEY} has format {document.get('format')}, and this version reads format {FORMAT}")
-    owner = ((config_map.get("metadata") or {}).get("annotations") or {}).get(OWNER_ANNOTATION)
+    owner = owner_of(config_map)
     try:
         state = decode(DesiredState, {**document, "instance": instance, "owner": owner or document.get("owner")})
         _check_sections(state)
@@ -460,11 +460,8 @@ def delete_desired_state(api: Api, namespace: str, instance: str, owner: str) ->
     """Delete the ConfigMap, so that agents do not heal an instance during teardown. No-op if it has another owner."""
     path = _path(namespace, desired_state_name(instance))
     config_map = api.find(path)
-    if config_map is None:
-        return
-    metadata = config_map["metadata"]
-    if (metadata.get("annotations") or {}).get(OWNER_ANNOTATION) in (None, "", owner):
-        api.delete(path, uid=str(metadata["uid"]))
+    if config_map is not None and owner_of(config_map) in ("", owner):
+        api.delete(path, uid=str(config_map["metadata"]["uid"]))
 
 
 def upsert_config_map(

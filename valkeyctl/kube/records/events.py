@@ -7,7 +7,6 @@ include a timestamp.
 
 from __future__ import annotations
 
-import datetime
 import hashlib
 import time
 from collections.abc import Collection, Iterable, Sequence
@@ -15,7 +14,7 @@ from dataclasses import dataclass, field
 
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, KubeError
-from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.api.objects import Object, path_of, timestamp
 from valkeyctl.kube.labels import (
     MANAGER,
 )
@@ -90,7 +89,7 @@ def record_event(
     digest = hashlib.sha256(f"{metadata['uid']} {kind} {reason} {text}".encode()).hexdigest()[:16]
     name = f"{metadata['name']}.{digest}" + (f".{time.time_ns() // 1_000_000:x}" if create_only else "")
     collection = path_of("v1", "events", namespace)
-    now = datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    now = timestamp()
     body: Object = {
         "apiVersion": "v1",
         "kind": "Event",

@@ -18,7 +18,7 @@ from valkeyctl.dataplane.model import member_of_host
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError
-from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.api.objects import Object, owner_of, path_of, timestamp
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
@@ -195,7 +195,7 @@ def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | Non
     `formed` is also taken from the desired-state ConfigMap, so it survives the deletion of the status. Safety decisions
     depend on it, such as whether data may be lost without consent.
     """
-    config_map = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
+    config_map = api.find(_path(namespace, instance))
     status = None if config_map is None else parse_status(config_map)
     if status is not None and (status.formed or status.destroying):
         return status
@@ -206,14 +206,8 @@ def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | Non
 def write_status(api: Api, namespace: str, instance: str, owner: str, status: InstanceStatus) -> None:
     """Write the whole status, removing the keys of unset fields. Idempotent. Raises KubeError if a request fails."""
     architecture = status.desired.architecture if status.desired else None
-    _upsert(
-        api,
-        namespace,
-        instance,
-        owner,
-        render_status(status) | _history(api, namespace, instance, status),
-        architecture=architecture,
-    )
+    data = render_status(status) | _history(api, namespace, instance, status)
+    _upsert(api, namespace, instance, owner, data, architecture=architecture)
 
 
 def ensure_status(
@@ -245,10 +239,7 @@ def write_observed_status(api: Api, namespace: str, instance: str, status: Insta
     }
     if not status.formed:
         data.pop("formed")
-    api.merge(
-        path_of("v1", "configmaps", namespace, status_name(instance)),
-        {"data": data | _history(api, namespace, instance, status)},
-    )
+    api.merge(_path(namespace, instance), {"data": data | _history(api, namespace, instance, status)})
 
 
 def _history(api: Api, namespace: str, instance: str, status: InstanceStatus) -> dict[str, str]:
@@ -256,10 +247,10 @@ def _history(api: Api, namespace: str, instance: str, status: InstanceStatus) ->
     # While an instance forms, every server starts as a primary, and changes of role are not failovers.
     if not status.formed or not status.primaries:
         return {}
-    stored = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
+    stored = api.find(_path(namespace, instance))
     history = PrimaryHistory() if stored is None else parse_status(stored).history
     # Not `observed_at`: during an update, that is still the time of the previous conditions.
-    return {"history": _json(history.after(status.primaries, _now()))}
+    return {"history": _json(history.after(status.primaries, timestamp()))}
 
 
 def write_empty(api: Api, namespace: str, instance: str, *, empty: bool) -> None:
@@ -267,8 +258,7 @@ def write_empty(api: Api, namespace: str, instance: str, *, empty: bool) -> None
 
     Raises ApiNotFoundError if the status does not exist, or another KubeError.
     """
-    path = path_of("v1", "configmaps", namespace, status_name(instance))
-    api.merge(path, {"data": {"empty": "true" if empty else None}})
+    api.merge(_path(namespace, instance), {"data": {"empty": "true" if empty else None}})
 
 
 def write_last_backup(api: Api, namespace: str, instance: str, backup: LastBackup) -> None:
@@ -276,7 +266,7 @@ def write_last_backup(api: Api, namespace: str, instance: str, backup: LastBacku
 
     Raises ApiNotFoundError if the status does not exist, or another KubeError.
     """
-    api.merge(path_of("v1", "configmaps", namespace, status_name(instance)), {"data": {"lastBackup": _json(backup)}})
+    api.merge(_path(namespace, instance), {"data": {"lastBackup": _json(backup)}})
 
 
 def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRecord | None) -> None:
@@ -284,8 +274,7 @@ def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRe
 
     Raises ApiNotFoundError if the status does not exist, or another KubeError.
     """
-    path = path_of("v1", "configmaps", namespace, status_name(instance))
-    api.merge(path, {"data": {"bootstrap": None if record is None else _json(record)}})
+    api.merge(_path(namespace, instance), {"data": {"bootstrap": None if record is None else _json(record)}})
 
 
 def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:
@@ -294,12 +283,12 @@ def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:
     Returns "" on success, or if the namespace does not exist. If the status has another owner, changes nothing and
     returns that owner.
     """
-    config_map = api.find(path_of("v1", "configmaps", namespace, status_name(instance)))
+    config_map = api.find(_path(namespace, instance))
     if config_map is not None and (other := parse_status(config_map).owner) not in ("", owner):
         return other
     delete_desired_state(api, namespace, instance, owner)
     with suppress(ApiNotFoundError):
-        _upsert(api, namespace, instance, owner, {"destroying": "true", "observedAt": _now()})
+        _upsert(api, namespace, instance, owner, {"destroying": "true", "observedAt": timestamp()})
     return ""
 
 
@@ -342,7 +331,7 @@ def render_status(status: InstanceStatus) -> dict[str, str | None]:
         "empty": "true" if status.empty else None,
         "shards": str(status.shards) if status.shards else None,
         "declared": None if desired is None else _json(desired.published(formed=False)),
-        "observedAt": status.observed_at or _now(),
+        "observedAt": status.observed_at or timestamp(),
         "observer": status.observer or None,
     }
 
@@ -354,7 +343,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         phase=data.get("phase", ""),
         conditions=_load(data, "conditions", tuple[Condition, ...]) or (),
         layout=parse_layout(data),
-        primaries=_load_map(data, "primaries"),
+        primaries=_load(data, "primaries", Mapping[str, str]) or {},
         server_version=data.get("serverVersion", ""),
         applied_steps=_load(data, "done", tuple[str, ...]) or (),
         failure=data.get("failure", ""),
@@ -372,13 +361,13 @@ def parse_status(config_map: Object) -> InstanceStatus:
         history=_load(data, "history", PrimaryHistory) or PrimaryHistory(),
         bootstrap=_load(data, "bootstrap", BootstrapRecord),
         last_backup=_load(data, "lastBackup", LastBackup),
-        owner=str((config_map["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
+        owner=owner_of(config_map),
     )
 
 
 def parse_layout(data: Mapping[str, str]) -> Mapping[str, str]:
     """Return the slot ranges by shard in a status ConfigMap's data, such as `{"s0": "0-5460"}`, or {} if absent."""
-    return _load_map(data, "layout")
+    return _load(data, "layout", Mapping[str, str]) or {}
 
 
 def recorded_primary(status: InstanceStatus | None) -> int | None:
@@ -386,6 +375,10 @@ def recorded_primary(status: InstanceStatus | None) -> int | None:
     pod = status.primaries.get("s0", "") if status is not None else ""
     member = member_of_host(pod.rpartition("-s0-")[0], pod)
     return None if member is None else member.ordinal
+
+
+def _path(namespace: str, instance: str) -> str:
+    return path_of("v1", "configmaps", namespace, status_name(instance))
 
 
 def _upsert(
@@ -416,13 +409,5 @@ def _load(data: Mapping[str, str], key: str, kind: type[T]) -> T | None:
         return None
 
 
-def _load_map(data: Mapping[str, str], key: str) -> Mapping[str, str]:
-    return _load(data, key, Mapping[str, str]) or {}
-
-
 def _json(value: object) -> str:
     return json.dumps(encode(value), sort_keys=True)
-
-
-def _now() -> str:
-    return datetime.datetime.now(tz=datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")

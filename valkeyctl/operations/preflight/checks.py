@@ -11,7 +11,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, KubeError, SecretMissingError
-from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.api.objects import Object, owner_of, path_of, terminating
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
@@ -29,7 +29,7 @@ from valkeyctl.kube.labels import (
     sentinel_set_name,
     status_name,
 )
-from valkeyctl.kube.ownership import ObjectRef, check_ownership, find_objects, owner_of
+from valkeyctl.kube.ownership import ObjectRef, check_ownership, find_objects
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
 from valkeyctl.kube.pods.eviction import delete_pod
 from valkeyctl.kube.pods.orphans import Orphan, find_orphans
