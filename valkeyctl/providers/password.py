@@ -82,10 +82,7 @@ class PasswordProvider(Provider):
 
     def on_delete(self, props: Props) -> None:
         """Delete the Secret unless it has another owner. Idempotent."""
-        from valkeyctl.kube.api.objects import (
-            owner_of,  # noqa: PLC0415
-            path_of,  # noqa: PLC0415
-        )
+        from valkeyctl.kube.api.objects import owner_of, path_of  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
         ref = instance_ref_of(props)

@@ -84,7 +84,7 @@ def ckquorum_command(name: str) -> Command:
 
 
 def parse_monitored_names(reply: object) -> Mapping[str, tuple[bool, int]]:
-    """Parse the reply to `INFO_SENTINEL`: for each monitored name, whether its primary is up, and its number of Sentinels."""
+    """Parse `INFO sentinel`: for each monitored name, whether its primary is up, and its number of Sentinels."""
     lines = (value for key, value in parse_info(reply).items() if key.startswith("master") and "name=" in value)
     entries = [parse_subfields(line) for line in lines]
     return {entry["name"]: (entry.get("status") == "ok", int(entry["sentinels"])) for entry in entries}

@@ -23,7 +23,8 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.ranking import Candidate, switchover_target
-from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanStep, StepT
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, StepT
+from valkeyctl.dataplane.reconcile.steps import BaseStep
 from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import plan as plan_group
@@ -580,7 +581,7 @@ class ObservedCluster:
         )
         return best.member if best else None
 
-    def _affected_members(self, step: PlanStep) -> Sequence[Member]:
+    def _affected_members(self, step: BaseStep) -> Sequence[Member]:
         """Return the members that a step affects. If it involves two, prefer the one that owns no slots."""
         members = [member for member in (step.member, getattr(step, "to", None)) if isinstance(member, Member)]
         return [member for member in members if member not in self._state.owned] or members
@@ -617,7 +618,7 @@ class ObservedGroup:
 def _pending_work(
     planned: Plan[StepT],
     members: Iterable[Member],
-    affected_by: Callable[[PlanStep], Iterable[Member]],
+    affected_by: Callable[[BaseStep], Iterable[Member]],
 ) -> PendingWork:
     """Summarize a reconcile plan. A plan that is or will be blocked affects all `members`."""
     if isinstance(planned, Done):
