@@ -23,9 +23,9 @@ from tests.e2e.harness.probe import SLOTS, layout
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
+from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.reconcile.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import View
 
 SHARDS = 3

@@ -3,10 +3,10 @@
 from collections.abc import Mapping
 
 from valkeyctl.dataplane.cluster import apply as cluster
+from valkeyctl.dataplane.cluster.steps import Action as ClusterAction
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.reconcile.steps import Action as ClusterAction
 from valkeyctl.dataplane.replication import apply as replication
 from valkeyctl.dataplane.replication.steps import Action as ReplicationAction
 

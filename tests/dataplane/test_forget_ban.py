@@ -15,9 +15,9 @@ from tests.dataplane.test_scale import LAYOUTS, assert_no_write_lost, fill, form
 from valkeyctl.dataplane.cluster.membership import knows
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.cluster.steps import Leave
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.reconcile.steps import Leave
 from valkeyctl.dataplane.view import View
 
 FOUR, THREE = (replace(formed_spec(shards, 0, LAYOUTS[shards]), explicit=True) for shards in (4, 3))

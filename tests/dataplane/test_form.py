@@ -11,9 +11,9 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS, CLUSTER_COMMANDS_SINCE_9
 from valkeyctl.dataplane.cluster.slots.layout import parse_layout
+from valkeyctl.dataplane.cluster.steps import SetEpoch, SetNodeTimeout
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.reconcile.steps import SetEpoch, SetNodeTimeout
 from valkeyctl.dataplane.view import Role
 
 

@@ -23,10 +23,10 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import reconcile
 from valkeyctl.dataplane.cluster.slots import large_keys
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
+from valkeyctl.dataplane.cluster.steps import MigrateKeys
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.loop import MAX_ATTEMPTS
-from valkeyctl.dataplane.reconcile.steps import MigrateKeys
 
 LIMIT = 128 * MIB
 SOURCE, SOURCE_REPLICA, TARGET = Member(0, 0), Member(0, 1), Member(1, 0)

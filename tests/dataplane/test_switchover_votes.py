@@ -8,8 +8,8 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import Fleet
 from tests.dataplane.single_step import apply
+from valkeyctl.dataplane.cluster.steps import ClusterSwitchover
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile.steps import ClusterSwitchover
 
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=5000, formed=True)
 

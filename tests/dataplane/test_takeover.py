@@ -13,9 +13,9 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.cluster.steps import TakeOver
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.reconcile.steps import TakeOver
 from valkeyctl.dataplane.view import Phase, View
 
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)

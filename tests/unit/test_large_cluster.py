@@ -16,8 +16,8 @@ from tests.large_cluster.servers import INSTANCE, NAMESPACE, formed
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.agent.metrics.collector import STATUS_SHARDS
 from valkeyctl.agent.reconcile.health import check_cluster
+from valkeyctl.dataplane.cluster import steps
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.reconcile import steps
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import Phase, View
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery

@@ -34,10 +34,7 @@ from valkeyctl.kube.endpointslices import (
     with_endpoints,
     write_endpoints,
 )
-from valkeyctl.kube.labels import (
-    primary_service_name,
-    replicas_service_name,
-)
+from valkeyctl.kube.labels import primary_service_name, replicas_service_name
 from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.sentinels import SentinelAccess

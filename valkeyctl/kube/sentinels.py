@@ -10,11 +10,7 @@ from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelSpec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError, UntrustedStatusError
 from valkeyctl.kube.api.portforward import DIRECT, dialer_for
-from valkeyctl.kube.labels import (
-    monitored_name,
-    status_name,
-    system_secret_name,
-)
+from valkeyctl.kube.labels import monitored_name, status_name, system_secret_name
 from valkeyctl.kube.pods.discovery import SentinelDiscovery, SentinelHosts
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig
 from valkeyctl.kube.secrets import read_credentials

@@ -16,12 +16,13 @@ from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_scale_in
 from valkeyctl.dataplane.cluster.slots.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, planned_layout, union
+from valkeyctl.dataplane.cluster.steps import format_slots
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, Spec, member_of_host, one_line
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.progress import Progress
-from valkeyctl.dataplane.reconcile.steps import Wait, format_slots
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView

@@ -13,13 +13,14 @@ from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.dataplane.cluster.views import S00, S01, S10, endpoint
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS
+from valkeyctl.dataplane.cluster import steps
 from valkeyctl.dataplane.cluster.apply import _commands
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer, translate_error, translating_errors
 from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile import steps
 from valkeyctl.dataplane.reconcile.progress import Progress, ProgressEmitter
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
 
 
 def test_fan_out_limits_concurrency() -> None:
@@ -152,13 +153,13 @@ def test_many_steps_of_one_type_are_summarized_in_one_line() -> None:
 def test_progress_is_emitted_only_on_change() -> None:
     events: list[Progress] = []
     emitter = ProgressEmitter(events.append)
-    emitter.emit("forming", ("a",), new=(steps.CompletedStep("s0-0: meet s0-1"),))
+    emitter.emit("forming", ("a",), new=(CompletedStep("s0-0: meet s0-1"),))
     emitter.emit("forming", ("a",))
     emitter.emit("forming", ("b",))
-    emitter.emit("forming", ("b",), new=(steps.CompletedStep("s0-0: meet s1-0"),))
+    emitter.emit("forming", ("b",), new=(CompletedStep("s0-0: meet s1-0"),))
     assert [(line.new, line.waiting) for line in events] == [
-        ((steps.CompletedStep("s0-0: meet s0-1"),), ("a",)),
+        ((CompletedStep("s0-0: meet s0-1"),), ("a",)),
         ((), ("b",)),
-        ((steps.CompletedStep("s0-0: meet s1-0"),), ("b",)),
+        ((CompletedStep("s0-0: meet s1-0"),), ("b",)),
     ]
     assert events[-1].done == ("s0-0: meet s0-1", "s0-0: meet s1-0")

@@ -9,11 +9,12 @@ import pytest
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S01, S10, S11, S21
 from tests.unit.dataplane.replication import test_plan_rules as group
+from valkeyctl.dataplane.cluster import steps
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.reconcile import steps
 from valkeyctl.dataplane.reconcile.plan import Steps
+from valkeyctl.dataplane.reconcile.steps import BaseStep, CompletedStep
 from valkeyctl.dataplane.replication.plan import plan as plan_replication
 from valkeyctl.dataplane.replication.steps import Demote
 
@@ -35,10 +36,10 @@ def wait_reasons(planned: object) -> dict[Member, WaitReason]:
     ],
 )
 def test_completed_step_does_not_depend_on_description(
-    step: steps.BaseStep, shards: set[int], monkeypatch: pytest.MonkeyPatch, *, discards_writes: bool
+    step: BaseStep, shards: set[int], monkeypatch: pytest.MonkeyPatch, *, discards_writes: bool
 ) -> None:
     monkeypatch.setattr(type(step), "describe", lambda _: "any text")
-    assert step.completed() == steps.CompletedStep("any text", frozenset(shards), type(step), discards_writes)
+    assert step.completed() == CompletedStep("any text", frozenset(shards), type(step), discards_writes)
 
 
 def test_summary_of_many_steps_keeps_their_fields() -> None:

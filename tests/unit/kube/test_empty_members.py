@@ -11,7 +11,8 @@ from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
-from valkeyctl.kube.pods.discovery import MemberDiscovery, NamedMemberDiscovery, mark_members_without_data
+from valkeyctl.kube.pods.discovery import MemberDiscovery, NamedMemberDiscovery
+from valkeyctl.kube.pods.state import mark_members_without_data
 
 SPEC = replace(views.SPEC, formed=True)
 VIEW = absent(views.World(SPEC).view(), S21)

@@ -15,11 +15,12 @@ import pytest
 from tests.unit.dataplane.cluster.views import endpoint, formed
 from tests.unit.operations.rollout_world import spec_of
 from valkeyctl.dataplane import deadline
+from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
-from valkeyctl.dataplane.reconcile.steps import Action, Wait
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import Absent, ReplicaLink, View
 from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods.state import PodState

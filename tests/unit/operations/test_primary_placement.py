@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from tests.unit.dataplane.cluster.views import absent, change, formed
 from tests.unit.operations.rollout_world import spec_of
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.steps import ClusterSwitchover
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.reconcile.steps import ClusterSwitchover
 from valkeyctl.dataplane.view import ReplicaLink
 from valkeyctl.kube.pods.placement import Placement
 from valkeyctl.operations.primary.placement import ShardRoles, spread, with_spread_primaries

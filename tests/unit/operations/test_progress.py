@@ -9,10 +9,10 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.cluster.steps import AssignSlots
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile.steps import AssignSlots
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.state import PodState

@@ -8,11 +8,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from valkeyctl.dataplane.cluster import steps
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile import steps
 from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.reconcile.steps import BaseStep
 from valkeyctl.operations.output.progress import PhaseLog, ProgressReporter
 from valkeyctl.operations.props import InstanceRef
 
@@ -29,7 +30,7 @@ class Run:
         ref = InstanceRef("valkey", "sessions")
         self.reporter = ProgressReporter(Mock(), ref, self.engine, Mock(), Deadline(0.0), phases=self.phases)
 
-    def apply(self, at: float, *actions: steps.BaseStep) -> None:
+    def apply(self, at: float, *actions: BaseStep) -> None:
         self.now = at
         self.reporter.progress(Progress("working", new=tuple(action.completed() for action in actions)))
 

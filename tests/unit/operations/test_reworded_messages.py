@@ -19,13 +19,14 @@ from valkeyctl.agent.reconcile.heal import ReconcileReporter
 from valkeyctl.cli import collect
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.cluster.steps import AssignSlots, DropSlots, TakeOver
 from valkeyctl.dataplane.connection.pool import unreachable
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.reconcile.plan import PlanLine, Steps
 from valkeyctl.dataplane.reconcile.progress import Progress
-from valkeyctl.dataplane.reconcile.steps import AssignSlots, CompletedStep, DropSlots, TakeOver, Wait
+from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import ApiBusyError

@@ -14,9 +14,9 @@ from tests.unit.operations.rollout_world import Rollout, simulate_rollout, spec_
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
+from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.reconcile.steps import MigrateKeys, MigrateSlots
 from valkeyctl.operations.rollout.plan import Finished, RolloutPod, migration_waits_for_rollout
 
 OLD, NEW = "8.1.8", "9.1.2"

@@ -16,7 +16,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done
 from valkeyctl.dataplane.view import Phase, View
-from valkeyctl.kube.pods.discovery import mark_members_without_data
+from valkeyctl.kube.pods.state import mark_members_without_data
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import (
     InstanceStatus,

@@ -16,11 +16,11 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.reconcile.lock import SOURCE, Outcome, ReconcileContext, ReconcileResult, skipped
 from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.dataplane.auth.acl import OPERATOR
+from valkeyctl.dataplane.cluster.steps import TakeOver
 from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDialer
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pluralize
 from valkeyctl.dataplane.reconcile.progress import Progress
-from valkeyctl.dataplane.reconcile.steps import TakeOver
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions

@@ -6,13 +6,12 @@ from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster import parse
+from valkeyctl.dataplane.cluster import parse, steps
 from valkeyctl.dataplane.cluster.slots.migrate import Move, apply_migrations
+from valkeyctl.dataplane.cluster.steps import Action, retry_election
 from valkeyctl.dataplane.connection.client import Client, Command
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
-from valkeyctl.dataplane.reconcile import steps
-from valkeyctl.dataplane.reconcile.steps import Action, retry_election
 
 # Error replies that mean that the step has already taken effect.
 _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {

@@ -11,9 +11,9 @@ from collections.abc import Sequence, Set
 from valkeyctl.dataplane.cluster.membership import has_open_slots
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind, StaleNode
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.cluster.steps import Action, LeaveForeignCluster
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, PlanBuilder
-from valkeyctl.dataplane.reconcile.steps import Action, LeaveForeignCluster
 from valkeyctl.dataplane.view import JobState, NodeView
 
 _REMEDY_SEPARATE = (

@@ -10,9 +10,9 @@ from itertools import islice
 from valkeyctl.dataplane.cluster.shards import Shard
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind, StaleNode
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.cluster.steps import Action, Announce, Forget, Meet, SetEpoch
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
-from valkeyctl.dataplane.reconcile.steps import Action, Announce, Forget, Meet, SetEpoch
 from valkeyctl.dataplane.view import NodeView, Peer, Role, View
 
 LARGE_CLUSTER_NODES = 32

@@ -9,13 +9,13 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.replicas import in_sync, lag_bytes, owner_of
 from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.connection.client import Client, Command, Dialer, raise_errors
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ReplyTimeoutError, ValkeyctlError
 from valkeyctl.dataplane.info import aof_problem, parse_info, persistence_problem
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done, PlanBuilder, Steps
-from valkeyctl.dataplane.reconcile.steps import Action
 from valkeyctl.dataplane.view import NodeView, View
 
 Endpoints = Mapping[Member, Endpoint]

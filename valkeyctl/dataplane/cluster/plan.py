@@ -9,11 +9,12 @@ from valkeyctl.dataplane.cluster.membership import announce_slots, forget_gone_n
 from valkeyctl.dataplane.cluster.replicas import attach_replicas, plan_switchovers
 from valkeyctl.dataplane.cluster.scale_in import remove_drained_members
 from valkeyctl.dataplane.cluster.shards import decide_shards
-from valkeyctl.dataplane.cluster.slots.assign import assign_slots, resolve_slot_conflicts
+from valkeyctl.dataplane.cluster.slots.assign import assign_slots, reset_banned_nodes, resolve_slot_conflicts
 from valkeyctl.dataplane.cluster.slots.layout import union
 from valkeyctl.dataplane.cluster.slots.open_slots import close_open_slots
-from valkeyctl.dataplane.cluster.slots.rebalance import migrate_slots, reset_banned_nodes
+from valkeyctl.dataplane.cluster.slots.rebalance import migrate_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.cluster.steps import Action, SetClientAddress, SetNodeTimeout
 from valkeyctl.dataplane.model import (
     CLIENT_PORT_DIRECTIVE,
     HOSTNAME_DIRECTIVE,
@@ -23,7 +24,6 @@ from valkeyctl.dataplane.model import (
     is_external_host,
 )
 from valkeyctl.dataplane.reconcile.plan import WAIT_FOR_REPLACEMENT, Blocked, Done, PlanBuilder, Steps, merge_blocked
-from valkeyctl.dataplane.reconcile.steps import Action, SetClientAddress, SetNodeTimeout
 from valkeyctl.dataplane.view import NodeView, Role, View
 
 WAIT_FOR_BAN_EXPIRY = "all nodes keep it in CLUSTER NODES, which takes up to a minute after a CLUSTER FORGET"

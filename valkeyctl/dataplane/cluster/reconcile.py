@@ -15,6 +15,17 @@ from valkeyctl.dataplane.cluster.slots.large_keys import LargeKeyCheck
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.cluster.slots.migrate import measure_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.cluster.steps import (
+    Action,
+    Announce,
+    ClusterSwitchover,
+    ForceFailover,
+    Meet,
+    MigrateKeys,
+    MigrateSlots,
+    format_slots,
+    summarize_steps,
+)
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.deadline import Deadline
@@ -22,19 +33,7 @@ from valkeyctl.dataplane.model import EndpointSource, Member, Spec, describe_end
 from valkeyctl.dataplane.reconcile.loop import Hooks, run
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.reconcile.progress import MigrationProgress, Progress, format_migration
-from valkeyctl.dataplane.reconcile.steps import (
-    Action,
-    Announce,
-    ClusterSwitchover,
-    CompletedStep,
-    ForceFailover,
-    Meet,
-    MigrateKeys,
-    MigrateSlots,
-    Wait,
-    format_slots,
-    summarize_steps,
-)
+from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
 from valkeyctl.dataplane.view import Job, JobState, NodeView, Role, View
 
 RETRY_SUFFIX = " (retry: the previous attempt had no effect)"

@@ -8,12 +8,7 @@ from valkeyctl.dataplane.cluster.membership import knows
 from valkeyctl.dataplane.cluster.shards import Shard, has_copy, starts_election
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.info import candidate_disk_problem
-from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.ranking import Candidate, failover_target
-from valkeyctl.dataplane.reconcile.plan import PlanBuilder
-from valkeyctl.dataplane.reconcile.steps import (
+from valkeyctl.dataplane.cluster.steps import (
     Action,
     Announce,
     ClusterReplicate,
@@ -22,6 +17,11 @@ from valkeyctl.dataplane.reconcile.steps import (
     ForceFailover,
     TakeOver,
 )
+from valkeyctl.dataplane.errors import WaitReason
+from valkeyctl.dataplane.info import candidate_disk_problem
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import Candidate, failover_target
+from valkeyctl.dataplane.reconcile.plan import PlanBuilder
 from valkeyctl.dataplane.view import NodeView, Role
 
 MAX_LAG_BYTES = 1 << 20

@@ -15,12 +15,12 @@ from valkeyctl.dataplane.cluster.replicas import (
 )
 from valkeyctl.dataplane.cluster.shards import Shard, decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import minor_version
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.ranking import Candidate, switchover_target
 from valkeyctl.dataplane.reconcile.plan import Done, PlanBuilder, Steps
-from valkeyctl.dataplane.reconcile.steps import Action
 from valkeyctl.dataplane.view import NodeView, View
 
 

@@ -14,9 +14,9 @@ from valkeyctl.dataplane.cluster.membership import has_handshake, has_open_slots
 from valkeyctl.dataplane.cluster.shards import Shard
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind, StaleNode
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
+from valkeyctl.dataplane.cluster.steps import Action, Forget, Leave
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
-from valkeyctl.dataplane.reconcile.steps import Action, Forget, Leave
 from valkeyctl.dataplane.view import NodeView, Outcome, Role
 
 CLIENT_DRAIN_TIMEOUT_S = 5.0

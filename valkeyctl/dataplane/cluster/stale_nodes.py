@@ -13,14 +13,7 @@ from enum import Enum, auto
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.model import Member, Spec, is_external_host, member_of_host, service_of_host
-from valkeyctl.dataplane.view import (
-    Absent,
-    NodeView,
-    Outcome,
-    Peer,
-    Unreachable,
-    View,
-)
+from valkeyctl.dataplane.view import Absent, NodeView, Outcome, Peer, Unreachable, View
 
 
 class StaleKind(Enum):

@@ -9,15 +9,7 @@ from functools import cached_property
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, planned_layout, slots_moved, union
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind, StaleNode, find_stale_nodes
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.view import (
-    Absent,
-    JobState,
-    NodeView,
-    Role,
-    Unreachable,
-    UnreachableReason,
-    View,
-)
+from valkeyctl.dataplane.view import Absent, JobState, NodeView, Role, Unreachable, UnreachableReason, View
 
 MISSING_MEMBER_TIMEOUT_S = 10.0
 """How long to wait for a missing member that no node knows before continuing without it."""

@@ -20,7 +20,6 @@ class SetAnnounceIp(BaseStep):
     retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """Return a one-line description for the user."""
         return f"{self.member}: set replica-announce-ip to {self.external or 'its DNS name'}"
 
 
@@ -37,7 +36,6 @@ class Promote(BaseStep):
     confirm_after_s: ClassVar[float] = 0.2
 
     def describe(self) -> str:
-        """Return a one-line description for the user."""
         text = f"{self.member}: promote to primary (REPLICAOF NO ONE)"
         return f"{text}; DATA LOSS: no member has any data left" if self.data_lost else text
 
@@ -54,7 +52,6 @@ class Replicate(BaseStep):
     retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """Return a one-line description for the user."""
         return f"{self.member}: replicate {self.primary}"
 
 
@@ -78,7 +75,6 @@ class Demote(BaseStep):
         return bool(self.discarded_bytes)
 
     def describe(self) -> str:
-        """Return a one-line description for the user."""
         text = f"{self.member}: demote extra primary to a replica of {self.primary}"
         if not self.discarded_bytes:
             return text
@@ -100,7 +96,6 @@ class Switchover(BaseStep):
     retry_after_s: ClassVar[float] = 1.0 + SWITCHOVER_TIMEOUT_MS / 1000
 
     def describe(self) -> str:
-        """Return a one-line description for the user."""
         return f"{self.member}: switch over to {self.target} (FAILOVER TO)"
 
 
@@ -116,7 +111,6 @@ class AbortSwitchover(BaseStep):
     confirm_after_s: ClassVar[float] = 3.0 + SWITCHOVER_TIMEOUT_MS / 1000
 
     def describe(self) -> str:
-        """Return a one-line description for the user."""
         return f"{self.member}: abort a stuck switchover (FAILOVER ABORT)"
 
 

@@ -11,14 +11,7 @@ from valkeyctl.dataplane.sentinel.model import Monitored, SentinelSpec, Sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 from valkeyctl.dataplane.sentinel.stale_entries import stale_entries
 from valkeyctl.dataplane.sentinel.state import SentinelState
-from valkeyctl.dataplane.view import (
-    Absent,
-    Condition,
-    HasConditions,
-    Status,
-    Unreachable,
-    join_truncated,
-)
+from valkeyctl.dataplane.view import Absent, Condition, HasConditions, Status, Unreachable, join_truncated
 
 PRESENT, AGREE, QUORUM = "SentinelsPresent", "SentinelsAgree", "Quorum"
 

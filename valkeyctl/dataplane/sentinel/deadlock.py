@@ -4,15 +4,9 @@ from __future__ import annotations
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
-from valkeyctl.dataplane.sentinel.model import (
-    SentinelView,
-    majority,
-)
+from valkeyctl.dataplane.sentinel.model import SentinelView, majority
 from valkeyctl.dataplane.sentinel.state import SentinelState, eligible
-from valkeyctl.dataplane.sentinel.steps import (
-    Action,
-    StopMonitoring,
-)
+from valkeyctl.dataplane.sentinel.steps import Action, StopMonitoring
 from valkeyctl.dataplane.view import Role
 
 

@@ -12,19 +12,8 @@ from typing import TYPE_CHECKING, TypeVar, cast
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Client, Dialer, raise_errors
-from valkeyctl.dataplane.connection.pool import (
-    TIMEOUT_S,
-    ConnectionPool,
-    observe_members,
-    still_loading,
-)
-from valkeyctl.dataplane.info import (
-    is_loading,
-    is_replica_entry,
-    parse_info,
-    parse_subfields,
-    server_version,
-)
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, observe_members, still_loading
+from valkeyctl.dataplane.info import is_loading, is_replica_entry, parse_info, parse_subfields, server_version
 from valkeyctl.dataplane.model import Address, Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.sentinel.model import (
     UNKNOWN_NAME_ERROR,

@@ -12,12 +12,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Plan, PlanBuilder
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.sentinel.deadlock import stop_monitoring
-from valkeyctl.dataplane.sentinel.model import (
-    Sentinel,
-    SentinelSpec,
-    SentinelsView,
-    majority,
-)
+from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelSpec, SentinelsView, majority
 from valkeyctl.dataplane.sentinel.stale_entries import prune, release_leaving
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import (

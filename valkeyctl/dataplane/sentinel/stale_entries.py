@@ -10,19 +10,9 @@ Sentinel has rediscovered all its peers.
 from __future__ import annotations
 
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
-from valkeyctl.dataplane.sentinel.model import (
-    KnownReplica,
-    KnownSentinel,
-    Sentinel,
-    SentinelView,
-)
+from valkeyctl.dataplane.sentinel.model import KnownReplica, KnownSentinel, Sentinel, SentinelView
 from valkeyctl.dataplane.sentinel.state import SentinelState
-from valkeyctl.dataplane.sentinel.steps import (
-    Action,
-    Remove,
-    RemoveWrongPrimary,
-    Reset,
-)
+from valkeyctl.dataplane.sentinel.steps import Action, Remove, RemoveWrongPrimary, Reset
 
 SILENT_MS = 7_000
 """Milliseconds without a hello message, sent every 2 s, after which a Sentinel no longer monitors the name."""

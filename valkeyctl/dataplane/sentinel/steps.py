@@ -24,7 +24,6 @@ class Monitor(BaseStep):
     retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: monitor {self.name} at {self.address}"
 
 
@@ -39,7 +38,6 @@ class Remonitor(Monitor):
     retry_after_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: remove {self.name} and monitor it again at {self.address}"
 
 
@@ -50,7 +48,6 @@ class Remove(BaseStep):
     name: str
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: stop monitoring {self.name}"
 
 
@@ -71,7 +68,6 @@ class StopMonitoring(Remove):
     confirm_after_s: ClassVar[float] = 6.0
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: stop monitoring {self.name}, because the Sentinels can no longer fail it over"
 
 
@@ -83,7 +79,6 @@ class SetParameters(BaseStep):
     parameters: Parameters
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         p = self.parameters
         return (
             f"{self.member}: set down-after {p.down_after_ms} ms, failover-timeout {p.failover_timeout_ms} ms, "
@@ -99,7 +94,6 @@ class SetQuorum(BaseStep):
     quorum: int
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: set the quorum to {self.quorum}"
 
 
@@ -116,7 +110,6 @@ class SetAuth(BaseStep):
     retry_after_s: ClassVar[float] = 5.0
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: set its credentials for the servers{f' (user {self.user})' if self.user else ''}"
 
 
@@ -127,7 +120,6 @@ class Reconnect(SetAuth):
     retry_after_s: ClassVar[float] = 12.0
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: reconnect to the servers, because one connection leads to the wrong server"
 
 
@@ -143,7 +135,6 @@ class Reset(BaseStep):
     retry_after_s: ClassVar[float] = 15.0
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: remove stale entries (SENTINEL RESET): {', '.join(self.stale)}"
 
 
@@ -155,7 +146,6 @@ class SetPriority(BaseStep):
     retry_after_s: ClassVar[float] = 1.0
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: set replica-priority {self.priority}"
 
 
@@ -166,7 +156,6 @@ class SetInfoPeriod(BaseStep):
     period_ms: int
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: poll the servers with INFO every {self.period_ms / 1000:g} s"
 
 
@@ -179,7 +168,6 @@ class FollowPrimary(BaseStep):
     retry_after_s: ClassVar[float] = 5.0
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: fail over {self.name} to {self.to}, which is already the primary (SENTINEL FAILOVER)"
 
 
@@ -193,7 +181,6 @@ class CoordinatedSwitchover(BaseStep):
     retry_after_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: switch over {self.name} from {self.primary} to {self.to} (coordinated failover)"
 
 
@@ -213,7 +200,6 @@ class SentinelFailover(BaseStep):
     retry_after_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
-        """Return a one-line description for previews and logs."""
         return f"{self.member}: switch over {self.name} to {self.to} (FAILOVER TO), then update {self.sentinel}"
 
 

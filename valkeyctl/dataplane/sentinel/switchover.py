@@ -17,11 +17,7 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
-from valkeyctl.dataplane.sentinel.model import (
-    MonitoredServerView,
-    Sentinel,
-    majority,
-)
+from valkeyctl.dataplane.sentinel.model import MonitoredServerView, Sentinel, majority
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import (
     Action,

@@ -18,10 +18,7 @@ from urllib3.util.ssl_ import ALPN_PROTOCOLS
 
 from valkeyctl.dataplane.connection.tls import load_pair
 from valkeyctl.kube.api.credentials import Credential, credentials_of
-from valkeyctl.kube.api.errors import (
-    ApiUnreachableError,
-    KubeconfigError,
-)
+from valkeyctl.kube.api.errors import ApiUnreachableError, KubeconfigError
 from valkeyctl.kube.api.kubeconfig import ApiTarget
 
 FAIL_FAST_S = 3.0

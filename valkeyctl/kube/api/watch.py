@@ -15,12 +15,7 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 from valkeyctl.kube.api.client import Api, ResponseStream
-from valkeyctl.kube.api.errors import (
-    ApiError,
-    ApiForbiddenError,
-    ApiUnreachableError,
-    KubeError,
-)
+from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiUnreachableError, KubeError
 from valkeyctl.kube.api.objects import Object
 
 #: The range of a watch request's duration in seconds. Randomized so that agents do not all reconnect at once.

@@ -7,14 +7,12 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from http import HTTPStatus
 from typing import Any, Generic, TypeVar
 
-from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, Spec, member_of_host, pod_name
+from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, member_of_host, pod_name
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
-from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, age_s, path_of, terminating
@@ -234,12 +232,6 @@ def is_server_running(status: Object) -> bool:
     return any("running" in (c.get("state") or {}) for c in servers)
 
 
-def server_has_run(status: Object) -> bool:
-    """Return whether a Pod status shows that the server container has ever started."""
-    servers = (c for c in status.get("containerStatuses") or [] if c.get("name") == SERVER_CONTAINER)
-    return any(c.get("restartCount") or c.get("lastState") or set(c.get("state") or {}) - {"waiting"} for c in servers)
-
-
 #: How long a Pod with an address is cached. The address changes only when the Pod is replaced.
 FOUND_TTL_S = 1.0
 #: How long the absence of a Pod or of its address is cached.
@@ -443,22 +435,3 @@ class SentinelHosts:
 def _sentinel_endpoint(ordinal: int, address: str) -> Endpoint:
     host, _, port = address.rpartition(":")
     return Endpoint(sentinel(ordinal), address, host, host.strip("[]"), int(port))
-
-
-def mark_members_without_data(spec: Spec, view: View, discovery: MemberDiscovery) -> View:
-    """Return the view with `without_data` set to the unresponsive members that cannot hold data.
-
-    These are the members whose Pod is gone or has never started its server. A terminating Pod does not qualify: its
-    node may be partitioned and its server alive. Kubernetes removes a Pod only after the kubelet confirms that it
-    stopped, or the node is deleted.
-
-    The view is unchanged if the members have volumes or the planner waits for none of them. Raises KubeError if a
-    request fails.
-    """
-    if spec.persistent or not view.missing or not ClusterState(spec, view).must_wait_for:
-        return view
-    pods = discovery.pods()
-    may_have_data = {
-        discovery.member_of(pod) for pod in pods if terminating(pod) or server_has_run(pod.get("status") or {})
-    }
-    return replace(view, without_data=frozenset(view.missing.keys() - may_have_data))

@@ -10,11 +10,7 @@ from dataclasses import dataclass, replace
 
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of, terminating
-from valkeyctl.kube.labels import (
-    INSTANCE_LABEL,
-    NAME_LABEL,
-    SENTINEL_NAME,
-)
+from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SENTINEL_NAME
 from valkeyctl.kube.pods.state import NO_STATEFULSET, PodState, created_by
 
 

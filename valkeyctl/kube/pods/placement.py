@@ -10,9 +10,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.labels import (
-    ZONE_LABEL,
-)
+from valkeyctl.kube.labels import ZONE_LABEL
 from valkeyctl.kube.pods.state import PodState
 
 _MAX_PARALLEL = 8

@@ -7,17 +7,13 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from valkeyctl.dataplane.model import Member, one_line, pluralize
+from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.model import Member, Spec, one_line, pluralize
+from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, age_s, path_of, terminating
-from valkeyctl.kube.labels import (
-    CORE_CONTAINERS,
-    MAX_FAILED_STARTS,
-    SERVER_CONTAINER,
-    ZONE_LABEL,
-    WorkloadKind,
-)
+from valkeyctl.kube.labels import CORE_CONTAINERS, MAX_FAILED_STARTS, SERVER_CONTAINER, ZONE_LABEL, WorkloadKind
 from valkeyctl.kube.pods.discovery import M, MemberDiscovery, PodDiscovery, is_server_running
 from valkeyctl.kube.pods.workloads import (
     ChangedImage,
@@ -484,3 +480,28 @@ def _describe_exit(terminated: Object) -> str:
 
 def _one_line(text: object) -> str:
     return one_line(str(text or ""), _MAX_MESSAGE_LENGTH)
+
+
+def server_has_run(status: Object) -> bool:
+    """Return whether a Pod status shows that the server container has ever started."""
+    servers = (c for c in status.get("containerStatuses") or [] if c.get("name") == SERVER_CONTAINER)
+    return any(c.get("restartCount") or c.get("lastState") or set(c.get("state") or {}) - {"waiting"} for c in servers)
+
+
+def mark_members_without_data(spec: Spec, view: View, discovery: MemberDiscovery) -> View:
+    """Return the view with `without_data` set to the unresponsive members that cannot hold data.
+
+    These are the members whose Pod is gone or has never started its server. A terminating Pod does not qualify: its
+    node may be partitioned and its server alive. Kubernetes removes a Pod only after the kubelet confirms that it
+    stopped, or the node is deleted.
+
+    The view is unchanged if the members have volumes or the planner waits for none of them. Raises KubeError if a
+    request fails.
+    """
+    if spec.persistent or not view.missing or not ClusterState(spec, view).must_wait_for:
+        return view
+    pods = discovery.pods()
+    may_have_data = {
+        discovery.member_of(pod) for pod in pods if terminating(pod) or server_has_run(pod.get("status") or {})
+    }
+    return replace(view, without_data=frozenset(view.missing.keys() - may_have_data))

@@ -15,9 +15,7 @@ from dataclasses import dataclass, field
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of, timestamp
-from valkeyctl.kube.labels import (
-    MANAGER,
-)
+from valkeyctl.kube.labels import MANAGER
 from valkeyctl.kube.pods.workloads import name_of, shard_of
 
 NORMAL, WARNING = "Normal", "Warning"

@@ -12,11 +12,11 @@ from dataclasses import dataclass, field, replace
 from enum import IntEnum, auto
 from typing import Protocol
 
+from valkeyctl.dataplane.cluster import steps as cluster
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import DeadlineExceededError, ReconcileInterruptedError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, pluralize
-from valkeyctl.dataplane.reconcile import steps as cluster
 from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import BaseStep, CompletedStep
 from valkeyctl.dataplane.replication import steps as replication

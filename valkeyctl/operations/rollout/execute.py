@@ -15,12 +15,13 @@ from typing import Generic, TypeVar
 
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
+from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, MigrationRefusedError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.loop import SETTLE_S
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps, StepT
-from valkeyctl.dataplane.reconcile.steps import Action, CompletedStep, Wait
+from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.steps import Action as GroupAction

@@ -23,19 +23,18 @@ from valkeyctl.dataplane.cluster.slots.capacity import (
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, describe_layout, union
 from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.cluster.steps import ClusterSwitchover, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, pluralize
 from valkeyctl.dataplane.reconcile.plan import Done, PlanLine, Steps
 from valkeyctl.dataplane.reconcile.progress import Progress, SlotSizes
-from valkeyctl.dataplane.reconcile.steps import ClusterSwitchover, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.diagnosis import pod_conditions
-from valkeyctl.kube.pods.discovery import mark_members_without_data
-from valkeyctl.kube.pods.state import PodState, read_pod_states
+from valkeyctl.kube.pods.state import PodState, mark_members_without_data, read_pod_states
 from valkeyctl.kube.pods.workloads import kind_of, name_of
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.memory.limits import settings_by_shard

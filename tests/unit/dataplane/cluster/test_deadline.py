@@ -18,13 +18,14 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import shards
 from valkeyctl.dataplane.cluster.slots import rebalance
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, planned_layout
+from valkeyctl.dataplane.cluster.steps import Action, ClusterSwitchover, MigrateSlots
 from valkeyctl.dataplane.connection import pool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile import progress
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.reconcile.steps import Action, ClusterSwitchover, MigrateSlots, Wait
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication import apply as group_apply
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import ReplicaLink, Unreachable, View

@@ -11,15 +11,15 @@ from tests.unit.dataplane.cluster.views import S00, S01, S11, S20, S21, SPEC, ch
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
-from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.reconcile.steps import (
+from valkeyctl.dataplane.cluster.steps import (
     AssignSlots,
     ClusterReplicate,
     ClusterSwitchover,
     Forget,
     LeaveForeignCluster,
 )
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.view import Job, JobState, Role, View
 
 EMPTY_PEER = views.foreign_peer(2, slots=SlotSet())

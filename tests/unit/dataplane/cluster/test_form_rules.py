@@ -7,8 +7,8 @@ from dataclasses import replace
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S10, S20, S21, SPEC, change_peers, formed
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
+from valkeyctl.dataplane.cluster.steps import Announce, AssignSlots, Meet, SetEpoch
 from valkeyctl.dataplane.model import Spec
-from valkeyctl.dataplane.reconcile.steps import Announce, AssignSlots, Meet, SetEpoch
 
 
 def test_epochs_and_slots_are_assigned_before_meet() -> None:

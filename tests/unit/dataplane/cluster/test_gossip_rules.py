@@ -10,9 +10,9 @@ from tests.unit.dataplane.cluster.test_rebalance import formed, target
 from tests.unit.dataplane.cluster.views import change, change_peers
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
+from valkeyctl.dataplane.cluster.steps import Action, Announce, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.reconcile.steps import Action, Announce, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import Peer, View
 
 THREE = Spec("t", 3, 0, planned_layout(3), formed=True)

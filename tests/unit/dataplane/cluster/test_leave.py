@@ -16,9 +16,9 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, planned_layout
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S
+from valkeyctl.dataplane.cluster.steps import Detach, Forget, Leave, MigrateSlots
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
-from valkeyctl.dataplane.reconcile.steps import Detach, Forget, Leave, MigrateSlots
 from valkeyctl.dataplane.view import Role, Unreachable, UnreachableReason, View
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)

@@ -7,8 +7,8 @@ from dataclasses import replace
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import DOWN, S00, S01, S10, S11, S20, S21, SPEC, absent, change, formed
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.steps import AssignSlots, ClusterReplicate, ForceFailover, Forget
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.reconcile.steps import AssignSlots, ClusterReplicate, ForceFailover, Forget
 
 
 def test_lost_owner_is_forgotten_only_after_failover() -> None:

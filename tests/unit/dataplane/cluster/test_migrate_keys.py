@@ -13,9 +13,9 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.slots import migrate
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.cluster.slots.migrate import FAST_BATCH_S, SLOW_BATCH_S, _Sender
+from valkeyctl.dataplane.cluster.steps import MigrateKeys
 from valkeyctl.dataplane.connection.client import Command, Reply
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.reconcile.steps import MigrateKeys
 
 SOURCE = Endpoint(Member(0, 0), "t-s0-0", "t-s0-0.t", "10.0.0.1", 6379)
 MOVE = MigrateKeys(SOURCE.member, "source", Member(1, 0), "target", SlotSet.of([7]))

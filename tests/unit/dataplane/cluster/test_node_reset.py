@@ -12,9 +12,7 @@ from tests.unit.dataplane.cluster.views import change
 from tests.unit.dataplane.cluster.world import PHASES, World
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
-from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
-from valkeyctl.dataplane.reconcile.steps import (
+from valkeyctl.dataplane.cluster.steps import (
     Action,
     AssignSlots,
     DropSlots,
@@ -24,6 +22,8 @@ from valkeyctl.dataplane.reconcile.steps import (
     MigrateSlots,
     ResetNode,
 )
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.view import Job, JobState, View
 
 FOUR = Spec("t", 4, 0, planned_layout(4, None), formed=True)

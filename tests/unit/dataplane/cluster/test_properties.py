@@ -18,9 +18,9 @@ from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
+from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
-from valkeyctl.dataplane.reconcile.steps import Action
 from valkeyctl.dataplane.view import Phase, Role
 
 MAX_PASSES = 60

@@ -20,9 +20,9 @@ from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots import rebalance
 from valkeyctl.dataplane.cluster.slots.layout import Layout, describe_layout, planned_layout, slots_moved, union
+from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Migration, Spec
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.reconcile.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import Job, JobState, Phase, Role, View
 
 

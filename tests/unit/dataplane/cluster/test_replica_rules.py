@@ -11,8 +11,8 @@ from tests.unit.dataplane.cluster.views import DOWN, S00, S01, S20, S21, SPEC, c
 from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, parse_layout
+from valkeyctl.dataplane.cluster.steps import ClusterReplicate, Detach
 from valkeyctl.dataplane.reconcile.plan import Done
-from valkeyctl.dataplane.reconcile.steps import ClusterReplicate, Detach
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
 

@@ -12,9 +12,9 @@ from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots import rebalance
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, parse_layout
+from valkeyctl.dataplane.cluster.steps import AssignSlots, CloseSlot, DropSlots, Meet, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Migration
 from valkeyctl.dataplane.reconcile.plan import Done
-from valkeyctl.dataplane.reconcile.steps import AssignSlots, CloseSlot, DropSlots, Meet, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.view import Role
 
 FORMED = replace(SPEC, formed=True)

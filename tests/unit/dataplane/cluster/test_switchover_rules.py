@@ -26,10 +26,10 @@ from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan as plan_of
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_roles, plan_scale_in
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
+from valkeyctl.dataplane.cluster.steps import Announce, ClusterSwitchover, Forget, summarize_steps
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.ranking import IN_FLIGHT_BYTES
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.reconcile.steps import Announce, ClusterSwitchover, Forget, summarize_steps
 from valkeyctl.dataplane.view import Phase, Role, View
 
 REQUESTED = replace(SPEC, formed=True, primaries={0: 1, 2: 1})

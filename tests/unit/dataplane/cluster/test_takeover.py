@@ -21,8 +21,8 @@ from tests.unit.dataplane.cluster.views import (
     change_peers,
     formed,
 )
+from valkeyctl.dataplane.cluster.steps import AssignSlots, ForceFailover, TakeOver
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile.steps import AssignSlots, ForceFailover, TakeOver
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, UnreachableReason, View
 
 TAKEOVER = replace(SPEC, formed=True, takeover_after_s=30.0)

@@ -7,8 +7,8 @@ from dataclasses import replace
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import DOWN, S00, S01, S21, SPEC, absent, change, formed
 from valkeyctl.dataplane.cluster.plan import plan
+from valkeyctl.dataplane.cluster.steps import SetNodeTimeout
 from valkeyctl.dataplane.reconcile.plan import Done
-from valkeyctl.dataplane.reconcile.steps import SetNodeTimeout
 
 TIMED = replace(SPEC, node_timeout_ms=15000)
 

@@ -10,7 +10,7 @@ from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S01, S21, SPEC, absent, change_peers, formed
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
-from valkeyctl.dataplane.reconcile.steps import AssignSlots, Forget
+from valkeyctl.dataplane.cluster.steps import AssignSlots, Forget
 from valkeyctl.dataplane.view import UnreachableReason
 
 

@@ -8,9 +8,9 @@ from dataclasses import replace
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
+from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, Steps
-from valkeyctl.dataplane.reconcile.steps import Action
 from valkeyctl.dataplane.view import Absent, NodeView, Peer, ReplicaLink, Unreachable, UnreachableReason, View
 
 SPEC = Spec("t", 3, 1, planned_layout(3))

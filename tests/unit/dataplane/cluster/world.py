@@ -10,11 +10,11 @@ import itertools
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 
+from valkeyctl.dataplane.cluster import steps
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
+from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
-from valkeyctl.dataplane.reconcile import steps
-from valkeyctl.dataplane.reconcile.steps import Action
 from valkeyctl.dataplane.view import Absent, Job, JobState, NodeView, Outcome, Peer, ReplicaLink, Role, View
 
 

@@ -7,14 +7,9 @@ from collections.abc import Container, Sequence, Set
 from valkeyctl.dataplane.cluster.shards import ALLOW_DATA_LOSS_HINT, Shard, recovery_hint
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
+from valkeyctl.dataplane.cluster.steps import Action, AssignSlots, DropSlots, ResetNode, SetEpoch
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
-from valkeyctl.dataplane.reconcile.steps import (
-    Action,
-    AssignSlots,
-    DropSlots,
-    SetEpoch,
-)
 from valkeyctl.dataplane.view import NodeView
 
 
@@ -138,3 +133,40 @@ def _assign_in_a_cluster(
         builder.add(AssignSlots(primary.member, ready, raise_epoch=True, lost=lost))
     if stale:
         builder.symptom(primary.member, f"it forgets the former owner of slots {union(stale.values())}")
+
+
+def reset_banned_nodes(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> Set[Member]:
+    """Plan a reset for members that are about to get their first slots under an ID that may be banned.
+
+    Returns those members. They must get no slots and no `CLUSTER MEET` before the reset.
+
+    CLUSTER FORGET bans an ID for a minute, and the ban spreads by gossip: each receiver drops the node and its slots. A
+    banned node looks like any other (see `shards.NewNodeTracker`), because it keeps sending MEET and is known until the
+    next ping. Slots assigned in that window would vanish from the other nodes' tables and go unserved. An empty node
+    loses nothing in a reset, so it gets a new ID whenever there is doubt.
+    """
+    primaries = ((shard, shard.primary) for shard in shards if shard.primary is not None)
+    to_reset = {
+        node.member for shard, node in primaries if _may_be_banned(state, node) and _takes_slots(state, shards, shard)
+    }
+    for member in sorted(to_reset):
+        builder.add(ResetNode(member))
+    return to_reset
+
+
+def _takes_slots(state: ClusterState, shards: Sequence[Shard], shard: Shard) -> bool:
+    """Return whether the shard is about to get slots, by assignment or migration."""
+    from_others = (
+        state.spec.allow_migration and not state.conflicts and state.target[shard.index] & union(state.owned.values())
+    )
+    return bool(from_others or assignable(state, shards, shard))
+
+
+def _may_be_banned(state: ClusterState, node: NodeView) -> bool:
+    """Return whether the node and its replicas are empty, and its ID was in the cluster before this run saw it."""
+    if node.fresh or not node.is_empty:
+        return False
+    if any(other.primary_id == node.node_id and other.keys for other in state.nodes.values()):
+        return False
+    entries = [peer for other in state.nodes.values() if (peer := other.peers.get(node.node_id)) is not None]
+    return bool(entries or node.peers) and not any(peer.slots for peer in entries)

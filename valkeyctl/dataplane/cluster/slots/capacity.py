@@ -20,13 +20,14 @@ from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.model import MAX_SHARDS, Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, Steps, merge_blocked
 from valkeyctl.dataplane.reconcile.progress import format_bytes
-from valkeyctl.dataplane.reconcile.steps import Action, MigrateKeys, MigrateSlots, Wait
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import View
 
 MAXMEMORY, MAXMEMORY_POLICY = "maxmemory", "maxmemory-policy"

@@ -24,6 +24,7 @@ from valkeyctl.dataplane.cluster.slots.migrate import (
     Move,
     find_large_keys,
 )
+from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.connection.client import Client, Command, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import WaitReason
@@ -42,7 +43,6 @@ from valkeyctl.dataplane.memory_budget import (
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, PlanBuilder, Steps
 from valkeyctl.dataplane.reconcile.progress import format_bytes
-from valkeyctl.dataplane.reconcile.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.view import NodeView, View
 

@@ -24,11 +24,11 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.connection.client import Client, Command, Reply, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool, fan_out
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
-from valkeyctl.dataplane.reconcile.steps import MigrateKeys, MigrateSlots
 
 Move = MigrateSlots | MigrateKeys
 AnyMove = TypeVar("AnyMove", bound="MigrateSlots | MigrateKeys")

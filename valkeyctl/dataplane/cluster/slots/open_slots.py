@@ -15,9 +15,9 @@ from valkeyctl.dataplane.cluster.replicas import gossip_allows_migration
 from valkeyctl.dataplane.cluster.shards import Shard
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.cluster.state import ClusterState
+from valkeyctl.dataplane.cluster.steps import Action, CloseSlot, MigrateKeys, format_slots
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, PlanBuilder
-from valkeyctl.dataplane.reconcile.steps import Action, CloseSlot, MigrateKeys, format_slots
 from valkeyctl.dataplane.view import NodeView, Role
 
 

@@ -16,13 +16,12 @@ A cancellation during the ownership change lets the source accept writes that ar
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence, Set
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.membership import knows
 from valkeyctl.dataplane.cluster.replicas import gossip_allows_migration, in_sync
 from valkeyctl.dataplane.cluster.shards import Shard
-from valkeyctl.dataplane.cluster.slots.assign import assignable
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.cluster.slots.open_slots import (
     MigrationRoles,
@@ -31,57 +30,13 @@ from valkeyctl.dataplane.cluster.slots.open_slots import (
     slots_in_transit,
 )
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
+from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots, format_slots
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import minor_version
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, PlanBuilder
-from valkeyctl.dataplane.reconcile.steps import (
-    Action,
-    MigrateKeys,
-    MigrateSlots,
-    ResetNode,
-    Wait,
-    format_slots,
-)
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import NodeView
-
-
-def reset_banned_nodes(state: ClusterState, shards: Sequence[Shard], builder: PlanBuilder[Action]) -> Set[Member]:
-    """Plan a reset for members that are about to get their first slots under an ID that may be banned.
-
-    Returns those members. They must get no slots and no `CLUSTER MEET` before the reset.
-
-    CLUSTER FORGET bans an ID for a minute, and the ban spreads by gossip: each receiver drops the node and its slots. A
-    banned node looks like any other (see `shards.NewNodeTracker`), because it keeps sending MEET and is known until the
-    next ping. Slots assigned in that window would vanish from the other nodes' tables and go unserved. An empty node
-    loses nothing in a reset, so it gets a new ID whenever there is doubt.
-    """
-    primaries = ((shard, shard.primary) for shard in shards if shard.primary is not None)
-    to_reset = {
-        node.member for shard, node in primaries if _may_be_banned(state, node) and _takes_slots(state, shards, shard)
-    }
-    for member in sorted(to_reset):
-        builder.add(ResetNode(member))
-    return to_reset
-
-
-def _takes_slots(state: ClusterState, shards: Sequence[Shard], shard: Shard) -> bool:
-    """Return whether the shard is about to get slots, by assignment or migration."""
-    from_others = (
-        state.spec.allow_migration and not state.conflicts and state.target[shard.index] & union(state.owned.values())
-    )
-    return bool(from_others or assignable(state, shards, shard))
-
-
-def _may_be_banned(state: ClusterState, node: NodeView) -> bool:
-    """Return whether the node and its replicas are empty, and its ID was in the cluster before this run saw it."""
-    if node.fresh or not node.is_empty:
-        return False
-    if any(other.primary_id == node.node_id and other.keys for other in state.nodes.values()):
-        return False
-    entries = [peer for other in state.nodes.values() if (peer := other.peers.get(node.node_id)) is not None]
-    return bool(entries or node.peers) and not any(peer.slots for peer in entries)
-
 
 MAX_KEYS_PER_JOB = 500_000
 """The approximate key limit of one atomic migration. A failed job restarts from zero, and progress shows per job."""

@@ -1,0 +1,380 @@
+"""The steps of the cluster planner: immutable records of one action on one member."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import ClassVar
+
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.reconcile.steps import BaseStep, CompletedStep
+from valkeyctl.dataplane.wait import Poll
+
+
+@dataclass(frozen=True)
+class SetEpoch(BaseStep):
+    """`CLUSTER SET-CONFIG-EPOCH` on a node without peers, which avoids epoch collisions between primaries."""
+
+    epoch: int
+
+    def describe(self) -> str:
+        return f"{self.member}: set config epoch {self.epoch} (CLUSTER SET-CONFIG-EPOCH)"
+
+
+@dataclass(frozen=True)
+class AssignSlots(BaseStep):
+    """`CLUSTER ADDSLOTSRANGE`, which assigns unowned slots to a primary.
+
+    `raise_epoch` adds `CLUSTER BUMPEPOCH`, so that the claim overrides that of a lost owner. `lost` means that the
+    previous owner and its data are gone.
+    """
+
+    slots: SlotSet
+    raise_epoch: bool = False
+    lost: bool = False
+
+    def describe(self) -> str:
+        text = f"{self.member}: assign slots {self.slots} (CLUSTER ADDSLOTSRANGE)"
+        return f"{text}; DATA LOSS: the previous keys and functions of these slots are gone" if self.lost else text
+
+
+@dataclass(frozen=True)
+class DropSlots(BaseStep):
+    """`CLUSTER DELSLOTSRANGE`, which drops a claim without keys to slots that another node owns or should own."""
+
+    slots: SlotSet
+
+    def describe(self) -> str:
+        return f"{self.member}: drop its empty claim to slots {self.slots} (CLUSTER DELSLOTSRANGE)"
+
+
+@dataclass(frozen=True)
+class Meet(BaseStep):
+    """`CLUSTER MEET` with the current address of `to`."""
+
+    to: Member
+    retry_after_s: ClassVar[float] = 1.0
+
+    def describe(self) -> str:
+        return f"{self.member}: meet {self.to} (CLUSTER MEET)"
+
+
+@dataclass(frozen=True)
+class Announce(BaseStep):
+    """`CLUSTER MEET` with a peer that already knows the member, which sends it the member's role and slots at once."""
+
+    to: Member
+    retry_after_s: ClassVar[float] = 1.0
+
+    def describe(self) -> str:
+        return f"{self.member}: announce its role and slots to {self.to} (CLUSTER MEET)"
+
+
+@dataclass(frozen=True)
+class ClusterReplicate(BaseStep):
+    """`CLUSTER REPLICATE`, which makes a member a replica of its shard's primary."""
+
+    primary: Member
+    primary_id: str
+
+    def describe(self) -> str:
+        return f"{self.member}: replicate {self.primary} (CLUSTER REPLICATE)"
+
+
+@dataclass(frozen=True)
+class Detach(BaseStep):
+    """The conversion of a replica of another shard's primary into an empty primary. That primary keeps the data."""
+
+    retry_after_s: ClassVar[float] = 1.0
+
+    def describe(self) -> str:
+        return f"{self.member}: stop replicating a node of another shard (CLUSTER REPLICATE NO ONE)"
+
+
+@dataclass(frozen=True)
+class ForceFailover(BaseStep):
+    """`CLUSTER FAILOVER FORCE` on a replica that has lost its primary and would not start an election by itself."""
+
+    retry_after_s: ClassVar[float] = 6.0
+
+    def describe(self) -> str:
+        return f"{self.member}: start an election because its primary is gone (CLUSTER FAILOVER FORCE)"
+
+
+@dataclass(frozen=True)
+class TakeOver(BaseStep):
+    """`CLUSTER FAILOVER TAKEOVER` on a replica of a lost primary, when there is no majority for an election.
+
+    Writes that the replica has not received are lost. If the old primary is only partitioned, it serves the same slots
+    until it learns of the newer epoch. The step therefore requires the user's `takeover` setting and is reported
+    prominently. `confirm_after_s` keeps one missed reply from a server that is loading newer data from triggering it.
+    """
+
+    retry_after_s: ClassVar[float] = 3.0
+    confirm_after_s: ClassVar[float] = 5.0
+
+    @property
+    def discards_writes(self) -> bool:
+        """Return True: writes that only the lost primary had are gone."""
+        return True
+
+    def describe(self) -> str:
+        return (
+            f"{self.member}: take over without an election, as `takeover` allows (CLUSTER FAILOVER TAKEOVER); "
+            "DATA LOSS: a majority of the primaries is gone, and their unreplicated writes are lost"
+        )
+
+
+@dataclass(frozen=True)
+class ClusterSwitchover(BaseStep):
+    """`CLUSTER FAILOVER` on an in-sync replica, coordinated with its primary.
+
+    The primary pauses writes until the replica has caught up, so no acknowledged write is lost. The server aborts the
+    attempt after 5 s.
+
+    Two consecutive plans must contain the step. Members are observed in parallel, so one may have closed a cluster bus
+    link that the other just reported as connected, and the votes sent over that link would be lost.
+    """
+
+    primary: Member
+    retry_after_s: ClassVar[float] = 6.0
+    confirm_after_s: ClassVar[float] = 0.001
+
+    def describe(self) -> str:
+        return f"{self.member}: switch over from {self.primary} (CLUSTER FAILOVER)"
+
+
+@dataclass(frozen=True)
+class Forget(BaseStep):
+    """`CLUSTER FORGET` for a node that no longer exists.
+
+    `name` names the node for display. `former_member` is the member that had the node ID, if known.
+    """
+
+    node_id: str
+    name: str
+    former_member: Member | None = field(default=None, compare=False)
+
+    def describe(self) -> str:
+        return f"{self.member}: forget {self.name} (CLUSTER FORGET {self.node_id[:8]})"
+
+
+@dataclass(frozen=True)
+class CloseSlot(BaseStep):
+    """`CLUSTER SETSLOT STABLE` for an open slot of which no key has migrated."""
+
+    slot: int
+
+    def describe(self) -> str:
+        return f"{self.member}: close slot {self.slot} (CLUSTER SETSLOT STABLE)"
+
+
+@dataclass(frozen=True)
+class MigrateSlots(BaseStep):
+    """`CLUSTER MIGRATESLOTS`, which starts an asynchronous atomic slot migration to the primary `to`.
+
+    Attributes:
+        first: The target owns no slots yet, so the function libraries are copied to it first.
+        untouched: The target is not importing any slots either, so any functions that it has are stale.
+    """
+
+    to: Member
+    to_id: str
+    slots: SlotSet
+    first: bool = False
+    untouched: bool = False
+
+    def describe(self) -> str:
+        return f"{self.member}: migrate {format_slots(self.slots)} to {self.to} (CLUSTER MIGRATESLOTS)"
+
+
+@dataclass(frozen=True)
+class MigrateKeys(BaseStep):
+    """A time-limited part of a key-by-key slot migration: `CLUSTER SETSLOT` and `MIGRATE`.
+
+    Unfinished slots stay open until a later pass; clients that follow redirections are still served. `begun` is the
+    subset of `slots` that is already open. See `MigrateSlots` for `first` and `untouched`, and `Migration` for
+    `pipeline`.
+
+    `LargeKeyCheck` sets the remaining fields from the servers' free memory. They vary, so they do not identify a step.
+
+    Attributes:
+        batch_bytes: The maximum size of one `MIGRATE` with several keys.
+        max_key_bytes: The size of a key above which the step fails instead of sending it.
+        timeout_s: How long `MIGRATE` blocks the source while the target does not respond.
+        pipelined: Whether several `MIGRATE` commands may share a pipeline, in which their timeouts add up.
+    """
+
+    member_id: str
+    to: Member
+    to_id: str
+    slots: SlotSet
+    begun: SlotSet = EMPTY
+    first: bool = False
+    untouched: bool = False
+    pipeline: int = 1000
+    batch_bytes: int = field(default=1 << 20, compare=False)
+    max_key_bytes: int = field(default=1 << 20, compare=False)
+    timeout_s: float = field(default=3.0, compare=False)
+    pipelined: bool = field(default=True, compare=False)
+
+    def describe(self) -> str:
+        return f"{self.member}: migrate slots to {self.to} key by key (MIGRATE)"
+
+
+@dataclass(frozen=True)
+class Leave(BaseStep):
+    """`CLUSTER RESET HARD` on a drained member, which leaves it empty, without peers and with a new node ID.
+
+    After the reset it returns CLUSTERDOWN, on which some client libraries back off and others fail the request. The
+    step is not planned while the node redirects clients, so `confirm_after_s` is the time without any redirection.
+    """
+
+    retry_after_s: ClassVar[float] = 1.0
+    confirm_after_s: ClassVar[float] = 1.0
+
+    def describe(self) -> str:
+        return f"{self.member}: leave the cluster (CLUSTER RESET HARD)"
+
+
+@dataclass(frozen=True)
+class ResetNode(BaseStep):
+    """`CLUSTER RESET HARD` on an empty member whose node ID may be banned by a `CLUSTER FORGET`."""
+
+    retry_after_s: ClassVar[float] = 1.0
+
+    def describe(self) -> str:
+        return f"{self.member}: get a new node ID because its current one may be banned (CLUSTER RESET HARD)"
+
+
+@dataclass(frozen=True)
+class LeaveForeignCluster(BaseStep):
+    """`CLUSTER RESET HARD` on an empty member, which takes it out of a foreign cluster by changing its node ID.
+
+    `confirm_after_s` lets all foreign nodes learn the old ID first. They then consider that ID failed, whereas a node
+    that learned of the member only after the reset would connect to the new ID.
+    """
+
+    retry_after_s: ClassVar[float] = 1.0
+    confirm_after_s: ClassVar[float] = 3.0
+
+    def describe(self) -> str:
+        return f"{self.member}: leave a foreign cluster, of which it holds no data (CLUSTER RESET HARD)"
+
+
+def format_slots(slots: SlotSet) -> str:
+    """Format slots for display: the ranges if there are at most two, otherwise the count and the first slot."""
+    noun = "slot" if len(slots) == 1 else "slots"
+    return f"{noun} {slots}" if len(slots.ranges) <= 2 else f"{len(slots)} {noun} starting at {slots.ranges[0][0]}"
+
+
+@dataclass(frozen=True)
+class SetNodeTimeout(BaseStep):
+    """`CONFIG SET cluster-node-timeout`, which shortens the timeout of a new primary or restores the desired value."""
+
+    timeout_ms: int
+
+    def describe(self) -> str:
+        return f"{self.member}: set the node timeout to {self.timeout_ms} ms (CONFIG SET cluster-node-timeout)"
+
+
+@dataclass(frozen=True)
+class SetClientAddress(BaseStep):
+    """`CONFIG SET cluster-announce-*`, which changes the address that clients get in redirections and slot maps."""
+
+    directives: tuple[tuple[str, str], ...]
+
+    def describe(self) -> str:
+        return f"{self.member}: change the address that it announces to clients (CONFIG SET cluster-announce-*)"
+
+
+Action = (
+    SetEpoch
+    | AssignSlots
+    | DropSlots
+    | Meet
+    | Announce
+    | ClusterReplicate
+    | Detach
+    | ForceFailover
+    | TakeOver
+    | ClusterSwitchover
+    | Forget
+    | CloseSlot
+    | MigrateSlots
+    | MigrateKeys
+    | Leave
+    | ResetNode
+    | LeaveForeignCluster
+    | SetNodeTimeout
+    | SetClientAddress
+)
+_SUMMARIES: dict[type[Action], str] = {
+    SetEpoch: "set config epochs (CLUSTER SET-CONFIG-EPOCH)",
+    AssignSlots: "assign slots (CLUSTER ADDSLOTSRANGE)",
+    DropSlots: "drop empty claims to slots (CLUSTER DELSLOTSRANGE)",
+    Meet: "meet the other nodes (CLUSTER MEET)",
+    Announce: "announce roles and slots (CLUSTER MEET)",
+    ClusterReplicate: "replicate their primaries (CLUSTER REPLICATE)",
+    Detach: "stop replicating nodes of other shards (CLUSTER REPLICATE NO ONE)",
+    ForceFailover: "start elections (CLUSTER FAILOVER FORCE)",
+    TakeOver: (
+        "take over without an election, as `takeover` allows (CLUSTER FAILOVER TAKEOVER); "
+        "DATA LOSS: a majority of the primaries is gone, and their unreplicated writes are lost"
+    ),
+    ClusterSwitchover: "switch over (CLUSTER FAILOVER)",
+    Forget: "forget nodes that are gone (CLUSTER FORGET)",
+    CloseSlot: "close slots (CLUSTER SETSLOT STABLE)",
+    MigrateSlots: "migrate slots (CLUSTER MIGRATESLOTS)",
+    MigrateKeys: "migrate slots key by key (MIGRATE)",
+    Leave: "leave the cluster (CLUSTER RESET HARD)",
+    ResetNode: "get new node IDs (CLUSTER RESET HARD)",
+    LeaveForeignCluster: "leave a foreign cluster (CLUSTER RESET HARD)",
+    SetNodeTimeout: "set the node timeout (CONFIG SET cluster-node-timeout)",
+    SetClientAddress: "change the addresses that they announce to clients (CONFIG SET cluster-announce-*)",
+}
+_MAX_LINES_PER_TYPE = 4
+
+
+def summarize_steps(done: Iterable[Action]) -> tuple[CompletedStep, ...]:
+    """Return one record per applied step, but a single record for many steps of one type, to keep logs short."""
+    by_kind: dict[type[Action], list[Action]] = {}
+    for step in done:
+        by_kind.setdefault(type(step), []).append(step)
+    records: list[CompletedStep] = []
+    for kind, group in by_kind.items():
+        if len(group) <= _MAX_LINES_PER_TYPE:
+            records += [step.completed() for step in group]
+            continue
+        members = sorted({step.member for step in group})
+        more = f" and {len(members) - 8} more" if len(members) > 8 else ""
+        message = f"{', '.join(map(str, members[:8]))}{more}: {_SUMMARIES[kind]}"
+        shards = frozenset(member.shard for member in members)
+        records.append(CompletedStep(message, shards, kind, any(step.discards_writes for step in group), tuple(group)))
+    return tuple(records)
+
+
+ELECTION_RETRY_DELAYS_S = (0.15, 0.3, 0.6)
+"""The delays before each retry.
+
+They grow so that a slow election on a busy machine is not restarted forever. The last attempt gets the server's full
+timeout.
+"""
+_POLL_INTERVAL_S = 0.01
+
+
+def retry_election(is_over: Callable[[], bool], retry: Callable[[], object]) -> None:
+    """Poll `is_over` for about 1 s at most, and call `retry` after each delay in `ELECTION_RETRY_DELAYS_S`.
+
+    Does not report the result; the caller must observe again. Errors from the callbacks propagate.
+
+    A replica requests votes only once. The request is lost if a cluster bus link is being replaced, which happens after
+    every CLUSTER MEET: a node closes its old link when a peer connects again. The replica then waits until the failover
+    times out, and the primary pauses writes for that long (measured: 5 s, in one of 100 switchovers). Repeating the
+    command starts a new election with a higher epoch (measured: 0.2 s).
+    """
+    for pause_s in ELECTION_RETRY_DELAYS_S:
+        if Poll("the election", pause_s, _POLL_INTERVAL_S).until(is_over):
+            return
+        retry()
