@@ -69,7 +69,7 @@ class Bundle:
 @cache
 def agent_bundle(file: str = BUNDLE_FILE) -> Bundle:
     """Return the bundle `file` of the running copy of `valkeyctl`, built once per process. Raises as `build`."""
-    return build(Path(__file__).parents[1], file)
+    return build(Path(__file__).parents[2], file)
 
 
 def bundle_digest(file: str = BUNDLE_FILE) -> str:
@@ -80,7 +80,7 @@ def bundle_digest(file: str = BUNDLE_FILE) -> str:
 @cache
 def _without_libraries(file: str) -> Bundle:
     _library_directories()  # Fail in the preview already if the bundle cannot be built.
-    return _assemble(Path(__file__).parents[1], file, {})
+    return _assemble(Path(__file__).parents[2], file, {})
 
 
 def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
