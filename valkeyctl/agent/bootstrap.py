@@ -21,6 +21,7 @@ if __name__ == "__main__":
     _signal.signal(_signal.SIGTERM, _exit_on_signal)  # pyright: ignore[reportUnknownMemberType]
 
 import bz2  # noqa: E402
+import io  # noqa: E402
 import json  # noqa: E402
 import sys  # noqa: E402
 from importlib.machinery import ModuleSpec  # noqa: E402
@@ -29,8 +30,9 @@ from typing import TYPE_CHECKING, Any  # noqa: E402
 if TYPE_CHECKING:
     from types import ModuleType
 
-#: The zip entry with the modules: a JSON object from path to source, compressed with bzip2.
-MODULES_ENTRY = "modules.json.bz2"
+#: The zip entry with the modules. Its first line is a JSON object with the size of each top-level package. The packages
+#: follow, each a JSON object from path to source that is compressed with bzip2, and unpacked only if it is imported.
+MODULES_ENTRY = "modules"
 #: The generated module that imports the bundle's `main` function.
 MAIN_MODULE = "bundle_main"
 
@@ -38,13 +40,16 @@ MAIN_MODULE = "bundle_main"
 class MemoryImporter:
     """A meta path finder and loader (see `importlib.abc`) for sources that are held in memory."""
 
-    def __init__(self, sources: dict[str, str], archive: str) -> None:
-        """`sources` maps a path such as `valkey/client.py` to its source. `archive` is its prefix in tracebacks."""
-        self._sources = sources
+    def __init__(self, packages: dict[str, bytes], archive: str) -> None:
+        """`packages` holds the compressed packages by name. `archive` is the prefix of their paths in tracebacks."""
+        self._packages = packages
+        self._sources: dict[str, str] = {}
         self._archive = archive
 
     def find_spec(self, fullname: str, *_: object) -> ModuleSpec | None:
         """Return the spec of a module, or None if the module is not in the bundle."""
+        if fullname in self._packages:
+            self._sources.update(json.loads(bz2.decompress(self._packages[fullname])))
         path = self._path(fullname)
         if path not in self._sources:
             return None
@@ -76,8 +81,9 @@ def install() -> None:
     """Read the bundle once and make its modules importable, ahead of any installed package of the same name."""
     archive = sys.path[0]
     zip_importer: Any = sys.modules[__name__].__loader__
-    sources = json.loads(bz2.decompress(zip_importer.get_data(f"{archive}/{MODULES_ENTRY}")))
-    importer: Any = MemoryImporter(sources, archive)
+    entry = io.BytesIO(zip_importer.get_data(f"{archive}/{MODULES_ENTRY}"))
+    packages = {name: entry.read(size) for name, size in json.loads(entry.readline()).items()}
+    importer: Any = MemoryImporter(packages, archive)
     sys.meta_path.insert(0, importer)
 
 

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from functools import cache, cached_property
 from hashlib import sha256
 from importlib import metadata
+from itertools import groupby
 from pathlib import Path
 
 import pulumi
@@ -48,7 +49,10 @@ class Bundle:
         The zip entries are stored and the modules are compressed with bzip2, because the output of deflate differs
         between zlib, zlib-ng and others.
         """
-        return _zip({"__main__.py": self.loader, MODULES_ENTRY: bz2.compress(_to_json(self.modules), 9)})
+        by_package = groupby(sorted(self.modules.items()), lambda module: _package_of(module[0]))
+        packages = {name: bz2.compress(_to_json(dict(modules))) for name, modules in by_package}
+        sizes = json.dumps({name: len(package) for name, package in packages.items()}).encode()
+        return _zip({"__main__.py": self.loader, MODULES_ENTRY: sizes + b"\n" + b"".join(packages.values())})
 
     @cached_property
     def base64(self) -> str:
@@ -62,7 +66,7 @@ class Bundle:
         A library counts by its pinned version, not by its files: builds of one release differ in generated files such
         as `urllib3/_version.py`.
         """
-        own = {path: source for path, source in self.modules.items() if path.partition("/")[0] not in LIBRARIES}
+        own = {path: source for path, source in self.modules.items() if _package_of(path) not in LIBRARIES}
         return sha256(self.loader + _to_json(own) + _to_json(LIBRARIES)).hexdigest()[:16]
 
 
@@ -114,6 +118,10 @@ def _library_directory(name: str) -> Path:
             f"  fix:   Run `pip install {required}` in the Python environment of the Pulumi program."
         )
     return Path(str(installed.locate_file(name)))
+
+
+def _package_of(path: str) -> str:
+    return path.removesuffix(".py").partition("/")[0]
 
 
 def _to_json(mapping: Mapping[str, str]) -> bytes:

@@ -24,9 +24,10 @@ _STRING = "|".join(
         r"'(?:[^'\\\n]++|\\.)*'",
     )
 )
-_TOKEN = re.compile(
-    rf"""(?P<string>{_STRING})|(?P<comment>#[^\n]*)|(?P<continuation>\\\n)|(?P<newline>\n)|[^"'#\\\n]+""", re.DOTALL
-)
+# One line, which strings and backslashes may continue. The group is the part before the comment.
+_LINE = re.compile(rf"""((?:[^"'#\\\n]++|{_STRING}|\\\n)*)(?:#[^\n]*)?\n""", re.DOTALL)
+# The group is a bracket outside of strings.
+_BRACKET = re.compile(rf"{_STRING}|([][(){{}}])", re.DOTALL)
 _DOCSTRING = re.compile(rf"\s*[rRuU]?(?:{_STRING})", re.DOTALL)
 _IMPORT = re.compile(r"\s*(?:import|from)\s")
 _TYPE_CHECKING = re.compile(r"\s*if (?:\w+\.)?TYPE_CHECKING:")
@@ -79,19 +80,15 @@ def _read_statements(file: Path) -> list[str]:
 def _logical_lines(source: str) -> Iterator[str]:
     """Yield each non-empty logical line without its comments; line breaks inside brackets are kept."""
     line, depth = "", 0
-    for token in _TOKEN.finditer(source + "\n"):
-        kind, text = token.lastgroup, token.group()
-        if kind == "newline":
-            line = line.rstrip()
-            if depth > 0:
-                line += "\n"
-            elif line:
-                yield line
-                line = ""
-        elif kind != "comment":
-            line += text
-            if kind is None:
-                depth += sum(map(text.count, "([{")) - sum(map(text.count, ")]}"))
+    for code in _LINE.findall(source + "\n"):
+        line = (line + code).rstrip()
+        for bracket in filter(None, _BRACKET.findall(code)):
+            depth += 1 if bracket in "([{" else -1
+        if depth > 0:
+            line += "\n"
+        elif line:
+            yield line
+            line = ""
 
 
 def _imported_names(statements: Sequence[str], package: str) -> Iterator[str]:
