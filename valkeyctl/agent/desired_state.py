@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from functools import lru_cache
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -13,9 +14,14 @@ from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desire
 def read_mounted_state(environment: Environment) -> DesiredState | None:
     """Return the mounted desired state, which may be a minute old, or None if it is missing or invalid."""
     try:
-        return parse_desired_state({"data": {KEY: environment.desired_state_file.read_text()}}, environment.instance)
+        return _parse(environment.desired_state_file.read_text(), environment.instance)
     except (OSError, ValkeyctlError):
         return None
+
+
+@lru_cache(maxsize=1)  # The file is read many times per second, and rarely changes.
+def _parse(text: str, instance: str) -> DesiredState | None:
+    return parse_desired_state({"data": {KEY: text}}, instance)
 
 
 class DesiredStateCache:
