@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 import ssl
 import threading
 import time
@@ -11,7 +12,6 @@ from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from typing import Any
 from urllib.parse import unquote, urlsplit
-from urllib.request import getproxies, proxy_bypass
 
 import urllib3
 from urllib3.util.ssl_ import ALPN_PROTOCOLS
@@ -78,6 +78,10 @@ def proxy_of(target: ApiTarget) -> str | None:
 
 
 def _proxy_from_environment(server: str) -> str | None:
+    if not any(name.lower().endswith("_proxy") for name in os.environ):
+        return None
+    from urllib.request import getproxies, proxy_bypass  # noqa: PLC0415 - slow import
+
     parts = urlsplit(server)
     host, proxies = parts.hostname or "", getproxies()
     proxy = proxies.get(parts.scheme)

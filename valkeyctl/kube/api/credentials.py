@@ -10,7 +10,6 @@ import base64
 import datetime
 import json
 import os
-import subprocess
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -101,6 +100,8 @@ def _from_token_file(user: Mapping[str, Any], where: str) -> Credential:
 
 
 def _from_plugin(target: ApiTarget, spec: Mapping[str, Any]) -> Credential:
+    import subprocess  # noqa: PLC0415 - slow import, and agents run no plugin
+
     command = str(spec.get("command") or "")
     # As in kubectl, a bare name is looked up in PATH, and any other relative path starts at the kubeconfig's directory.
     program = file_of({**target.user, "command": command}, "command") if os.sep in command else command

@@ -15,7 +15,6 @@ import os
 import socket
 import sys
 import tempfile
-import uuid
 from collections.abc import Generator
 from dataclasses import dataclass
 from pathlib import Path
@@ -66,7 +65,7 @@ class Holder:
 
 def this_process(purpose: str) -> Holder:
     """Return this process as a holder with a new token. It has no lock file, so its Lease can only expire."""
-    return Holder(_user(), socket.gethostname(), os.getpid(), purpose, uuid.uuid4().hex[:12])
+    return Holder(_user(), socket.gethostname(), os.getpid(), purpose, os.urandom(6).hex())
 
 
 @contextlib.contextmanager
