@@ -102,6 +102,11 @@ class Pod:
         return "start.sh"
 
     @property
+    def agent_command(self) -> tuple[str, ...]:
+        """The command of the agent container."""
+        return (sys.executable, "-m", "valkeyctl.agent")
+
+    @property
     def command_prefix(self) -> tuple[str, ...]:
         """The command prefix for both the agent and the container."""
         return ()
@@ -147,7 +152,7 @@ class Pod:
         """Start only the agent."""
         with (self.folder / "agent.log").open("ab") as log:
             self.agent = subprocess.Popen(
-                [*DIE_WITH_PARENT, *self.command_prefix, sys.executable, "-m", "valkeyctl.agent"],
+                [*DIE_WITH_PARENT, *self.command_prefix, *self.agent_command],
                 cwd=CHECKOUT,
                 env=self.environment,
                 stdout=log,
