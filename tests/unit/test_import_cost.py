@@ -13,6 +13,8 @@ import pytest
 CHECKOUT = Path(__file__).parents[2]
 #: The libraries, and the slowest packages of the standard library that only they import.
 LIBRARIES = {"asyncio", "prometheus_client", "pulumi", "pydantic", "urllib3", "valkey", "websocket", "yaml"}
+#: Slow parts of the standard library that an agent needs only for a scrape or a repair, if at all.
+AVOIDED = {"http.server", "subprocess", "urllib.request", "uuid"}
 
 CREATE_AGENT = """
 from pathlib import Path
@@ -56,8 +58,15 @@ def own(modules: set[str]) -> list[str]:
 )
 def test_agent_imports_no_library_before_the_gate_runs(settings: dict[str, object], limit: int, tmp_path: Path) -> None:
     modules = imported_by(CREATE_AGENT.format(run=str(tmp_path), settings=settings))
-    assert not modules & LIBRARIES
+    assert not modules & (LIBRARIES | AVOIDED)
     assert len(own(modules)) <= limit, own(modules)
+
+
+def test_idle_agent_imports_no_library_but_urllib3_and_no_planner() -> None:
+    parts = ("main", "topology.cluster", "memory.guard", "reconcile.leader", "reconcile.routing", "config.sync")
+    modules = imported_by("\n".join(f"import valkeyctl.agent.{part}" for part in parts))
+    assert modules & (LIBRARIES | AVOIDED) == {"urllib3"}
+    assert not modules & {f"valkeyctl.dataplane.{kind}.plan" for kind in ("cluster", "replication", "sentinel")}
 
 
 def test_help_imports_no_client() -> None:

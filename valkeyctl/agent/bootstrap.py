@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _signal  # pyright: ignore[reportMissingImports]
 import os
+import sys
 
 
 def _exit_on_signal(number: int, _frame: object) -> None:
@@ -19,11 +20,12 @@ if __name__ == "__main__":
     # The kernel drops a signal for PID 1 that has no handler, so a Pod that is deleted while it starts would stay for
     # its whole grace period. Handle SIGTERM before any import that must be compiled, `signal` included.
     _signal.signal(_signal.SIGTERM, _exit_on_signal)  # pyright: ignore[reportUnknownMemberType]
+    # Otherwise Python serializes each module that it compiles, only to fail on the read-only file system.
+    sys.dont_write_bytecode = True
 
 import bz2  # noqa: E402
 import io  # noqa: E402
 import json  # noqa: E402
-import sys  # noqa: E402
 from importlib.machinery import ModuleSpec  # noqa: E402
 from typing import TYPE_CHECKING, Any  # noqa: E402
 

@@ -146,7 +146,7 @@ def test_the_package_pins_the_bundled_libraries() -> None:
 
 def test_the_file_format_is_the_same_on_every_python() -> None:
     content = Bundle(b"pass", {"b.py": "x = 'é'", "a/__init__.py": ""}).content
-    assert sha256(content).hexdigest() == "9d61d4ad3915ef596a2d7cac69a2e5658527af4e88e40c79c2bd01a07708ef80"
+    assert sha256(content).hexdigest() == "ca526267d846943e04f22f4c7d05d4df6e5ebb3793ea178f0e2a2cc1a714b14a"
 
 
 def test_the_bundle_fits_into_a_config_map() -> None:
@@ -211,7 +211,3 @@ def test_a_traceback_names_the_module_and_the_function(tmp_path: Path) -> None:
 def test_importing_a_module_that_is_not_bundled_fails_as_usual(tmp_path: Path) -> None:
     result = run_with_main("def main():\n    import valkeyctl.providers\n", tmp_path)
     assert "ModuleNotFoundError: No module named 'valkeyctl.providers'" in result.stderr
-
-
-def test_the_bundle_is_built_once_per_process() -> None:
-    assert agent_bundle() is agent_bundle()

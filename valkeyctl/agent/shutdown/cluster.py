@@ -11,7 +11,7 @@ from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, Se
 from valkeyctl.agent.server.monitor import ServerPoller
 from valkeyctl.agent.shutdown.switchover import POLL_TIMEOUT_S, ShutdownSwitchover
 from valkeyctl.agent.shutdown.teardown import SOURCE
-from valkeyctl.dataplane.cluster.steps import retry_election
+from valkeyctl.dataplane.cluster.election import retry_election
 from valkeyctl.dataplane.info import ListedReplica, redirect_count
 
 

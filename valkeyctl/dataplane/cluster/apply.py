@@ -7,8 +7,9 @@ from collections.abc import Mapping, Sequence
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse, steps
+from valkeyctl.dataplane.cluster.election import retry_election
 from valkeyctl.dataplane.cluster.slots.migrate import Move, apply_migrations
-from valkeyctl.dataplane.cluster.steps import Action, retry_election
+from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.connection.client import Client, Command
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
