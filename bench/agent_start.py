@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass
+from functools import partial
 from pathlib import Path
 
 from bench.checkout import checkout
@@ -136,7 +137,7 @@ def main() -> int:
     with checkout(arguments.baseline) as other, ThreadPoolExecutor() as pool:
         bundles = build_bundle(CHECKOUT, other / "ours.pyz"), build_bundle(other, other / "baseline.pyz")
         for _ in range(arguments.runs):
-            samples.append(Sample(*pool.map(lambda bundle: measure(arguments.python, bundle), bundles)))
+            samples.append(Sample(*pool.map(partial(measure, arguments.python), bundles)))
             print_sample(samples[-1])
     if arguments.keep:
         save("agent_start", samples, baseline=arguments.baseline)

@@ -42,24 +42,26 @@ def imported_by(script: str) -> set[str]:
     return set(result.stdout.splitlines()[-1].split())
 
 
-def own(modules: set[str]) -> list[str]:
-    """Return the project's modules, without the packages that only group them."""
-    return sorted(name for name in modules if (CHECKOUT / f"{name.replace('.', '/')}.py").is_file())
+def own(modules: set[str]) -> dict[str, int]:
+    """Return the number of lines of each of the project's modules, without the packages that only group them."""
+    files = {name: CHECKOUT / f"{name.replace('.', '/')}.py" for name in sorted(modules)}
+    return {name: file.read_text().count("\n") for name, file in files.items() if file.is_file()}
 
 
 @pytest.mark.parametrize(
     ("settings", "limit"),
     [
-        ({"architecture": "cluster"}, 75),
-        ({"architecture": "replica", "automatic_failover_s": 10.0}, 85),
-        ({"architecture": "failover"}, 80),
+        ({"architecture": "cluster"}, 12_200),
+        ({"architecture": "replica", "automatic_failover_s": 10.0}, 15_500),
+        ({"architecture": "failover"}, 13_500),
     ],
     ids=["cluster", "replica", "failover"],
 )
 def test_agent_imports_no_library_before_the_gate_runs(settings: dict[str, object], limit: int, tmp_path: Path) -> None:
     modules = imported_by(CREATE_AGENT.format(run=str(tmp_path), settings=settings))
     assert not modules & (LIBRARIES | AVOIDED)
-    assert len(own(modules)) <= limit, own(modules)
+    # Lines rather than modules, because the agent compiles them at every start, however they are split into files.
+    assert sum(own(modules).values()) <= limit, own(modules)
 
 
 def test_idle_agent_imports_no_library_but_urllib3_and_no_planner() -> None:
