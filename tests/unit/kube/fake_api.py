@@ -78,6 +78,7 @@ class FakeApi:
 
         class Handler(BaseHTTPRequestHandler):
             protocol_version = "HTTP/1.1"
+            disable_nagle_algorithm = True  # Otherwise each body waits 40 ms for the ACK of its headers.
 
             def setup(self) -> None:
                 api._connections.append(self.request)
