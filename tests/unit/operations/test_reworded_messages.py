@@ -167,5 +167,5 @@ def test_a_pause_that_times_out_does_not_list_terminating_pods_as_problems(
 
 
 def test_a_refused_eviction_returns_the_message_of_the_api_server() -> None:
-    api = Mock(**{"create.side_effect": ApiBusyError(TEXT, status=429, server_message="budget exhausted")})
+    api = Mock(**{"create.side_effect": ApiBusyError(TEXT, status=429, cause="budget exhausted")})
     assert evict(api, "valkey", "sessions-s0-0", uid="uid") == "budget exhausted"

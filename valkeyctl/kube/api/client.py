@@ -286,14 +286,8 @@ class Api:
             401: "Log in again, or fix the user entry in the kubeconfig.",
             403: "Grant this permission to the user with RBAC.",
         }
-        return kind(
-            f"{request} {'was not authenticated' if code == 401 else 'failed'}",
-            cause=message,
-            remedy=remedies.get(code, ""),
-            status=code,
-            reason=reason,
-            server_message=message,
-        )
+        outcome = "was not authenticated" if code == 401 else "failed"
+        return kind(f"{request} {outcome}", cause=message, remedy=remedies.get(code, ""), status=code)
 
 
 def _unreachable(

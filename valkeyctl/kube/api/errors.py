@@ -16,29 +16,11 @@ class KubeconfigError(KubeError):
 
 
 class ApiError(KubeError):
-    """An error response from the API server.
+    """An error response from the API server. `status` is the HTTP status code, and `cause` the server's message."""
 
-    Attributes:
-        status: The HTTP status code.
-        reason: The `reason` of the Kubernetes Status object.
-        server_message: The API server's message alone. `what` also names the request.
-    """
-
-    def __init__(
-        self,
-        what: str,
-        *,
-        where: str = "",
-        cause: str = "",
-        remedy: str = "",
-        status: int = 0,
-        reason: str = "",
-        server_message: str = "",
-    ) -> None:
+    def __init__(self, what: str, *, where: str = "", cause: str = "", remedy: str = "", status: int = 0) -> None:
         super().__init__(what, where=where, cause=cause, remedy=remedy)
         self.status = status
-        self.reason = reason
-        self.server_message = server_message
 
 
 class ApiForbiddenError(ApiError):

@@ -119,7 +119,6 @@ class ObjectWatch:
                 f"the API server ended the watch on {self._name}",
                 cause=str(payload.get("message") or payload.get("reason") or ""),
                 status=int(payload.get("code") or 0),
-                reason=str(payload.get("reason") or ""),
             )
         self._version = str((payload.get("metadata") or {}).get("resourceVersion") or self._version)
         if kind in ("ADDED", "MODIFIED"):

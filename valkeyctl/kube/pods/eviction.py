@@ -28,7 +28,7 @@ def evict(api: Api, namespace: str, pod: str, *, uid: str, dry_run: bool = False
     except ApiBusyError as error:
         if error.status != HTTPStatus.TOO_MANY_REQUESTS:
             raise
-        return error.server_message or error.problem
+        return error.cause or error.problem
     return ""
 
 

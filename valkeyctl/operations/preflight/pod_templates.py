@@ -75,19 +75,19 @@ def check_pod_templates(olds: Props, news: Props, engine: Engine) -> None:
         error = _dry_run(kube_client(ref), ref.namespace, pod, engine)
         if error is None:
             continue
-        if rejection_of(error.server_message) is not Rejection.QUOTA_FULL:
+        if rejection_of(error.cause) is not Rejection.QUOTA_FULL:
             rejected.append((pod, error))
         elif not olds:
             # The same update may raise the quota. An existing instance gets no warning, because its Pods are counted.
             engine.warn(
                 f"no Pod of {pod.workload} can be created until the quota is raised or `{pod.spec_key('resources')}` "
-                f"is lowered: {_with_spec_keys(error.server_message, pod)}"
+                f"is lowered: {_with_spec_keys(error.cause, pod)}"
             )
     if rejected:
         raise PodRejectedError(
             f"Kubernetes would reject the Pods of {' and '.join(pod.workload for pod, _ in rejected)}",
             where=ref.instance,
-            cause="; ".join(dict.fromkeys(_with_spec_keys(error.server_message, pod) for pod, error in rejected)),
+            cause="; ".join(dict.fromkeys(_with_spec_keys(error.cause, pod) for pod, error in rejected)),
             remedy=" ".join(_remedies([error for _, error in rejected])),
         )
 
@@ -99,7 +99,7 @@ def _dry_run(api: Api, namespace: str, pod: PodTemplate, engine: Engine) -> ApiE
         # The update creates it. Until then, the namespace's default ServiceAccount takes its place.
         manifest["spec"].pop("serviceAccountName", None)
     error = _create(api, path_of("v1", "pods", namespace), manifest)
-    if error is not None and rejection_of(error.server_message) is Rejection.NO_PRIORITY_CLASS:
+    if error is not None and rejection_of(error.cause) is Rejection.NO_PRIORITY_CLASS:
         # Only a warning, because the same update may create the class.
         missing = manifest["spec"].pop("priorityClassName", "")
         engine.warn(
@@ -112,10 +112,10 @@ def _dry_run(api: Api, namespace: str, pod: PodTemplate, engine: Engine) -> ApiE
     if isinstance(error, ApiNotFoundError):
         return _validate_without_namespace(api, manifest)
     if not isinstance(error, ApiForbiddenError) or not _may_create_pods(api, namespace):
-        engine.info(f"skipped the dry run of the Pods of {pod.workload}: {error.server_message}")
+        engine.info(f"skipped the dry run of the Pods of {pod.workload}: {error.cause}")
         return None
     # A new namespace gets its ServiceAccount in a moment.
-    return None if rejection_of(error.server_message) is Rejection.NO_SERVICE_ACCOUNT else error
+    return None if rejection_of(error.cause) is Rejection.NO_SERVICE_ACCOUNT else error
 
 
 def _create(api: Api, collection: str, manifest: Object) -> ApiError | None:
@@ -193,7 +193,7 @@ def _child(value: object, key: str | int) -> Any:
 
 
 def _remedies(errors: Sequence[ApiError]) -> Iterator[str]:
-    if advice := quota_advice(" ".join(f"{error.server_message};" for error in errors)):
+    if advice := quota_advice(" ".join(f"{error.cause};" for error in errors)):
         yield f"{advice[0].upper()}{advice[1:]}."
     if any(isinstance(error, ApiInvalidError) for error in errors):
         yield "Correct these keys; they have the format of a Kubernetes Pod (`kubectl explain pod.spec`)."

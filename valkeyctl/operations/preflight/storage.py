@@ -239,7 +239,7 @@ def _dry_run_patch(api: Api, path: str, spec: Object, *, if_unavailable: str = "
     try:
         api.merge(f"{path}?dryRun=All", {"spec": spec})
     except (ApiForbiddenError, ApiInvalidError) as error:
-        return if_unavailable if _DRY_RUN_UNAVAILABLE.search(error.server_message) else error.problem
+        return if_unavailable if _DRY_RUN_UNAVAILABLE.search(error.cause) else error.problem
     return ""
 
 
