@@ -24,7 +24,7 @@ GRANTED = {
     *acl.BACKUP_COMMANDS_IN_CLUSTER,
     *acl.RESTORE_COMMANDS,
     *acl.SOURCE_COMMANDS,
-    *acl.SCRATCH_COMMANDS,
+    "debug",  # A Job runs it on its own scratch server, which has no users.
     *acl.SENTINEL_COMMANDS,
     *acl.SENTINEL_ROTATION_COMMANDS,
 }

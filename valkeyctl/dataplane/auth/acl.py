@@ -163,8 +163,6 @@ RESTORE_COMMANDS = (
 """The commands of `RESTORE`."""
 SOURCE_COMMANDS = ("cluster|slots", "dump", "function|dump", "info", "pexpiretime", "pttl", "scan", "select")
 """The commands that a restore runs on a running source, as a user that the spec names. None of them writes."""
-SCRATCH_COMMANDS = ("debug",)
-"""The additional commands that a Job runs on its own scratch server, which has no users."""
 
 _CLUSTER_ADMIN_COMMANDS_IN_8 = tuple(
     f"cluster|{name}"

@@ -26,6 +26,8 @@ from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import Action
 from valkeyctl.dataplane.wait import Poll
 
+Switchover = steps.SentinelFailover | steps.CoordinatedSwitchover
+
 GRACE_S = 3.0
 COORDINATED_S = 3.0
 """Seconds to wait for a coordinated switchover, including the Sentinel's election as the leader."""
@@ -49,10 +51,7 @@ class SwitchoverRunner:
         self._servers = servers
 
     def run(
-        self,
-        step: steps.SentinelFailover | steps.CoordinatedSwitchover,
-        sentinels: Mapping[Member, Endpoint],
-        servers: Mapping[Member, Endpoint],
+        self, step: Switchover, sentinels: Mapping[Member, Endpoint], servers: Mapping[Member, Endpoint]
     ) -> errors.ValkeyctlError | None:
         """Run a switchover step. Never raises.
 
@@ -80,8 +79,7 @@ class SwitchoverRunner:
         self, leader: Member, sentinels: Mapping[Member, Endpoint], command: Command
     ) -> errors.ValkeyctlError | None:
         reply = self._sentinels.each({leader: sentinels[leader]}, lambda session: session.execute([command])[0])[leader]
-        refused = isinstance(reply, errors.ValkeyctlError) and "INPROG" not in reply.problem
-        return reply if refused and isinstance(reply, errors.ValkeyctlError) else None
+        return reply if isinstance(reply, errors.ValkeyctlError) and "INPROG" not in reply.problem else None
 
     def _await_switchover(
         self, at: Mapping[Member, Endpoint], primary: Member, within_s: float, command: Command | None
@@ -181,12 +179,8 @@ class StepExecutor:
         The Sentinels' steps run first, then the servers': in parallel across targets, and in order for each target.
         Switchovers run last, one at a time, so that no other step waits for them.
         """
-        switchovers = [
-            step for step in actions if isinstance(step, steps.SentinelFailover | steps.CoordinatedSwitchover)
-        ]
-        others = [
-            step for step in actions if not isinstance(step, steps.SentinelFailover | steps.CoordinatedSwitchover)
-        ]
+        switchovers = [step for step in actions if isinstance(step, Switchover)]
+        others = [step for step in actions if not isinstance(step, Switchover)]
         at_sentinels = [step for step in others if isinstance(step.member, Sentinel)]
         at_servers = [step for step in others if not isinstance(step.member, Sentinel)]
         failed = {

@@ -94,12 +94,10 @@ class _MigrationPass:
         If the copy fails, all migrations to that target fail, because functions are not checked again once it owns
         slots.
         """
-        libraries = self._execute(self.pool, {move.to: move for move in moves}, lambda _: [("FUNCTION", "LIST")])
+        libraries = self._execute({move.to: move for move in moves}, lambda _: [("FUNCTION", "LIST")])
         lacking = [move for move in moves if move.to in libraries and (move.untouched or libraries[move.to] == [[]])]
         dumps = self._execute(
-            self.pool,
-            {move.member: move for move in lacking},
-            lambda _: [("FUNCTION", "LIST"), ("FUNCTION", "DUMP")],
+            {move.member: move for move in lacking}, lambda _: [("FUNCTION", "LIST"), ("FUNCTION", "DUMP")]
         )
         source_errors = {move.member: self.failed[move] for move in lacking if move in self.failed}
         uncertain_targets = {move.to for move in lacking if move.member in source_errors}
@@ -114,7 +112,6 @@ class _MigrationPass:
             ):
                 wanted.setdefault(move.to, (move, dump[1]))
         restored = self._execute(
-            self.pool,
             {to: move for to, (move, _) in wanted.items()},
             lambda to: [("FUNCTION", "RESTORE", wanted[to][1], "FLUSH")],
         )
@@ -261,15 +258,12 @@ class _MigrationPass:
         return done
 
     def _execute(
-        self,
-        pool: ConnectionPool,
-        members: Mapping[Member, Move],
-        commands: Callable[[Member], Sequence[Command]],
+        self, members: Mapping[Member, Move], commands: Callable[[Member], Sequence[Command]]
     ) -> dict[Member, list[Reply]]:
         """Send commands to each member for one migration. Record failures and return the other replies by member."""
         by_member = {member: [move] for member, move in members.items() if move not in self.failed}
         member_of = {move: member for member, move in members.items()}
-        results = self._each(pool, by_member, lambda move: commands(member_of[move]))
+        results = self._each(self.pool, by_member, lambda move: commands(member_of[move]))
         return {member_of[move]: replies for move, replies in results.items()}
 
 
