@@ -38,14 +38,7 @@ class Sample:
 
 def create_with_reconcile(fleet: Fleet, spec: Spec, probe: Probe) -> None:
     """Create the cluster as `pulumi up` does."""
-    reconcile_cluster(
-        spec,
-        fleet.directory,
-        fleet.dialer,
-        deadline_s=TIMEOUT_S,
-        progress=lambda _: None,
-        check_interrupted=lambda: None,
-    )
+    reconcile_cluster(spec, fleet.directory, fleet.dialer, deadline_s=TIMEOUT_S)
     probe.wait_until_healthy(spec.shards, spec.replicas)
 
 

@@ -72,8 +72,6 @@ def scale_with_reconcile(fleet: Fleet, spec: Spec, probe: Probe) -> float:
         fleet.directory,
         fleet.dialer,
         deadline_s=TIMEOUT_S,
-        progress=lambda _: None,
-        check_interrupted=lambda: None,
         planner=timed_plan,
     )
     probe.wait_until_healthy(spec.shards, spec.replicas)

@@ -21,6 +21,7 @@ from components.manifests.rbac import Rule, replication_rules
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventually
 from tests.dataplane.servers import PORT, new_address
 from tests.desired_states import group_state
+from tests.operation import ProgressLog
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT
@@ -191,7 +192,7 @@ class GroupPods(Pods):
             write_desired_state(self.api, NAMESPACE, self.desired)
             spec = self.data_spec
             view = reconcile_replication(
-                spec, self.directory, self.dialer, deadline_s=deadline_s, progress=print, check_interrupted=lease.check
+                spec, self.directory, self.dialer, deadline_s=deadline_s, operation=ProgressLog(lease.check)
             )
             self.publish_state(replace(self.desired, formed=True))
             primary = next(node.endpoint for node in view.nodes.values() if node.upstream is None)

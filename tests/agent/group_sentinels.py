@@ -24,6 +24,7 @@ from valkeyctl.agent.failover.sentinel.client import SentinelAddresses
 from valkeyctl.agent.reconcile.sentinels import SentinelReconciler
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.labels import monitored_name
 from valkeyctl.kube.records.desired_state import SentinelConfig
@@ -195,8 +196,6 @@ def _monitor(pods: GroupPods) -> Callable[[Member], None]:
     def monitor(primary: Member) -> None:
         environment = read_environment(pods.pods[primary].environment)
         reconciler = SentinelReconciler(environment, SYSTEM_PASSWORDS[OPERATOR].encode, lambda: primary)
-        reconciler.reconcile(
-            pods.desired, pods.directory, deadline_s=60, progress=lambda _now: None, check_interrupted=lambda: None
-        )
+        reconciler.reconcile(pods.desired, pods.directory, deadline_s=60, operation=SILENT)
 
     return monitor

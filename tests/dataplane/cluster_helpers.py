@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
 
 import valkey
 from valkey.crc import key_slot
 
 from tests.dataplane.servers import Fleet
 from tests.dataplane.single_step import apply
+from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.observe import observe
@@ -21,8 +21,8 @@ from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.view import NodeView, Phase, View
 
 #: A reconcile takes seconds, or up to half a minute on a loaded machine.
@@ -44,28 +44,12 @@ def other_spec(shards: int, replicas: int) -> Spec:
     return Spec("u", shards, replicas, planned_layout(shards))
 
 
-@dataclass
-class ProgressLog:
-    """A progress callback that records the reports of a reconcile."""
-
-    lines: list[Progress] = field(default_factory=list[Progress])
-
-    def __call__(self, progress: Progress) -> None:
-        self.lines.append(progress)
-
-    @property
-    def done(self) -> tuple[str, ...]:
-        """Return the descriptions of the completed steps from the last report."""
-        return self.lines[-1].done if self.lines else ()
-
-
 def run(
     fleet: Fleet,
     spec: Spec | None = None,
     *,
     progress: ProgressLog | None = None,
     deadline_s: float = DEADLINE_S,
-    check_interrupted: Callable[[], None] = lambda: None,
 ) -> View:
     """Reconcile to `spec` (default: the fleet's). As in `pulumi up`, migration progress extends the deadline."""
     return reconcile_cluster(
@@ -74,8 +58,7 @@ def run(
         fleet.dialer,
         deadline_s=float("inf"),
         deadline=Deadline(time.monotonic() + deadline_s, deadline_s),
-        progress=progress or ProgressLog(),
-        check_interrupted=check_interrupted,
+        operation=progress or SILENT,
     )
 
 

@@ -15,16 +15,19 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
 from typing import Protocol, Self
+from unittest.mock import patch
 
 import valkey
 
 from tests.dataplane.background import Background
-from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.servers import PORT, READY_S, Server, kill_at_once, new_address
 from tests.dataplane.single_step import apply
+from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.operation import SILENT
+from valkeyctl.dataplane.reconcile import loop
 from valkeyctl.dataplane.reconcile.plan import Plan, Steps
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.conditions import report
@@ -172,6 +175,7 @@ def spec_of(replicas: int, **fields: object) -> ReplicationSpec:
     return ReplicationSpec("t", replicas, **{"member_timeout_s": 0.3, **fields})  # type: ignore[arg-type]
 
 
+@patch.object(loop, "SETTLE_S", SETTLE_S)
 def run(
     group: ReplicationGroup, spec: ReplicationSpec | None = None, progress: ProgressLog | None = None
 ) -> ReplicationView:
@@ -181,9 +185,7 @@ def run(
         group.directory,
         group.dialer,
         deadline_s=DEADLINE_S,
-        progress=progress or ProgressLog(),
-        check_interrupted=lambda: None,
-        settle_s=SETTLE_S,
+        operation=progress or SILENT,
     )
 
 

@@ -15,11 +15,12 @@ from types import TracebackType
 
 import valkey
 
-from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.servers import PORT, READY_S, VERSIONS, Server, binary, new_address
+from tests.operation import ProgressLog
 from valkeyctl.dataplane.auth.acl import MONITORING_COMMANDS, RULES_ON_SENTINELS, SENTINEL_RULES_ON_SERVERS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.sentinel.apply import open_reconciler, reconcile_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, Sentinel, SentinelSpec, SentinelsView, sentinel
@@ -205,7 +206,6 @@ class ReplicationGroup:
         *,
         progress: ProgressLog | None = None,
         deadline_s: float = DEADLINE_S,
-        check_interrupted: Callable[[], None] = lambda: None,
     ) -> SentinelsView:
         """Reconcile the Sentinels to `spec`, and return the final observed state."""
         return reconcile_sentinels(
@@ -215,8 +215,7 @@ class ReplicationGroup:
             DirectDialer(OPERATOR),
             DirectDialer(OPERATOR),
             deadline_s=deadline_s,
-            progress=progress or ProgressLog(),
-            check_interrupted=check_interrupted,
+            operation=progress or SILENT,
             monitor_as=WATCHER,
         )
 

@@ -10,6 +10,7 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
+from tests.operation import ProgressLog
 from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS
 from valkeyctl.dataplane.cluster.slots import rebalance
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout, union
@@ -111,7 +112,7 @@ def test_progress_reports_slots_bytes_and_remaining_time(version: str, monkeypat
             fill(fleet, shard, THREE.layout[shard] & FOUR.layout[3], 400)
             fill(fleet, shard, THREE.layout[shard] - FOUR.layout[3], 400)
         fleet.start(Member(3, 0))
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, FOUR, progress=reports), FOUR)
     pattern = (
         r"(\d+) of (\d+) slots migrated, about (\d+) of (\d+) MB(, about \d+ (?:s|min) left)?; 4 of 4 members reachable"

@@ -14,6 +14,7 @@ from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_capacity import fill
+from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
@@ -48,14 +49,14 @@ def memory_info(fleet: Fleet, shard: int) -> dict[str, str]:
 
 
 def run(fleet: Fleet, spec: Spec, warnings: list[str], **settings: str) -> View:
-    check = CapacityCheck(fleet.dialer, dict.fromkeys(range(fleet.spec.shards), settings), warnings.append)
+    check = CapacityCheck(
+        fleet.dialer, dict.fromkeys(range(fleet.spec.shards), settings), ProgressLog(warnings=warnings)
+    )
     return reconcile_cluster(
         spec,
         fleet.directory,
         fleet.dialer,
         deadline_s=LONG_TIMEOUT_S,
-        progress=cluster_helpers.ProgressLog(),
-        check_interrupted=lambda: None,
         planner=lambda spec, view: check.filter_plan(spec, view, plan(spec, view)),
     )
 

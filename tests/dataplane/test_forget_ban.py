@@ -41,8 +41,6 @@ def drain(fleet: Fleet, spec: Spec) -> None:
         fleet.directory,
         fleet.dialer,
         deadline_s=cluster_helpers.DEADLINE_S,
-        progress=cluster_helpers.ProgressLog(),
-        check_interrupted=lambda: None,
         planner=planner,
     )
     assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet, spec)).keys() == set(range(spec.shards))

@@ -9,6 +9,7 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
+from tests.operation import ProgressLog
 from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS, CLUSTER_COMMANDS_SINCE_9
 from valkeyctl.dataplane.cluster.slots.layout import parse_layout
 from valkeyctl.dataplane.cluster.steps import SetEpoch, SetNodeTimeout
@@ -34,7 +35,7 @@ def test_forms_cluster(version: str, shards: int, replicas: int) -> None:
 def test_primaries_have_distinct_epochs(version: str) -> None:
     with Fleet(cluster_helpers.spec_of(3, 1), version) as fleet:
         fleet.start()
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         view = cluster_helpers.run(fleet, progress=reports)
         assert reports.done[:3] == tuple(SetEpoch(Member(shard, 0), shard + 1).describe() for shard in range(3))
         # The values may differ: a primary bumps its epoch if a new replica that it still considers a primary reports
@@ -59,7 +60,7 @@ def test_node_timeout_is_shortened_during_formation_and_restored(version: str) -
     with Fleet(spec, version, {"cluster-node-timeout": "15000"}) as fleet:
         fleet.start()
         time.sleep(2.2)  # a new server waits 2 s before it serves
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_ready(fleet, view)
         assert SetNodeTimeout(Member(0, 0), 500).describe() in reports.done, (
@@ -75,7 +76,7 @@ def test_node_timeout_left_short_by_killed_run_is_restored(version: str) -> None
         fleet.start()
         cluster_helpers.run(fleet)
         fleet.execute(Member(1, 0), "CONFIG", "SET", "cluster-node-timeout", "500")
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         cluster_helpers.run(fleet, progress=reports)
         assert reports.done == (SetNodeTimeout(Member(1, 0), NODE_TIMEOUT_MS).describe(),)
         timeout = fleet.execute(Member(1, 0), "CONFIG", "GET", "cluster-node-timeout")
@@ -88,7 +89,7 @@ def test_healthy_cluster_receives_only_reads(version: str) -> None:
         fleet.start()
         cluster_helpers.run(fleet)
         before = cluster_helpers.commands_counted(fleet)
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
         assert reports.done == ()
@@ -150,7 +151,7 @@ def test_password_is_absent_from_progress_and_reprs(version: str) -> None:
     secret = 'p"a ss\\w0rd'  # noqa: S105
     with Fleet(cluster_helpers.spec_of(3, 1), version, password=secret) as fleet:
         fleet.start()
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_ready(fleet, view)
         assert secret not in repr(reports.lines) + repr(view) + repr(fleet.dialer) + str(fleet.dialer)

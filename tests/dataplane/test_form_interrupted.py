@@ -7,6 +7,7 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
+from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import View
@@ -58,7 +59,7 @@ def test_formation_resumes_after_interruption_between_passes(version: str, passe
     with Fleet(SPEC, version) as fleet:
         fleet.start()
         with pytest.raises(errors.ReconcileInterruptedError, match="parent process"):
-            cluster_helpers.run(fleet, check_interrupted=check_interrupted)
+            cluster_helpers.run(fleet, progress=ProgressLog(check_interrupted))
         ids = fleet.ids()
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)

@@ -10,6 +10,7 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
+from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.model import Member, Spec
@@ -61,7 +62,7 @@ def test_replica_of_wrong_shard_is_reattached(version: str) -> None:
         before, keys = formed(fleet)
         wrong = before.nodes[Member(2, 0)].node_id
         fleet.execute(Member(0, 1), "CLUSTER", "REPLICATE", wrong)
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_ready(fleet, view)
         assert reports.done == ("s0-1: replicate s0-0 (CLUSTER REPLICATE)",)
@@ -132,7 +133,7 @@ def test_restarted_replica_is_promoted_with_forced_failover(version: str) -> Non
         fleet.stop(Member(0, 0), Member(0, 1))
         fleet.resume(Member(0, 1))
         fleet.start(Member(0, 0))
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_ready(fleet, view)
         assert "s0-1: start an election because its primary is gone (CLUSTER FAILOVER FORCE)" in reports.done
@@ -306,7 +307,7 @@ def test_slot_open_only_on_replica_is_closed(version: str) -> None:
             for number in range(200):
                 client.set(cluster_helpers.key_in(SPEC.layout[0], number % 20), "x" * 1000)
         fleet.servers[replica].thaw()
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         view = cluster_helpers.run(fleet, progress=reports)
         cluster_helpers.assert_ready(fleet, view)
         assert "s0-0: close slot 77 (CLUSTER SETSLOT STABLE)" in reports.done

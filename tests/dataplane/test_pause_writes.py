@@ -66,8 +66,6 @@ def quiesce(fleet: Fleet, primaries: Collection[Member]) -> View:
         fleet.directory,
         fleet.dialer,
         deadline_s=20,
-        progress=cluster_helpers.ProgressLog(),
-        check_interrupted=lambda: None,
         planner=planner,
     )
 

@@ -8,10 +8,10 @@ import pytest
 
 from tests.core import core_on
 from tests.dataplane import replication_group
-from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, spec_of
 from tests.dataplane.servers import NEWEST, PORT
 from tests.dataplane.single_step import apply
+from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.auth.acl import GROUP_COMMANDS
 from valkeyctl.dataplane.connection.client import Credentials

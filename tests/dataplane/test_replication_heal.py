@@ -12,9 +12,9 @@ import pytest
 
 from tests.core import core_on
 from tests.dataplane import replication_group
-from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, Writer, spec_of
 from tests.dataplane.servers import NEWEST, PORT, new_address
+from tests.operation import ProgressLog
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.reconcile.plan import Steps
@@ -219,14 +219,7 @@ def test_no_promotion_while_replica_is_connected_to_primary() -> None:
         endpoints = group.directory()
         visible = {**endpoints, FIRST: replace(endpoints[FIRST], address=new_address())}
         with pytest.raises(errors.DeadlineExceededError) as raised:
-            reconcile_replication(
-                spec,
-                lambda: visible,
-                group.dialer,
-                deadline_s=1.0,
-                progress=ProgressLog(),
-                check_interrupted=lambda: None,
-            )
+            reconcile_replication(spec, lambda: visible, group.dialer, deadline_s=1.0)
         assert "it is running and may be the primary" in raised.value.problem
         assert group.replication_info(SECOND)["role"] == "slave"
 
@@ -257,14 +250,7 @@ def test_replica_is_promoted_while_reconcile_waits_for_missing_pod() -> None:
         group.kill(FIRST)
         began = time.monotonic()
         with pytest.raises(errors.DeadlineExceededError) as raised:
-            reconcile_replication(
-                spec_of(2, formed=True),
-                group.directory,
-                group.dialer,
-                deadline_s=2.0,
-                progress=ProgressLog(),
-                check_interrupted=lambda: None,
-            )
+            reconcile_replication(spec_of(2, formed=True), group.directory, group.dialer, deadline_s=2.0)
         assert time.monotonic() - began < TIMEOUT_S
         assert "s0-0: wait until its Pod is running" in raised.value.problem
         roles = [group.replication_info(member)["role"] for member in (SECOND, THIRD)]

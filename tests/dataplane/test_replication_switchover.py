@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from tests.dataplane import replication_group
-from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, Writer, spec_of
 from tests.dataplane.servers import PORT
 from tests.dataplane.single_step import apply
+from tests.operation import ProgressLog
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.replication.model import SwitchoverState
 from valkeyctl.dataplane.replication.plan import plan

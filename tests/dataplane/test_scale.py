@@ -12,6 +12,7 @@ from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import WriteLog, writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
+from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS, CLUSTER_COMMANDS_SINCE_9
 from valkeyctl.dataplane.cluster.slots import migrate
@@ -60,7 +61,7 @@ def remove_leaving(fleet: Fleet, spec: Spec) -> None:
     fleet.spec = replace(spec, leaving=())
 
 
-def scale(fleet: Fleet, spec: Spec, progress: cluster_helpers.ProgressLog | None = None) -> View:
+def scale(fleet: Fleet, spec: Spec, progress: ProgressLog | None = None) -> View:
     """Scale the cluster to `spec`. Unless the layout is explicit, assert that the minimum number of slots moved."""
     before = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet))
     spec = start_new_members(fleet, spec)
@@ -105,7 +106,7 @@ def test_scale_out_and_in_loses_no_write(version: str, method: str, shards: int)
     with Fleet(first, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         with writing(fleet) as written:
             many = formed_spec(shards, first.replicas, planned_layout(shards, first.layout), method)
             scale(fleet, many, reports)
@@ -307,7 +308,7 @@ def test_large_keys_ttls_and_functions_are_migrated(version: str, method: str) -
             client.set(large, b"x" * (64 << 20))
             client.set(expiring, "soon gone", ex=1000)
             client.hset(many, mapping={str(field): "v" * 100 for field in range(20000)})
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         scale(fleet, four, reports)
         with fleet.client(Member(3, 0)) as client:
             assert client.strlen(large) == 64 << 20
@@ -389,7 +390,7 @@ def test_failed_migration_reports_server_error_and_is_retried() -> None:
         keys = fill(fleet)
         spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
         fleet.execute(Member(0, 0), "CONFIG", "SET", "primaryauth", "wrong")
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         with pytest.raises(errors.BlockedError) as caught:
             cluster_helpers.run(fleet, spec, progress=reports)
         assert "s0-0: migrate slots 4096-5460 to s3-0 (CLUSTER MIGRATESLOTS) failed 5 times" in str(caught.value)
@@ -417,7 +418,7 @@ def test_required_commands_suffice_to_scale(version: str, method: str) -> None:
                 member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names)
             )
         fleet.login = Credentials("op", "secret")
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         scale(fleet, four, reports)
         scale(fleet, first, reports)
         assert [fleet.execute(member, "ACL", "LOG") for member in fleet.spec.members] == [[]] * 3

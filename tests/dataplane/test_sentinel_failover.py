@@ -12,8 +12,8 @@ import valkey
 
 from tests.core import core_on
 from tests.dataplane.background import Background
-from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.sentinels import APPLICATION, ReplicationGroup
+from tests.operation import ProgressLog
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Client, DirectDialer

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.core import core_on
-from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.sentinels import NAME, ReplicationGroup, fixed_id, resized
+from tests.operation import ProgressLog
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import sentinel
 

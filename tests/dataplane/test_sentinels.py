@@ -7,8 +7,8 @@ from dataclasses import replace
 import pytest
 
 from tests.core import core_on
-from tests.dataplane.cluster_helpers import ProgressLog
 from tests.dataplane.sentinels import NAME, PARAMETERS, WATCHER, ReplicationGroup
+from tests.operation import ProgressLog
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.conditions import report_sentinels
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 import valkey
@@ -15,6 +16,7 @@ from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.dataplane.single_step import apply
 from tests.dataplane.writer import Writer
+from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import RETRY_SUFFIX, reconcile_cluster
@@ -41,7 +43,7 @@ def switchover_message(shard: int) -> str:
 def test_switchover_loses_no_acknowledged_write(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         cluster_helpers.run_fresh(fleet)
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         with Writer(fleet) as writer:
             view = cluster_helpers.run(fleet, SWITCHED, progress=reports)
         cluster_helpers.assert_ready(fleet, view, SWITCHED)
@@ -150,8 +152,7 @@ def test_timed_out_switchover_is_reported_and_retried(version: str) -> None:
                 fleet.directory,
                 fleet.dialer,
                 deadline_s=cluster_helpers.DEADLINE_S,
-                progress=on_progress,
-                check_interrupted=lambda: None,
+                operation=Mock(report=on_progress),
                 planner=planner,
             )
             busy.join()
@@ -193,8 +194,6 @@ def test_scale_in_switches_over_before_removing_replicas(version: str) -> None:
                 fleet.directory,
                 fleet.dialer,
                 deadline_s=cluster_helpers.DEADLINE_S,
-                progress=cluster_helpers.ProgressLog(),
-                check_interrupted=lambda: None,
                 planner=scale_in_planner,
             )
             final_roles = roles(view)
@@ -221,8 +220,6 @@ def test_switchover_completes_if_old_primary_cannot_replicate() -> None:
                 fleet.directory,
                 fleet.dialer,
                 deadline_s=cluster_helpers.DEADLINE_S,
-                progress=cluster_helpers.ProgressLog(),
-                check_interrupted=lambda: None,
                 planner=plan_roles,
             )
             assert view.nodes[Member(0, 1)].version.startswith("9.1")

@@ -9,6 +9,7 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, VERSIONS, Fleet
+from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
@@ -37,7 +38,7 @@ def test_replicas_take_over_only_if_enabled_and_old_primaries_rejoin(version: st
             "takeover is not enabled"
         )
 
-        reports = cluster_helpers.ProgressLog()
+        reports = ProgressLog()
         with_takeover = replace(SPEC, takeover_after_s=1.0)
         with pytest.raises(errors.DeadlineExceededError, match="Pod is running"):
             cluster_helpers.run(fleet, with_takeover, progress=reports, deadline_s=15)
@@ -56,7 +57,7 @@ def test_replicas_take_over_only_if_enabled_and_old_primaries_rejoin(version: st
 @pytest.mark.parametrize("version", VERSIONS)
 def test_takeover_interrupted_between_shards_is_resumed(version: str) -> None:
     """The first takeover restores a majority, which then elects the other replica."""
-    with_takeover, reports = replace(SPEC, takeover_after_s=1.0), cluster_helpers.ProgressLog()
+    with_takeover, reports = replace(SPEC, takeover_after_s=1.0), ProgressLog()
 
     def one_at_a_time(spec: Spec, view: View) -> ClusterPlan:
         next_plan = plan(spec, view)
@@ -82,8 +83,7 @@ def test_takeover_interrupted_between_shards_is_resumed(version: str) -> None:
                 fleet.directory,
                 fleet.dialer,
                 deadline_s=cluster_helpers.DEADLINE_S,
-                progress=reports,
-                check_interrupted=check_interrupted,
+                operation=replace(reports, on_check=check_interrupted),
                 planner=one_at_a_time,
             )
         # The Pods return without their data.

@@ -7,6 +7,7 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import redirect_stdout
 from dataclasses import dataclass, replace
+from unittest.mock import patch
 
 from tests.large_cluster.instance import Instance, spec_of
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, Node, Servers, formed
@@ -95,16 +96,10 @@ def run_passes(servers: Servers, scenario: Scenario) -> list[Pass]:
         started = time.process_time()
         return Steps(())
 
-    reconcile_cluster(
-        scenario.spec,
-        lambda: endpoints,
-        DirectDialer(Credentials()),
-        deadline_s=TIMEOUT_S,
-        timeout_s=TIMEOUT_S,
-        progress=lambda _: None,
-        check_interrupted=lambda: None,
-        planner=record,
-    )
+    with patch("valkeyctl.dataplane.cluster.reconcile.TIMEOUT_S", TIMEOUT_S):
+        reconcile_cluster(
+            scenario.spec, lambda: endpoints, DirectDialer(Credentials()), deadline_s=TIMEOUT_S, planner=record
+        )
     return passes
 
 

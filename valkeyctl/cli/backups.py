@@ -11,11 +11,13 @@ from typing import Any
 
 from rich.console import Console
 from rich.filesize import decimal
+from rich.status import Status as Spinner
 from rich.table import Table
 from rich.text import Text
 
 from valkeyctl.backup.dataset import format_keys
 from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
@@ -109,19 +111,25 @@ def format_age(seconds: float) -> str:
 # The output of `valkeyctl backup`.
 
 
+@dataclass
+class _ConsoleOutput(Operation):
+    console: Console
+    spinner: Spinner | None
+
+    def progress(self, message: str) -> None:
+        (self.spinner.update if self.spinner else self.console.print)(Text(message))
+
+    def warn(self, message: str) -> None:
+        self.console.print(Text(f"warning: {message}", style="yellow"))
+
+
 @contextmanager
 def backups_with_progress(api: Api, namespace: str, instance: str) -> Generator[Backups]:
     """Yield an instance's backups, whose Jobs report to standard error: on a terminal, in one changing line."""
     console = Console(stderr=True, soft_wrap=True)
     with console.status("") if console.is_terminal else nullcontext() as spinner:
         try:
-            yield Backups(
-                api,
-                namespace,
-                instance,
-                show_progress=lambda message: (spinner.update if spinner else console.print)(Text(message)),
-                warn=lambda message: console.print(Text(f"warning: {message}", style="yellow")),
-            )
+            yield Backups(api, namespace, instance, _ConsoleOutput(console, spinner))
         except KeyboardInterrupt:
             console.print(Text(f"The Job continues; see `kubectl -n {namespace} get jobs`."))
             raise

@@ -72,6 +72,11 @@ class Deadline:
         return time.monotonic() >= self.at
 
     @property
+    def remaining_s(self) -> float:
+        """The seconds until the deadline, unless progress postpones it. Negative once it has passed."""
+        return self.at - time.monotonic()
+
+    @property
     def timeout_message(self) -> str:
         """The summary for the error of an operation that this deadline ends."""
         return f"timed out after {self.stall_timeout_s:g} s without progress"

@@ -5,19 +5,14 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Protocol, TypeVar
+from typing import TYPE_CHECKING, TypeVar
+
+from valkeyctl.dataplane.operation import SILENT, Operation
 
 if TYPE_CHECKING:
     from valkeyctl.dataplane.deadline import Deadline
 
 T = TypeVar("T")
-
-
-class Waiter(Protocol):
-    """The operation on whose behalf a `Poll` waits."""
-
-    def keep_waiting(self, description: str) -> None:
-        """Report what the operation waits for. Raises if the operation was interrupted, which ends the wait."""
 
 
 @dataclass
@@ -31,20 +26,19 @@ class Poll:
         description: What is awaited, as it follows "waiting for". An attempt may update it.
         timeout: Seconds from the first attempt, or a `Deadline` that progress may extend.
         interval_s: Seconds between attempts. An attempt may update it, to back off.
-        waiter: Is consulted after each failed attempt. Without one, the wait is silent and cannot be interrupted.
+        operation: Is consulted after each failed attempt. Without one, the wait is silent and cannot be interrupted.
     """
 
     description: str
     timeout: float | Deadline
     interval_s: float
-    waiter: Waiter | None = None
+    operation: Operation = SILENT
 
     def __iter__(self) -> Iterator[None]:
         started_at = time.monotonic()
         while True:
             yield
-            if self.waiter is not None:
-                self.waiter.keep_waiting(self.description)
+            self.operation.keep_waiting(self.description)
             ends_at = started_at + self.timeout if isinstance(self.timeout, int | float) else self.timeout.at
             remaining_s = ends_at - time.monotonic()
             if remaining_s <= 0:

@@ -5,10 +5,11 @@ from __future__ import annotations
 import base64
 import binascii
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundError, OwnershipError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, terminating
@@ -237,7 +238,7 @@ def wait_for_deletion(
     api: Api,
     namespace: str,
     found: Mapping[ObjectRef, Object],
-    progress: Callable[[str], None],
+    operation: Operation,
     timeout_s: float = DELETION_TIMEOUT_S,
 ) -> None:
     """Wait until none of the objects is terminating, and report progress. Read-only.
@@ -258,7 +259,7 @@ def wait_for_deletion(
                 remedy=f"Find the Pods that do not stop with `kubectl -n {namespace} get pods -o wide`. If their node "
                 "is permanently lost, run `kubectl delete node`. Then run `pulumi up` again.",
             )
-        progress(f"waiting for terminating objects to be deleted: {listing}")
+        operation.keep_waiting(f"terminating objects to be deleted: {listing}")
         time.sleep(_POLL_S)
         found = find_objects(api, namespace, list(found))
 

@@ -5,11 +5,12 @@ The module also updates the EndpointSlices during a reconcile.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Done, Plan
 from valkeyctl.dataplane.replication.conditions import ENDPOINTS, GroupReport, combine_reports, report
 from valkeyctl.dataplane.replication.election import decide_primary, settled_primary
@@ -168,13 +169,13 @@ def endpoints_condition(api: Api, namespace: str, instance: str, desired: Desire
 class EndpointUpdater:
     """A writer that keeps the EndpointSlices in line with each observation during a reconcile.
 
-    `progress` receives a progress line for each slice that is written and for each failure other than a conflict.
+    `operation` receives a progress line for each slice that is written and for each failure other than a conflict.
     """
 
     api: Api
     namespace: str
     instance: str
-    progress: Callable[[str], None]
+    operation: Operation
     _written: DesiredEndpoints | None = None
 
     def update(self, spec: ReplicationSpec, view: ReplicationView) -> None:
@@ -191,9 +192,9 @@ class EndpointUpdater:
             return
         try:
             for line in write_endpoints(self.api, self.namespace, self.instance, desired):
-                self.progress(f"updated EndpointSlice {line}")
+                self.operation.progress(f"updated EndpointSlice {line}")
             self._written = desired
         except ApiConflictError:
             pass  # A concurrent write. The next observation determines the endpoints again.
         except KubeError as error:
-            self.progress(f"cannot update the EndpointSlices: {error}")
+            self.operation.progress(f"cannot update the EndpointSlices: {error}")

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import re
 import secrets
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from typing import Any, Protocol, cast
@@ -14,10 +13,13 @@ from valkeyctl.dataplane.auth.acl import render_users
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.connection.client import Client, Dialer
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
-from valkeyctl.dataplane.model import Endpoint, Member, one_line
+from valkeyctl.dataplane.model import Endpoint, Member, one_line, pluralize
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.settings import changed_settings, directive, loadmodule_directive, parse_config_get
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, path_of
@@ -35,7 +37,7 @@ from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, exit_message_of, pod_
 from valkeyctl.kube.secrets import read_credentials, read_user_secret
 from valkeyctl.operations.auth.user_check import RulesRejectedError, rules_rejected, try_rules, user_differences
 from valkeyctl.operations.memory.limits import PodLimits, is_lower, read_limits
-from valkeyctl.operations.output.progress import Engine
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.session import kube_client
 
@@ -101,11 +103,10 @@ class DryRunResult:
     skip_reason: str = ""
 
 
-def run_dry_run_job(api: Api, job: DryRun, progress: Callable[[str], None]) -> DryRunResult:
+def run_dry_run_job(api: Api, job: DryRun, operation: Operation) -> DryRunResult:
     """Start an empty, isolated server in a Job, return the outcome, and delete the Job.
 
-    A Kubernetes error is returned in `DryRunResult.skip_reason` instead of raised. `progress` is called on every poll,
-    and may raise to abort the wait.
+    A Kubernetes error is returned in `DryRunResult.skip_reason` instead of raised.
     """
     name = f"{job.instance}-dry-run-{secrets.token_hex(3)}"
     jobs = path_of("batch/v1", "jobs", job.namespace)
@@ -114,7 +115,7 @@ def run_dry_run_job(api: Api, job: DryRun, progress: Callable[[str], None]) -> D
     except KubeError as error:
         return DryRunResult(skip_reason=error.problem)
     try:
-        return _wait(api, job, name, progress)
+        return _wait(api, job, name, operation)
     except KubeError as error:
         return DryRunResult(skip_reason=error.problem)
     finally:
@@ -122,17 +123,17 @@ def run_dry_run_job(api: Api, job: DryRun, progress: Callable[[str], None]) -> D
             api.delete(f"{jobs}/{name}")
 
 
-def _wait(api: Api, job: DryRun, name: str, progress: Callable[[str], None]) -> DryRunResult:
+def _wait(api: Api, job: DryRun, name: str, operation: Operation) -> DryRunResult:
     pods, query = path_of("v1", "pods", job.namespace), {"labelSelector": f"batch.kubernetes.io/job-name={name}"}
-    deadline, reason = time.monotonic() + DRY_RUN_TIMEOUT_S, "the dry-run Job created no Pod"
-    while time.monotonic() < deadline:
-        progress(f"testing the config on a temporary server with image {job.image}")
+    reason = "the dry-run Job created no Pod"
+    for _ in Poll(
+        f"a temporary server with image {job.image} to test the config", DRY_RUN_TIMEOUT_S, _POLL_S, operation
+    ):
         for pod in api.items(pods, query):
             outcome = outcome_of(pod)
             if outcome is not None:
                 return outcome
             reason = "the dry-run Pod did not start"
-        time.sleep(_POLL_S)
     return DryRunResult(skip_reason=f"{reason} within {DRY_RUN_TIMEOUT_S:.0f} s")
 
 
@@ -324,7 +325,7 @@ def _test_in_job(ref: InstanceRef, desired: ConfigUnderTest, engine: Engine) -> 
     # Rename the users, because the script needs the server's own `default` to stop it.
     acl = render_users(replace(user, name=f"user-{index}").to_user() for index, user in enumerate(users))
     job = DryRun(ref.namespace, ref.instance, ref.owner, desired.image, text, desired.placement, acl)
-    outcome = run_dry_run_job(kube_client(ref), job, engine.waiting)
+    outcome = run_dry_run_job(kube_client(ref), job, engine)
     if outcome.image_problem:
         raise ConfigRejectedError(
             f"image {desired.image} is not a supported Valkey; no Pod was changed",
@@ -471,33 +472,27 @@ class Difference:
         return self.text
 
 
-def verify_config(
-    session: VerifySession,
-    *,
-    deadline: float,
-    show_progress: Callable[[str], None],
-    check_interrupted: Callable[[], None],
-) -> list[str]:
+def verify_config(session: VerifySession, deadline: Deadline, operation: Operation) -> list[str]:
     """Wait until every member has the desired live directives and users. Leaves the servers unchanged.
 
-    Waits at most `VERIFY_TIMEOUT_S` seconds, and not beyond `deadline` (monotonic time). Returns one warning for each
+    Waits at most `VERIFY_TIMEOUT_S` seconds, and not beyond `deadline`. Returns one warning for each
     mismatch that remains on an outdated Pod or `is_capped`. Raises ConfigMismatchError for any other mismatch,
-    KubeError, or the errors of `check_interrupted`.
+    KubeError, or the errors of `operation`.
     """
     if not session.live_settings and not session.users:
         return []
-    until = min(time.monotonic() + VERIFY_TIMEOUT_S, deadline)
+    diffs: list[Difference] = []
+    poll = Poll(
+        "the agents to apply the config", min(VERIFY_TIMEOUT_S, deadline.remaining_s), _VERIFY_POLL_S, operation
+    )
     with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
-        while True:
-            check_interrupted()
+        for _ in poll:
             diffs = [*_setting_differences(session, pool), *_user_differences(session, pool)]
             if not diffs:
                 return []
-            if time.monotonic() >= until:
-                return _report_mismatches(session, diffs)
-            more = f" and {len(diffs) - 1} more" if len(diffs) > 1 else ""
-            show_progress(f"waiting for the agents to apply the config: {diffs[0]}{more}")
-            time.sleep(_VERIFY_POLL_S)
+            pods = pluralize(len({diff.member for diff in diffs}), "Pod")
+            poll.description = f"the agents to apply the config in {pods}: {diffs[0]}"
+    return _report_mismatches(session, diffs)
 
 
 def _endpoints(session: VerifySession) -> dict[Member, Endpoint]:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.view import Phase
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
@@ -65,7 +66,7 @@ def ensure_namespace(
     api: Api,
     name: str,
     owner: str,
-    progress: Callable[[str], None],
+    operation: Operation,
     *,
     previous: Iterable[str] = (),
     wait_s: float = TERMINATING_WAIT_S,
@@ -88,8 +89,7 @@ def ensure_namespace(
     }
     existing = api.find(path)
     if existing is not None and terminating(existing):
-        progress(f"waiting for terminating namespace {name} to be deleted")
-        remaining = wait_gone(api, name, wait_s)
+        remaining = _wait_gone(api, name, wait_s, operation)
         if remaining is not None:
             raise ApiError(
                 f"namespace {name} is still terminating after {wait_s:.0f} s", cause=deletion_blockers(remaining)
@@ -112,9 +112,7 @@ def ensure_namespace(
     return False
 
 
-def delete_namespace(
-    api: Api, name: str, owner: str, progress: Callable[[str], None], wait_s: float = DELETION_WAIT_S
-) -> str:
+def delete_namespace(api: Api, name: str, owner: str, operation: Operation, wait_s: float = DELETION_WAIT_S) -> str:
     """Delete the namespace if the stack of `owner` created it and nothing in it must be kept. Idempotent.
 
     Waits up to `wait_s` seconds. Returns "" if the namespace is gone, and otherwise a message that explains why it was
@@ -137,8 +135,7 @@ def delete_namespace(
             listing = ", ".join(blockers[:8]) + (f" and {len(blockers) - 8} more" if len(blockers) > 8 else "")
             return f"kept namespace {name}: it still contains {listing}"
         api.delete(path, uid=str(existing["metadata"]["uid"]))
-    progress(f"waiting for namespace {name} to be deleted")
-    remaining = wait_gone(api, name, wait_s)
+    remaining = _wait_gone(api, name, wait_s, operation)
     return (
         ""
         if remaining is None
@@ -170,14 +167,13 @@ def deletion_blockers(namespace: Object) -> str:
     return "; ".join(messages) or "its contents are still being deleted"
 
 
-def wait_gone(api: Api, name: str, wait_s: float) -> Object | None:
+def _wait_gone(api: Api, name: str, wait_s: float, operation: Operation) -> Object | None:
     """Wait up to `wait_s` seconds for the namespace to disappear. Return None if it does, otherwise the Namespace."""
-    deadline = time.monotonic() + wait_s
-    while True:
-        existing = api.find(path_of("v1", "namespaces", None, name))
-        if existing is None or time.monotonic() >= deadline:
-            return existing
-        time.sleep(_POLL_S)
+    existing = None
+    for _ in Poll(f"terminating namespace {name} to be deleted", wait_s, _POLL_S, operation):
+        if (existing := api.find(path_of("v1", "namespaces", None, name))) is None:
+            break
+    return existing
 
 
 def contents(api: Api, namespace: str, ignored: Callable[[str, Object], bool]) -> list[str]:

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from typing import Any, ClassVar, Protocol, TypeVar
@@ -24,8 +23,8 @@ from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import DiskProblem
 from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.election import decide_primary
@@ -33,6 +32,7 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import DesiredStateError
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -40,7 +40,8 @@ from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state, write_desired_state
 from valkeyctl.kube.records.status import read_status, write_status
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
-from valkeyctl.operations.output.progress import Engine
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.progress import PulumiOperation
 from valkeyctl.operations.pod_wait import restore_selector_labels
 from valkeyctl.operations.primary.switchover import SwitchoverStrategy, spec_with_fresh_primary
 from valkeyctl.operations.props import InstanceRef
@@ -101,6 +102,7 @@ _API_RETRY_S = 20.0
 """Seconds for which requests are retried while the API server is unavailable."""
 _SHUTDOWN_DIRECTIVES = ("cluster-replica-no-failover", "shutdown-on-sigterm")
 """Directives applied before the Pods stop, so that no shutdown causes a failover. The ConfigMap is updated to match."""
+_PREPARING = "preparing to pause: "
 _CANNOT_PAUSE = "cannot pause without risking data loss"
 
 
@@ -150,19 +152,14 @@ def _describe_volumes(count: int) -> str:
     return "its volume" if count == 1 else f"their {count} volumes"
 
 
-def pause(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: Callable[[str], None]) -> None:
+def pause(ref: InstanceRef, desired: PauseSpec, engine: Engine) -> None:
     """Prepare all running members to stop in any order without losing a write. Idempotent.
 
     On return, writes are paused for at most `WRITE_PAUSE_S` seconds. Does nothing if the instance has never been Ready.
     Raises BlockedError, after undoing the preparation, and LeaseHeldError, ReconcileInterruptedError or KubeError.
     """
-
-    def progress(report: Progress) -> None:
-        if not report.ready:  # Ready would mislead here: these loops do not reconcile the desired state.
-            show_progress(f"preparing to pause: {report.text}")
-
     with ExitStack() as stack:
-        instance = _connect(ref, desired, progress, stack)
+        instance = _connect(ref, desired, stack)
         if instance is None or not instance.members or not holds_data(instance.live.api, ref):
             return
         live = instance.live
@@ -170,15 +167,10 @@ def pause(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: C
         for step in restore_selector_labels(live.api, read_pod_states(live.discovery, sorted(instance.members))):
             engine.info(step.message)
         in_sync = _await_in_sync(instance, engine)
-        lease = stack.enter_context(hold_update_lease(live.api, ref, engine, show_progress))
-
-        def check_interrupted() -> None:
-            engine.require()
-            lease.check()
-
+        lease = stack.enter_context(hold_update_lease(live.api, ref, engine))
         _publish_paused(live.api, ref, paused=True)
         try:
-            _quiesce(instance, in_sync, desired.settings, check_interrupted)
+            _quiesce(instance, in_sync, desired.settings, PulumiOperation(engine, lease, _PREPARING))
         except ValkeyctlError as error:
             # The agents revert the directives, because they differ from the ConfigMap.
             with suppress(ValkeyctlError):  # A failed cleanup must not hide the original error.
@@ -190,7 +182,7 @@ def pause(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: C
     engine.info(f"paused writes; in-sync replicas have caught up: {_describe_pods(len(instance.members))} can stop")
 
 
-def resume(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: Callable[[str], None]) -> None:
+def resume(ref: InstanceRef, desired: PauseSpec, engine: Engine) -> None:
     """Clear the pause flag before the Pods start, so that their agents may reconcile again. Idempotent.
 
     Servers that are still running after an interrupted pause resume accepting writes. Raises LeaseHeldError,
@@ -201,7 +193,7 @@ def resume(ref: InstanceRef, desired: PauseSpec, engine: Engine, show_progress: 
         return
     api = kube_client(ref, retry_s=_API_RETRY_S)
     live = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
-    with hold_update_lease(api, ref, engine, show_progress):
+    with hold_update_lease(api, ref, engine):
         _publish_paused(api, ref, paused=False)
         if live is not None:
             unpause_writes(live.dialer, live.discovery())
@@ -215,7 +207,10 @@ def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine) -> frozenset
     """
     try:
         instance.wait_for_sync(
-            instance.members, exactly=False, timeout_s=SYNC_TIMEOUT_S, check_interrupted=engine.require
+            instance.members,
+            exactly=False,
+            timeout_s=SYNC_TIMEOUT_S,
+            operation=PulumiOperation(engine, prefix=_PREPARING),
         )
     except DeadlineExceededError as error:
         view = instance.observe()
@@ -235,10 +230,7 @@ def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine) -> frozenset
 
 
 def _quiesce(
-    instance: _PauseTopology[ViewT],
-    members: frozenset[Member],
-    settings: Mapping[str, str],
-    check_interrupted: Callable[[], None],
+    instance: _PauseTopology[ViewT], members: frozenset[Member], settings: Mapping[str, str], operation: Operation
 ) -> None:
     """Disable failover, pause writes, wait for the replicas to catch up, and check that the disks are writable."""
     live = instance.live
@@ -246,12 +238,12 @@ def _quiesce(
     def endpoints() -> dict[Member, Endpoint]:
         return {member: endpoint for member, endpoint in live.discovery().items() if member in members}
 
-    check_interrupted()
+    operation.check_interrupted()
     if settings.get("appendonly") == "yes":
-        _require_complete_aof(live.dialer, endpoints())
+        _require_complete_aof(live.dialer, endpoints(), operation)
     directives = {name: settings[name] for name in _SHUTDOWN_DIRECTIVES if name in settings}
     _refuse_on_problems(set_config(live.dialer, endpoints(), directives))
-    primaries = _pause_primaries(instance, members, check_interrupted)
+    primaries = _pause_primaries(instance, members, operation)
     _refuse_on_problems(disk_problems(live.dialer, primaries))
     if instance.may_promote_on_shutdown:
         # The replicas have caught up, so writes can be paused on them too. The last one to stop may have been promoted
@@ -259,17 +251,17 @@ def _quiesce(
         _refuse_on_problems(pause_writes(live.dialer, endpoints(), for_s=WRITE_PAUSE_S))
 
 
-def _require_complete_aof(dialer: Dialer, endpoints: Mapping[Member, Endpoint]) -> None:
+def _require_complete_aof(dialer: Dialer, endpoints: Mapping[Member, Endpoint], operation: Operation) -> None:
     """Wait up to `AOF_REWRITE_TIMEOUT_S` seconds for AOF rewrites. Raises BlockedError if a server has no complete AOF.
 
     That happens after `appendonly` was enabled in this update or in an interrupted one, and the server would exit
     without saving. A member that has passed is not checked again: its AOF stays valid until a rewrite replaces it.
     """
-    until = time.monotonic() + AOF_REWRITE_TIMEOUT_S
-    problems = aof_problems(dialer, endpoints)
-    while DiskProblem.AOF_REWRITING in problems.values() and time.monotonic() < until:
-        time.sleep(0.5)
-        problems = aof_problems(dialer, {member: endpoints[member] for member in problems})
+    problems: Mapping[Member, str | ValkeyctlError] = {}
+    for _ in Poll("AOF rewrites", AOF_REWRITE_TIMEOUT_S, 0.5, operation):
+        problems = aof_problems(dialer, {member: endpoints[member] for member in problems or endpoints})
+        if DiskProblem.AOF_REWRITING not in problems.values():
+            break
     _refuse_on_problems(
         problems,
         remedy="If you just enabled `appendonly`, revert it, or run `pulumi up` without `paused` and pause after the "
@@ -278,7 +270,7 @@ def _require_complete_aof(dialer: Dialer, endpoints: Mapping[Member, Endpoint]) 
 
 
 def _pause_primaries(
-    instance: _PauseTopology[ViewT], members: frozenset[Member], check_interrupted: Callable[[], None]
+    instance: _PauseTopology[ViewT], members: frozenset[Member], operation: Operation
 ) -> Mapping[Member, Endpoint]:
     """Pause writes on the primaries, wait for their replicas among `members` to catch up, and return the primaries.
 
@@ -289,12 +281,10 @@ def _pause_primaries(
     paused: dict[Member, Endpoint] = {}
     for _ in range(_WRITE_PAUSE_ATTEMPTS):
         paused |= primaries
-        check_interrupted()
+        operation.check_interrupted()
         _refuse_on_problems(pause_writes(instance.live.dialer, paused, for_s=WRITE_PAUSE_S))
         try:
-            view = instance.wait_for_sync(
-                members, exactly=True, timeout_s=CATCH_UP_TIMEOUT_S, check_interrupted=check_interrupted
-            )
+            view = instance.wait_for_sync(members, exactly=True, timeout_s=CATCH_UP_TIMEOUT_S, operation=operation)
         except DeadlineExceededError as error:
             raise BlockedError(
                 f"cannot pause: the replicas did not catch up within {CATCH_UP_TIMEOUT_S:.0f} s of CLIENT PAUSE",
@@ -349,7 +339,7 @@ class _PauseTopology(Protocol[ViewT]):
         ...
 
     def wait_for_sync(
-        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, check_interrupted: Callable[[], None]
+        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, operation: Operation
     ) -> ViewT:
         """Wait until `members` are in sync, with equal offsets if `exactly` is set. Raises DeadlineExceededError."""
         ...
@@ -367,20 +357,18 @@ class _PauseTopology(Protocol[ViewT]):
         ...
 
 
-def _connect(
-    ref: InstanceRef, desired: PauseSpec, progress: Callable[[Progress], None], stack: ExitStack
-) -> _PauseTopology[Any] | None:
+def _connect(ref: InstanceRef, desired: PauseSpec, stack: ExitStack) -> _PauseTopology[Any] | None:
     """Return the existing instance, or None if it has no StatefulSet. Its connections close with `stack`."""
     if not desired.is_cluster:
         group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
-        return group and _GroupPause(group, frozenset(group.spec.members), progress, group.failover_mode(stack))
+        return group and _GroupPause(group, frozenset(group.spec.members), group.failover_mode(stack))
     cluster = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
     if cluster is None:
         return None
     # A shard that is already scaled to zero has no members to stop.
     sizes = shard_sizes(ref, cluster.discovery, desired.shards)
     members = frozenset(Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(size))
-    return _ClusterPause(cluster, members, progress)
+    return _ClusterPause(cluster, members)
 
 
 @dataclass(frozen=True)
@@ -390,21 +378,19 @@ class _ClusterPause:
     may_promote_on_shutdown: ClassVar[bool] = False
     live: LiveInstance
     members: frozenset[Member]
-    progress: Callable[[Progress], None]
 
     def observe(self) -> View:
         return self.live.observe()
 
     def wait_for_sync(
-        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, check_interrupted: Callable[[], None]
+        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, operation: Operation
     ) -> View:
         return reconcile_cluster(
             self.live.spec,
             self.live.discovery,
             self.live.dialer,
             deadline_s=timeout_s,
-            progress=self.progress,
-            check_interrupted=check_interrupted,
+            operation=operation,
             planner=lambda spec, view: plan_pause(spec, view, members=members, exactly=exactly),
         )
 
@@ -425,22 +411,20 @@ class _GroupPause:
     may_promote_on_shutdown: ClassVar[bool] = True
     live: LiveGroup
     members: frozenset[Member]
-    progress: Callable[[Progress], None]
     mode: SwitchoverStrategy
 
     def observe(self) -> ReplicationView:
         return self.live.observe().view
 
     def wait_for_sync(
-        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, check_interrupted: Callable[[], None]
+        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, operation: Operation
     ) -> ReplicationView:
         return reconcile_replication(
             self.live.spec,
             self.live.discovery,
             self.live.dialer,
             deadline_s=timeout_s,
-            progress=self.progress,
-            check_interrupted=check_interrupted,
+            operation=operation,
             planner=lambda spec, view: plan_group_pause(
                 spec_with_fresh_primary(view, self.mode, spec), view, members=members, exactly=exactly
             ),

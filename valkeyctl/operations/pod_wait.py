@@ -14,10 +14,13 @@ from valkeyctl.agent import connectivity
 from valkeyctl.agent.connectivity import Destination
 from valkeyctl.agent.env import AGENT_PORT
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import Member, pluralize
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.view import Absent, Unreachable
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
@@ -161,29 +164,21 @@ class SidecarWatch:
         return f"waiting for container {unready[0].unready_sidecars[0]} of Pod {unready[0].pod} to become ready"
 
 
-def wait_for_sidecars(
-    read_pods: Callable[[], Sequence[PodState]],
-    *,
-    deadline: float,
-    show_progress: Callable[[str], None],
-    check_interrupted: Callable[[], None],
-) -> None:
+def wait_for_sidecars(pods: PodWatch, members: Collection[Member], deadline: Deadline, operation: Operation) -> None:
     """Wait until the sidecars of all up-to-date Pods are ready. Read-only.
 
-    Raises BlockedError if a sidecar is stuck, DeadlineExceededError at the monotonic `deadline`, or the errors of the
-    callbacks.
+    Raises BlockedError if a sidecar is stuck, DeadlineExceededError, or the errors of `operation`.
     """
-    watch = SidecarWatch()
-    while reason := watch.pending(read_pods()):
-        check_interrupted()
-        if time.monotonic() >= deadline:
-            raise DeadlineExceededError(
-                f"timed out {reason}",
-                remedy="Check the container's log and readiness probe with `kubectl describe pod`, then run "
-                "`pulumi up` again.",
-            )
-        show_progress(reason)
-        time.sleep(_SIDECAR_POLL_S)
+    sidecars, reason = SidecarWatch(), ""
+    for _ in Poll("the sidecars", deadline, _SIDECAR_POLL_S):
+        if not (reason := sidecars.pending(pods.read_pods(members))):
+            return
+        operation.check_interrupted()
+        operation.progress(reason)
+    raise DeadlineExceededError(
+        f"timed out {reason}",
+        remedy="Check the container's log and readiness probe with `kubectl describe pod`, then run `pulumi up` again.",
+    )
 
 
 def has_failing_sidecar(pods: Sequence[PodState]) -> bool:
@@ -200,10 +195,10 @@ POD_CHECK_INTERVAL_S = 2.0
 
 @dataclass
 class PodWatch:
-    """A rate-limited check of the Pods that one update waits for. `show_progress` receives progress lines."""
+    """A rate-limited check of the Pods that one update waits for."""
 
     discovery: MemberDiscovery
-    show_progress: Callable[[str], None]
+    operation: Operation
     start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
     _checked_at: float = 0.0
 
@@ -236,7 +231,7 @@ class PodWatch:
         pods = [pod for pod in all_pods if pod.member in awaited_members and pod.member not in removed]
         lines = describe_pod_problems(pods)
         if lines:
-            self.show_progress(f"waiting for Pods: {'; '.join(lines[:3])}{' …' if len(lines) > 3 else ''}")
+            self.operation.progress(f"waiting for Pods: {'; '.join(lines[:3])}{' …' if len(lines) > 3 else ''}")
         # Pods that are being removed may still free capacity, so do not time out on capacity while any exist.
         tolerated_reasons = (
             NO_CAPACITY_REASONS if any(pod.member in leaving and pod.phase != "Absent" for pod in all_pods) else ()

@@ -5,9 +5,8 @@
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable, Collection, Generator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from typing import Protocol
 
@@ -20,10 +19,9 @@ from valkeyctl.dataplane.cluster.steps import format_slots
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, Spec, member_of_host, one_line
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import Wait
-from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import plan
@@ -31,10 +29,9 @@ from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
 from valkeyctl.dataplane.view import JobState, NodeView, Role, View
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.portforward import dialer_for
-from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
 from valkeyctl.kube.labels import status_name, workload_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
 from valkeyctl.kube.pods.state import read_failover_modes
@@ -45,15 +42,13 @@ from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import sentinel_access_of
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
 from valkeyctl.operations.memory.limits import settings_by_shard
-from valkeyctl.operations.output.progress import Engine, log_step
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.progress import PulumiOperation
 from valkeyctl.operations.pause import holds_data
 from valkeyctl.operations.primary.switchover import (
-    GroupPlanner,
-    SentinelStrategy,
-    SwitchoverContext,
+    GroupLoop,
     SwitchoverStrategy,
     reconcile_sentinels,
-    spec_with_fresh_primary,
 )
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
 from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
@@ -101,9 +96,7 @@ def preview_switchovers(ref: InstanceRef, desired: ReplicaScaleIn) -> list[str]:
     return []
 
 
-def move_primaries_off_departing_members(
-    ref: InstanceRef, desired: ReplicaScaleIn, engine: Engine, show_progress: Callable[[str], None]
-) -> None:
+def move_primaries_off_departing_members(ref: InstanceRef, desired: ReplicaScaleIn, engine: Engine) -> None:
     """Switch over all primaries on departing members, under the instance's Lease. Idempotent.
 
     Raises BlockedError if no remaining member can take over in time, and LeaseHeldError, ReconcileInterruptedError or
@@ -112,9 +105,9 @@ def move_primaries_off_departing_members(
     instance = _connect(ref, desired, api_retry_s=_API_RETRY_S)
     if instance is None:
         return
-    with _under_lease(instance.api, ref, engine, show_progress) as context:
+    with hold_update_lease(instance.api, ref, engine) as lease:
         try:
-            instance.move_primaries(context)
+            instance.move_primaries(PulumiOperation(engine, lease))
         except DeadlineExceededError as error:
             raise _scale_in_blocked(ref, desired.replicas, error.pending) from error
 
@@ -129,34 +122,6 @@ def _scale_in_blocked(ref: InstanceRef, replicas: int, cause: str) -> BlockedErr
     )
 
 
-@dataclass(frozen=True)
-class _Context:
-    """The callbacks of a step that holds the instance's Lease. `check_interrupted` raises if the step must stop."""
-
-    engine: Engine
-    show_progress: Callable[[str], None]
-    check_interrupted: Callable[[], None]
-
-    def progress(self, report: Progress) -> None:
-        for step in report.new:
-            log_step(self.engine, step)
-        if not report.ready:  # Ready would mislead here: these loops do not reconcile the desired state.
-            self.show_progress(report.text)
-
-
-@contextmanager
-def _under_lease(
-    api: Api, ref: InstanceRef, engine: Engine, show_progress: Callable[[str], None]
-) -> Generator[_Context]:
-    with hold_update_lease(api, ref, engine, show_progress) as lease:
-
-        def check_interrupted() -> None:
-            engine.require()
-            lease.check()
-
-        yield _Context(engine, show_progress, check_interrupted)
-
-
 class _ScaleInTopology(Protocol):
     """The topology-specific part of removing replicas."""
 
@@ -169,7 +134,7 @@ class _ScaleInTopology(Protocol):
         """Return each primary on a departing member, with its successor if that is known already. Read-only."""
         ...
 
-    def move_primaries(self, context: _Context) -> None:
+    def move_primaries(self, operation: Operation) -> None:
         """Switch over until every primary is a remaining member. Raises DeadlineExceededError or BlockedError."""
         ...
 
@@ -196,15 +161,14 @@ class _ClusterScaleIn:
         primaries = leaving_primaries(self.cluster.spec, self.cluster.observe(), keep=self.keep)
         return dict.fromkeys(primary.member for primary in primaries)
 
-    def move_primaries(self, context: _Context) -> None:
+    def move_primaries(self, operation: Operation) -> None:
         reconcile_cluster(
             self.cluster.spec,
             self.cluster.discovery,
             self.cluster.dialer,
             # Switchovers run sequentially, and after a rollout every shard may need one.
             deadline_s=SCALE_IN_TIMEOUT_S + max(0, len(self.switchovers()) - 1) * EXTRA_SWITCHOVER_S,
-            progress=context.progress,
-            check_interrupted=context.check_interrupted,
+            operation=operation,
             planner=lambda spec, view: plan_scale_in(spec, view, keep=self.keep),
         )
 
@@ -225,12 +189,12 @@ class _GroupScaleIn:
             return {}
         return {primary.member: group_switchover_candidate(state, primary, among=observed.spec.members[: self.keep])}
 
-    def move_primaries(self, context: _Context) -> None:
+    def move_primaries(self, operation: Operation) -> None:
         group = self.group
         with ExitStack() as stack:
             mode = group.failover_mode(stack)
-            view = _switchover_context(group, mode, context).reconcile(
-                lambda spec, view: plan_group_scale_in(spec, view, keep=self.keep)
+            view = _group_loop(group, mode, operation).reconcile(
+                lambda spec, view: plan_group_scale_in(spec, view, keep=self.keep), SCALE_IN_TIMEOUT_S
             )
             state = ReplicationState(mode.with_primary(group.spec), view)
             primary = decide_primary(state).primary
@@ -244,7 +208,7 @@ class _GroupScaleIn:
             if target is None:
                 cause = f"a change of `architecture` has not reached all Pods, so none can succeed {primary.member}"
                 raise _scale_in_blocked(group.ref, self.keep - 1, cause)
-            mode.switch_over(target, primary.member, _switchover_context(group, mode, context))
+            mode.switch_over(target, primary.member, _group_loop(group, mode, operation))
 
 
 def plan_group_scale_in(spec: ReplicationSpec, view: ReplicationView, *, keep: int) -> Plan[Action]:
@@ -268,35 +232,8 @@ def plan_group_scale_in(spec: ReplicationSpec, view: ReplicationView, *, keep: i
     )
 
 
-def _switchover_context(group: LiveGroup, mode: SwitchoverStrategy, context: _Context) -> SwitchoverContext:
-    """Return the callbacks that let `mode` act on an existing group, for `SCALE_IN_TIMEOUT_S` seconds from now."""
-
-    def reconcile(
-        decide: GroupPlanner, at_most_s: float = float("inf"), *, wanted: Member | None = None
-    ) -> ReplicationView:
-        return reconcile_replication(
-            group.spec if wanted is None else replace(group.spec, primary=wanted.ordinal),
-            group.discovery,
-            group.dialer,
-            deadline_s=min(at_most_s, SCALE_IN_TIMEOUT_S),
-            progress=context.progress,
-            check_interrupted=context.check_interrupted,
-            planner=lambda spec, view: mode.adapt_plan(decide(spec_with_fresh_primary(view, mode, spec), view)),
-        )
-
-    def route_writes_to(primary: Member) -> None:
-        with suppress(KubeError):  # The agents also write the EndpointSlices.
-            if (endpoint := group.discovery().get(primary)) is not None:
-                write_endpoints(group.api, group.ref.namespace, group.ref.instance, DesiredEndpoints(rw=(endpoint,)))
-
-    return SwitchoverContext(
-        reconcile,
-        context.check_interrupted,
-        context.progress,
-        lambda step: log_step(context.engine, step),
-        route_writes_to,
-        Deadline.after(SCALE_IN_TIMEOUT_S),
-    )
+def _group_loop(group: LiveGroup, mode: SwitchoverStrategy, operation: Operation) -> GroupLoop:
+    return GroupLoop(group, mode, operation, Deadline.after(SCALE_IN_TIMEOUT_S))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -324,11 +261,7 @@ def _own_sentinels(sentinels: SentinelConfig | None, ref: InstanceRef) -> Collec
 
 
 def deregister_departing_sentinels(
-    sentinels: SentinelConfig,
-    ref: InstanceRef,
-    desired: ReplicaScaleIn,
-    engine: Engine,
-    show_progress: Callable[[str], None],
+    sentinels: SentinelConfig, ref: InstanceRef, desired: ReplicaScaleIn, engine: Engine
 ) -> None:
     """Make departing Sentinels stop monitoring, and the remaining ones forget them. Idempotent.
 
@@ -344,15 +277,14 @@ def deregister_departing_sentinels(
     members = GroupMembers(
         ref.namespace, ref.instance, len(group.spec.members) - 1, desired.port, domain, group.spec.external
     )
-    with _under_lease(group.api, ref, engine, show_progress) as context, ExitStack() as stack:
+    with hold_update_lease(group.api, ref, engine) as lease, ExitStack() as stack:
         published = read_desired_state(group.api, ref.namespace, ref.instance)
         if published is not None and published.replication is not None and published.sentinel_config is not None:
             remaining = replace(published.replication, sentinel=sentinels)
             write_desired_state(group.api, ref.namespace, replace(published, owner=ref.owner, replication=remaining))
         access = sentinel_access_of(sentinels, members, group.api, ref.transport, group.credentials)
         mode = replace(group, sentinels=access).failover_mode(stack)
-        if isinstance(mode, SentinelStrategy):
-            reconcile_sentinels(mode, _switchover_context(group, mode, context))
+        reconcile_sentinels(_group_loop(group, mode, PulumiOperation(engine, lease)))
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -404,7 +336,7 @@ def require_shard_capacity(ref: InstanceRef, desired: ShardScaleIn, engine: Engi
     )
     settings = settings_by_shard(cluster.discovery, desired.settings, desired.shards, desired.revision)
     try:
-        CapacityCheck(cluster.dialer, settings, engine.warn).needs_more_memory(
+        CapacityCheck(cluster.dialer, settings, engine).needs_more_memory(
             spec, observe(spec, cluster.discovery(), cluster.dialer)
         )
     except BlockedError as error:
@@ -523,26 +455,28 @@ def require_shard_drained(
     ref: InstanceRef,
     shard: int,
     credentials: Mapping[str, str | None] | None,
+    operation: Operation,
     *,
-    on_retry: Callable[[str], None],
     timeout_s: float = DELETION_CHECK_TIMEOUT_S,
 ) -> None:
     """Return only if the shard can be deleted safely. Read-only.
 
-    An inconclusive result is retried for `timeout_s` seconds, and `on_retry` receives the reason each time. Kubernetes
+    An inconclusive result is retried for `timeout_s` seconds, and `operation` receives the reason each time. Kubernetes
     requests are retried for at most `WRITE_RETRY_S` seconds. Raises ShardStillNeededError, KubeError, or the errors of
-    `on_retry`.
+    `operation`.
     """
-    api, until = kube_client(ref, retry_s=min(timeout_s, WRITE_RETRY_S)), time.monotonic() + timeout_s
-    while not status_permits_deletion(status := read_status(api, ref.namespace, ref.instance)):
-        state = _observe_shard(api, ref, shard, credentials, status)
-        reason = deletion_blocker(shard, state)
-        if not reason:
+    api, reason = kube_client(ref, retry_s=min(timeout_s, WRITE_RETRY_S)), ""
+    poll = Poll("the members to respond", timeout_s, _RETRY_INTERVAL_S, operation)
+    for _ in poll:
+        if status_permits_deletion(status := read_status(api, ref.namespace, ref.instance)):
             return
-        if not state.inconclusive or time.monotonic() >= until:
-            raise _refusal(ref, shard, reason)
-        on_retry(f"{reason}; retrying for up to {timeout_s:g} s")
-        time.sleep(_RETRY_INTERVAL_S)
+        state = _observe_shard(api, ref, shard, credentials, status)
+        if not (reason := deletion_blocker(shard, state)):
+            return
+        if not state.inconclusive:
+            break
+        poll.description = f"up to {timeout_s:g} s: {reason}"
+    raise _refusal(ref, shard, reason)
 
 
 def _observe_shard(

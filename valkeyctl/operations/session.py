@@ -22,7 +22,7 @@ from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.leases.reconcile import Lease, hold
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.secrets import read_credentials
-from valkeyctl.operations.output.progress import Engine
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -107,23 +107,13 @@ def kube_client(ref: InstanceRef, *, retry_s: float = 0.0) -> Api:
     return shared.with_retries(retry_s) if retry_s else shared
 
 
-def hold_update_lease(
-    api: Api, ref: InstanceRef, engine: Engine, show_progress: Callable[[str], None]
-) -> AbstractContextManager[Lease]:
+def hold_update_lease(api: Api, ref: InstanceRef, engine: Engine) -> AbstractContextManager[Lease]:
     """Return a context manager that holds the instance's Lease on behalf of `pulumi up`.
 
-    The callback shows progress while another holder has the Lease. Entering the context raises LeaseHeldError if the
+    The engine shows progress while another holder has the Lease. Entering the context raises LeaseHeldError if the
     Lease cannot be acquired, and ReconcileInterruptedError if the Pulumi CLI exits.
     """
-    return hold(
-        api,
-        ref.namespace,
-        ref.instance,
-        owner=ref.owner,
-        purpose=f"up of {ref.owner}",
-        progress=show_progress,
-        check_interrupted=engine.require,
-    )
+    return hold(api, ref.namespace, ref.instance, owner=ref.owner, purpose=f"up of {ref.owner}", operation=engine)
 
 
 SpecT = TypeVar("SpecT", Spec, ReplicationSpec)

@@ -3,16 +3,17 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from valkeyctl.dataplane.connection.client import Client, Credentials
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize, pod_name
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.sentinel.model import UNKNOWN_NAME_ERROR
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.api.objects import path_of
@@ -25,7 +26,7 @@ from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig, r
 from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, read_status
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import previous_sentinel_access_of, trusted_sentinel_config
-from valkeyctl.operations.output.progress import Engine
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import (
     WRITE_RETRY_S,
@@ -101,15 +102,14 @@ def wait_for_pods_to_stop(ref: InstanceRef, engine: Engine, *, timeout_s: float 
     status = read_status(api, ref.namespace, ref.instance)
     if status is None or not status.destroying:
         return
-    fewest, deadline = float("inf"), 0.0
-    while remaining := _count_pods(api, ref):
-        if remaining < fewest:
-            fewest, deadline = remaining, time.monotonic() + timeout_s
-        elif time.monotonic() >= deadline:
-            engine.info(f"continuing while Kubernetes stops the last {pluralize(remaining, 'Pod')}")
+    deadline, remaining = Deadline.after(timeout_s), 0
+    poll = Poll("the Pods to stop", deadline, _POLL_S, engine)
+    for _ in poll:
+        if not (remaining := _count_pods(api, ref)):
             return
-        engine.waiting(f"{pluralize(remaining, 'Pod')} still stopping")
-        time.sleep(_POLL_S)
+        deadline.record(ref.instance, Milestone.PODS_STOPPED, -remaining)
+        poll.description = f"{pluralize(remaining, 'Pod')} to stop"
+    engine.info(f"continuing while Kubernetes stops the last {pluralize(remaining, 'Pod')}")
 
 
 def _count_pods(api: Api, ref: InstanceRef) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
@@ -13,6 +12,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status, View
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
@@ -26,14 +26,15 @@ from valkeyctl.kube.pods.diagnosis import (
     repair_advice,
 )
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.state import TERMINATING, read_pod_states
+from valkeyctl.kube.pods.state import TERMINATING, PodState, read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
 from valkeyctl.kube.records.events import EventRecorder
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status, write_status
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.config_check import verify_config, verify_modules
 from valkeyctl.operations.memory.eviction import prepare_lower_limit
-from valkeyctl.operations.output.progress import Engine, ProgressReporter, UpdateFailedError
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.progress import ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pod_wait import (
     EgressWatch,
     restore_replica_counts,
@@ -42,7 +43,7 @@ from valkeyctl.operations.pod_wait import (
 )
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.session import hold_update_lease, kube_client
-from valkeyctl.operations.topology.base import Topology, UpdateContext, Updater, health_outputs
+from valkeyctl.operations.topology.base import AnyUpdater, Topology, UpdateContext, health_outputs
 from valkeyctl.operations.topology.external import await_external_addresses
 
 #: Seconds for which requests are retried when the API server stops responding during an update.
@@ -67,22 +68,22 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
     """
     desired, ref = topology.desired, topology.desired.ref
     deadline = Deadline.after(desired.timeout_s)
-    engine.require()
+    engine.check_interrupted()
     api = kube_client(ref, retry_s=API_RETRY_S)
     # Wait before taking the Lease, so that the agents keep repairing the instance meanwhile.
     topology = await_external_addresses(topology, api, engine, deadline)
     discovery = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
     with ExitStack() as cleanup:
-        lease = cleanup.enter_context(hold_update_lease(api, ref, engine, engine.progress))
+        lease = cleanup.enter_context(hold_update_lease(api, ref, engine))
         # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
         previous = read_status(api, ref.namespace, ref.instance)
         recorder = EventRecorder(api, ref.namespace, ref.instance, discovery.workloads())
         formed_before = formed or bool(previous and previous.formed)
         context = UpdateContext(
-            api,
             engine,
             lease,
-            previous,
+            api=api,
+            previous=previous,
             formed=formed_before,
             finished=formed or _has_finished(previous),
             reporter=ProgressReporter(api, ref, engine, recorder, deadline),
@@ -138,20 +139,10 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         )
         prepare_lower_limit(session, context)
         updater.reconcile()
-        for warning in verify_config(
-            session,
-            deadline=reporter.deadline.at,
-            show_progress=engine.progress,
-            check_interrupted=updater.check_continue,
-        ):
+        for warning in verify_config(session, reporter.deadline, updater):
             engine.warn(warning)
         verify_modules(session, topology.desired.modules)
-        wait_for_sidecars(
-            lambda: updater.watch.read_pods(session.spec.members),
-            deadline=reporter.deadline.at,
-            show_progress=engine.progress,
-            check_interrupted=context.check_interrupted,
-        )
+        wait_for_sidecars(updater.watch, session.members, reporter.deadline, context)
         _await_ready_pod(updater, context)
         if bootstrap.is_due:
             # From the first key on, the agents must protect the data as they do in any formed instance.
@@ -170,28 +161,24 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
     return {**result.outputs, **bootstrap.outputs, "formed": True}
 
 
-def _await_ready_pod(updater: Updater, context: UpdateContext) -> None:
+def _await_ready_pod(updater: AnyUpdater, context: UpdateContext) -> None:
     """Wait until one Pod is Ready, so that resources that depend on the instance can connect to its Service.
 
     The readiness probes of a new cluster pass only after its slots are assigned. A timeout is only a warning: the
     servers are reconciled, and a cause such as a full volume must not block the rest of the update.
     """
-    ref, until = updater.session.ref, time.monotonic() + READY_POD_TIMEOUT_S
-    while pods := updater.watch.read_pods(updater.session.spec.members):
-        if any(pod.ready and not pod.terminating for pod in pods):
+    ref, pods = updater.session.ref, list[PodState]()
+    for _ in Poll("a Pod to pass its readiness probe", READY_POD_TIMEOUT_S, _POLL_INTERVAL_S, context):
+        pods = updater.watch.read_pods(updater.session.members)
+        if not pods or any(pod.ready and not pod.terminating for pod in pods):
             return
-        context.check_interrupted()
-        if time.monotonic() >= until:
-            context.engine.warn(
-                f"Service {ref.instance} has no endpoints: no Pod became Ready within {READY_POD_TIMEOUT_S:.0f} s. "
-                f"Find the cause with `kubectl -n {ref.namespace} describe pod {pods[0].pod}`."
-            )
-            return
-        context.engine.waiting("waiting for a Pod to pass its readiness probe")
-        time.sleep(_POLL_INTERVAL_S)
+    context.warn(
+        f"Service {ref.instance} has no endpoints: no Pod became Ready within {READY_POD_TIMEOUT_S:.0f} s. "
+        f"Find the cause with `kubectl -n {ref.namespace} describe pod {pods[0].pod}`."
+    )
 
 
-def _report_failure(error: ValkeyctlError, updater: Updater, reporter: ProgressReporter) -> ValkeyctlError:
+def _report_failure(error: ValkeyctlError, updater: AnyUpdater, reporter: ProgressReporter) -> ValkeyctlError:
     """Record the failure in the status, and return the error to show to the user."""
     pods = updater.watch.read_pods(updater.session.spec.all_members)
     if isinstance(view := getattr(error, "view", None), View | ReplicationView):
@@ -259,15 +246,16 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
 
 def _await_pods_gone(context: UpdateContext, discovery: MemberDiscovery, shards: int) -> None:
     """Wait for the Pods of the desired shards. Pulumi deletes leftover Pods of removed shards only after this step."""
-    deadline = context.reporter.deadline
-    while pods := [pod for pod in discovery.pods() if (member := discovery.member_of(pod)) and member.shard < shards]:
-        context.check_interrupted()
+    deadline, pods = context.reporter.deadline, list[Object]()
+    poll = Poll("the Pods to stop", deadline, _POLL_INTERVAL_S, context)
+    for _ in poll:
+        pods = [pod for pod in discovery.pods() if (member := discovery.member_of(pod)) and member.shard < shards]
+        if not pods:
+            return
         deadline.record(discovery.instance, Milestone.PODS_STOPPED, -len(pods))
-        if deadline.has_passed:
-            raise _pause_timed_out(discovery, pods)
         # No total is shown, because some Pods may have stopped before the first poll.
-        context.engine.waiting(f"{pluralize(len(pods), 'Pod')} still stopping")
-        time.sleep(_POLL_INTERVAL_S)
+        poll.description = f"{pluralize(len(pods), 'Pod')} to stop"
+    raise _pause_timed_out(discovery, pods)
 
 
 def _pause_timed_out(discovery: MemberDiscovery, pods: Sequence[Object]) -> UpdateFailedError:

@@ -352,7 +352,7 @@ class ShardGuardProvider(Provider):
         from valkeyctl.operations.scale_in import require_shard_drained
 
         credentials = props.get("credentials")
-        require_shard_drained(instance_ref_of(props), int(props["shard"]), credentials, on_retry=engine().waiting)
+        require_shard_drained(instance_ref_of(props), int(props["shard"]), credentials, engine())
 
 
 class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):

@@ -77,9 +77,7 @@ class NamespaceProvider(Provider):
 
         ref = instance_ref_of(news)
         previous = [str(olds["owner"])] if olds.get("owner") else []
-        ensure_namespace(
-            kube_client(ref, retry_s=WRITE_RETRY_S), ref.namespace, ref.owner, engine().progress, previous=previous
-        )
+        ensure_namespace(kube_client(ref, retry_s=WRITE_RETRY_S), ref.namespace, ref.owner, engine(), previous=previous)
         return dict(news)
 
     def on_delete(self, props: Props) -> None:
@@ -88,7 +86,7 @@ class NamespaceProvider(Provider):
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
         ref = instance_ref_of(props)
-        message = delete_namespace(kube_client(ref), ref.namespace, ref.owner, engine().progress)
+        message = delete_namespace(kube_client(ref), ref.namespace, ref.owner, engine())
         if message:
             engine().info(message)
 

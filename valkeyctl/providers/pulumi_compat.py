@@ -42,6 +42,7 @@ import grpc
 import pulumi
 
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
+from valkeyctl.operations.output.engine import Engine
 
 #: The versions that the table above was verified with. Error messages recommend them.
 VERIFIED_VERSIONS = {"pulumi": "3.272.0", "pulumi-kubernetes": "4.34.2"}
@@ -216,7 +217,7 @@ async def _is_known(value: asyncio.Future[Any]) -> bool:
 # --- The engine, as seen from the provider's process -----------------------------------------------------------------
 
 
-class PulumiEngine:
+class PulumiEngine(Engine):
     """Client of the Pulumi engine: logs against the current resource, and detects that the CLI has exited.
 
     `pulumi.log` has no engine connection in a provider process, and nothing ends that process when the CLI is killed
@@ -258,15 +259,10 @@ class PulumiEngine:
         self._log(message, "WARNING", ephemeral=False)
 
     def progress(self, message: str) -> None:
-        """Show a progress line, which the next one replaces."""
-        self._last_progress[_URN.get()] = message
-        self._log(message, "INFO", ephemeral=True)
-
-    def waiting(self, message: str) -> None:
-        """Show a progress line unless it is shown already; meant for polling loops. Raises like `require`."""
-        self.require()
+        """Show a progress line, which the next one replaces, unless it is shown already."""
         if self._last_progress.get(_URN.get()) != message:
-            self.progress(message)
+            self._last_progress[_URN.get()] = message
+            self._log(message, "INFO", ephemeral=True)
 
     def alive(self) -> bool:
         """Return whether the engine still accepts connections. Probes at most four times per second."""
@@ -279,7 +275,7 @@ class PulumiEngine:
                 self._alive = _accepts_connections(self._address)
             return self._alive
 
-    def require(self) -> None:
+    def check_interrupted(self) -> None:
         """Raise ReconcileInterruptedError if the CLI has exited.
 
         The result would be lost, and another `up` may have started.

@@ -57,7 +57,7 @@ class SentinelMonitorProvider(Provider):
         """
         from valkeyctl.operations.rollout.sentinels import roll_out_sentinels  # noqa: PLC0415
 
-        roll_out_sentinels(news, engine(), engine().progress)
+        roll_out_sentinels(news, engine())
         return dict(news)
 
 

@@ -13,10 +13,12 @@ import pytest
 
 from tests.dataplane.servers import Fleet
 from tests.example_module import compile_module
+from tests.operation import ProgressLog
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, with_memory_limit, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.api.client import connect
@@ -63,12 +65,7 @@ class UpdateEnv:
 
     def check(self) -> list[str]:
         self.lines: list[str] = []
-        return verify_config(
-            self.session,
-            deadline=time.monotonic() + 60,
-            show_progress=self.lines.append,
-            check_interrupted=lambda: None,
-        )
+        return verify_config(self.session, Deadline(time.monotonic() + 60), ProgressLog(messages=self.lines))
 
     def outdate(self, member: Member) -> None:
         created = workload(0)

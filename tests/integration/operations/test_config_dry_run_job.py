@@ -11,7 +11,8 @@ from tests.example_module import compile_module
 from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode
-from tests.unit.operations.test_config_dry_run import GOOD, dry_run_of, ignore_progress
+from tests.unit.operations.test_config_dry_run import GOOD, dry_run_of
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.settings import loadmodule_directive
 from valkeyctl.kube.api.client import Api
 from valkeyctl.operations.config_check import DryRunResult, run_dry_run_job
@@ -35,7 +36,7 @@ def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> DryRu
     ids=["good", "locale", "range", "unknown"],
 )
 def test_job_reports_server_config_error(api: Api, node: DryRunNode, tmp_path: Path, extra: str, refusal: str) -> None:
-    outcome = run_dry_run_job(api, dry_run_of(GOOD + extra), ignore_progress)
+    outcome = run_dry_run_job(api, dry_run_of(GOOD + extra), SILENT)
     assert outcome.skip_reason == ""
     assert outcome.refusal.startswith(refusal)
     assert bool(outcome.refusal) is bool(refusal)
@@ -48,7 +49,7 @@ def test_job_reports_server_config_error(api: Api, node: DryRunNode, tmp_path: P
 @pytest.mark.usefixtures("node")
 def test_job_loads_modules(api: Api, tmp_path: Path, arguments: list[str], *, loads: bool) -> None:
     path = str(compile_module(tmp_path))
-    outcome = run_dry_run_job(api, dry_run_of(f"{GOOD}{loadmodule_directive([path, *arguments])}\n"), ignore_progress)
+    outcome = run_dry_run_job(api, dry_run_of(f"{GOOD}{loadmodule_directive([path, *arguments])}\n"), SILENT)
     assert outcome.skip_reason == ""
     assert outcome.refusal == "" if loads else f"Can't load module from {path}" in outcome.refusal
 
@@ -71,4 +72,4 @@ def test_job_reports_an_unsupported_image(
     if script:
         path.write_text(f"#!/bin/sh\n{script}\n")
         path.chmod(0o755)
-    assert run_dry_run_job(api, dry_run_of(), ignore_progress) == DryRunResult(image_problem=problem)
+    assert run_dry_run_job(api, dry_run_of(), SILENT) == DryRunResult(image_problem=problem)

@@ -96,8 +96,6 @@ def migrate_before_upgrade(env: RolloutEnv) -> dict[str, str]:
         env.fleet.directory,
         env.fleet.dialer,
         deadline_s=cluster_helpers.DEADLINE_S,
-        progress=cluster_helpers.ProgressLog(),
-        check_interrupted=lambda: None,
         planner=until_new_shard_has_slots,
     )
     return keys

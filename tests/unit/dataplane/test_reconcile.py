@@ -6,14 +6,17 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import ClassVar
+from unittest.mock import patch
 
 import pytest
 
+from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection import pool
 from valkeyctl.dataplane.connection.pool import MemberTracker
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.reconcile import loop
 from valkeyctl.dataplane.reconcile.loop import MAX_ATTEMPTS, run
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanBuilder, Steps
 from valkeyctl.dataplane.reconcile.progress import Progress
@@ -74,9 +77,8 @@ def up_to(desired: int, step: Add | None = None) -> Callable[[int], Plan[Add]]:
 
 def reconcile(counter: Counter, *, deadline_s: float = 20.0, settle_s: float = 0.05) -> tuple[int, list[Progress]]:
     events: list[Progress] = []
-    number = run(
-        counter, deadline_s=deadline_s, progress=events.append, check_interrupted=lambda: None, settle_s=settle_s
-    )
+    with patch.object(loop, "SETTLE_S", settle_s):
+        number = run(counter, deadline_s=deadline_s, operation=ProgressLog(lines=events))
     return number, events
 
 
@@ -171,7 +173,7 @@ def test_interruption_stops_loop_before_steps() -> None:
             raise errors.ReconcileInterruptedError("the lease is lost")
 
     with pytest.raises(errors.ReconcileInterruptedError):
-        run(counter, deadline_s=5, progress=lambda _: None, check_interrupted=check_interrupted)
+        run(counter, deadline_s=5, operation=ProgressLog(check_interrupted))
     assert not counter.applied, "interruption is checked again before steps are applied"
 
 

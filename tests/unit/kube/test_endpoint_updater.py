@@ -6,6 +6,7 @@ from dataclasses import replace
 
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, promote_manually, unreachable
 from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.endpointslices import ensure_endpoints, pods_in, slice_path
 from valkeyctl.kube.replication import EndpointUpdater
@@ -16,7 +17,7 @@ def test_brief_primary_outage_does_not_route_to_second_primary(fake: FakeApi, ap
     ensure_endpoints(api, "valkey", "t", "acme/valkey/prod/t", architecture="replica", family="IPv4")
     world, updater, spec = (
         formed(),
-        EndpointUpdater(api, "valkey", "t", lambda _line: None),
+        EndpointUpdater(api, "valkey", "t", SILENT),
         replace(SPEC, last_primary=0),
     )
 

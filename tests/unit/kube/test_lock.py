@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.operation import ProgressLog
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_lock_holder import holder_process
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
@@ -40,7 +41,7 @@ def acquire_lease(
 ) -> Lease:
     request = LeaseRequest("valkey", "sessions", OWNER, holder or this_process("up of prod"), timing)
     lines = progress if progress is not None else []
-    return acquire(api, request, progress=lines.append)
+    return acquire(api, request, operation=ProgressLog(messages=lines))
 
 
 def spec(fake: FakeApi) -> dict[str, object]:
@@ -272,7 +273,7 @@ def test_interruption_ends_wait_for_lease(api: Api, fake: FakeApi) -> None:
 
     with (
         pytest.raises(ReconcileInterruptedError, match="nobody"),
-        hold(api, "valkey", "sessions", owner=OWNER, purpose="up", timing=FAST, check_interrupted=interrupt),
+        hold(api, "valkey", "sessions", owner=OWNER, purpose="up", timing=FAST, operation=ProgressLog(interrupt)),
     ):
         pass
 

@@ -6,9 +6,11 @@ from typing import Any
 
 import pytest
 
+from tests.operation import ProgressLog
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import workload
 from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiError, OwnershipError, SecretMissingError
@@ -421,24 +423,24 @@ def ignore_nothing(_kind: str, _item: dict[str, Any]) -> bool:
 
 
 def test_missing_namespace_is_created_owned_and_restricted(api: Api, fake: FakeApi) -> None:
-    assert ensure_namespace(api, "valkey", "acme/valkey/prod", print)
+    assert ensure_namespace(api, "valkey", "acme/valkey/prod", SILENT)
     metadata = fake.objects[NAMESPACE]["metadata"]
     assert metadata["labels"]["pod-security.kubernetes.io/enforce"] == "restricted"
     assert metadata["annotations"]["valkeyctl/owner"] == "acme/valkey/prod"
-    assert ensure_namespace(api, "valkey", OWNER, print)
+    assert ensure_namespace(api, "valkey", OWNER, SILENT)
 
 
 def test_existing_namespace_is_not_modified_or_deleted(api: Api, fake: FakeApi) -> None:
     fake.put(NAMESPACE, {"metadata": {"labels": {"theirs": "yes"}}})
-    assert not ensure_namespace(api, "valkey", OWNER, print)
+    assert not ensure_namespace(api, "valkey", OWNER, SILENT)
     assert fake.objects[NAMESPACE]["metadata"]["labels"] == {"theirs": "yes"}
-    assert "this stack did not create it" in delete_namespace(api, "valkey", OWNER, print)
+    assert "this stack did not create it" in delete_namespace(api, "valkey", OWNER, SILENT)
     assert NAMESPACE in fake.objects
 
 
 def test_renamed_stack_adopts_its_namespace(api: Api, fake: FakeApi) -> None:
     fake.put(NAMESPACE, owned("acme/valkey/dev"))
-    assert ensure_namespace(api, "valkey", "acme/valkey/prod", print, previous=["acme/valkey/dev"])
+    assert ensure_namespace(api, "valkey", "acme/valkey/prod", SILENT, previous=["acme/valkey/dev"])
     assert is_ours(fake.objects[NAMESPACE], OWNER)
 
 
@@ -447,7 +449,7 @@ def test_terminating_namespace_is_awaited_and_reported(api: Api, fake: FakeApi) 
     fake.objects[NAMESPACE]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     progress: list[str] = []
     with pytest.raises(ApiError, match="still terminating after 0 s: Some content remains"):
-        ensure_namespace(api, "valkey", OWNER, progress.append, wait_s=0)
+        ensure_namespace(api, "valkey", OWNER, ProgressLog(messages=progress), wait_s=0)
     assert progress == ["waiting for terminating namespace valkey to be deleted"]
 
 
@@ -481,23 +483,23 @@ def test_owned_namespace_with_only_runtime_objects_is_deleted(api: Api, fake: Fa
     fake.put(STATUS, owned(OWNER))
     fake.put(LEASE, owned(OWNER))
     fake.put("/apis/batch/v1/namespaces/valkey/jobs/sessions-dry-run-0a1b2c", owned(OWNER))
-    assert delete_namespace(api, "valkey", "acme/valkey/prod", print) == ""
+    assert delete_namespace(api, "valkey", "acme/valkey/prod", SILENT) == ""
     assert NAMESPACE not in fake.objects
-    assert delete_namespace(api, "valkey", "acme/valkey/prod", print) == ""
+    assert delete_namespace(api, "valkey", "acme/valkey/prod", SILENT) == ""
 
 
 @pytest.mark.parametrize("path", ["persistentvolumeclaims/data-sessions-s0-0", "configmaps/theirs", "secrets/x"])
 def test_owned_namespace_with_contents_is_kept(api: Api, fake: FakeApi, path: str) -> None:
     fake.put(NAMESPACE, owned(OWNER))
     fake.put(f"{NAMESPACE}/{path}", {})
-    assert path.partition("/")[2] in delete_namespace(api, "valkey", OWNER, print)
+    assert path.partition("/")[2] in delete_namespace(api, "valkey", OWNER, SILENT)
     assert NAMESPACE in fake.objects
 
 
 def test_owned_namespace_is_kept_if_listing_is_forbidden(api: Api, fake: FakeApi) -> None:
     fake.put(NAMESPACE, owned(OWNER))
     fake.fault = lambda _method, path: 403 if "/secrets" in path else None
-    assert "cannot list its contents" in delete_namespace(api, "valkey", OWNER, print)
+    assert "cannot list its contents" in delete_namespace(api, "valkey", OWNER, SILENT)
     assert NAMESPACE in fake.objects
 
 
@@ -509,12 +511,12 @@ def test_owned_namespace_is_kept_if_api_server_is_busy(
     fake.put(f"{NAMESPACE}/persistentvolumeclaims/data-0", owned(OWNER))
     fake.fault = lambda _method, path: 429 if path == "/api/v1" else None
     with pytest.raises(ApiBusyError):
-        delete_namespace(api, "valkey", OWNER, print, wait_s=0)
+        delete_namespace(api, "valkey", OWNER, SILENT, wait_s=0)
     assert NAMESPACE in fake.objects
 
 
 def test_stuck_namespace_deletion_is_reported(api: Api, fake: FakeApi) -> None:
     fake.put(NAMESPACE, owned(OWNER))
     fake.finalizers.add(NAMESPACE)
-    message = delete_namespace(api, "valkey", OWNER, print, wait_s=0)
+    message = delete_namespace(api, "valkey", OWNER, SILENT, wait_s=0)
     assert message == "namespace valkey is still terminating after 0 s: its contents are still being deleted"

@@ -1,10 +1,12 @@
 """Tests of waiting for terminating objects before they are created again."""
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError
 from valkeyctl.kube.ownership import ObjectRef, find_objects, terminating_objects, wait_for_deletion
@@ -40,7 +42,7 @@ def test_wait_reports_progress_and_writes_nothing(api: Api, fake: FakeApi) -> No
         if len(lines) == 2:
             del fake.objects[PATH]
 
-    wait_for_deletion(api, "valkey", find_objects(api, "valkey", [WORKLOAD, SERVICE]), progress)
+    wait_for_deletion(api, "valkey", find_objects(api, "valkey", [WORKLOAD, SERVICE]), Mock(keep_waiting=progress))
     assert len(lines) == 2
     assert "to be deleted: StatefulSet sessions-s3" in lines[0]
     assert {method for method, _ in fake.seen} == {"GET"}
@@ -49,5 +51,5 @@ def test_wait_reports_progress_and_writes_nothing(api: Api, fake: FakeApi) -> No
 def test_timeout_suggests_fix(api: Api, fake: FakeApi) -> None:
     fake.put(PATH, TERMINATING)
     with pytest.raises(ApiError, match=r"still terminating.*StatefulSet sessions-s3") as raised:
-        wait_for_deletion(api, "valkey", {WORKLOAD: TERMINATING}, print, timeout_s=0)
+        wait_for_deletion(api, "valkey", {WORKLOAD: TERMINATING}, SILENT, timeout_s=0)
     assert "kubectl -n valkey get pods" in str(raised.value)

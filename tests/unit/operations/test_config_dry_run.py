@@ -6,10 +6,12 @@ from typing import Any
 
 import pytest
 
+from tests.operation import ProgressLog
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.pod_builders import waiting
 from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode, ended
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.kube.api.client import Api
 from valkeyctl.operations import config_check
 from valkeyctl.operations.config_check import DryRun, DryRunResult, run_dry_run_job
@@ -21,13 +23,9 @@ def dry_run_of(text: str = GOOD) -> DryRun:
     return DryRun("valkey", "sessions", "acme/valkey/prod/sessions", "valkey/valkey:9.1.2", text)
 
 
-def ignore_progress(_line: str) -> None:
-    pass
-
-
 def test_job_has_deadline_ttl_and_no_retries(api: Api, fake: FakeApi) -> None:
     node = DryRunNode(fake, lambda _spec: ended(0))
-    run_dry_run_job(api, dry_run_of(), ignore_progress)
+    run_dry_run_job(api, dry_run_of(), SILENT)
     spec = node.jobs[0]["spec"]
     assert 0 < spec["activeDeadlineSeconds"] <= 60
     assert 0 < spec["ttlSecondsAfterFinished"] <= 60
@@ -56,7 +54,7 @@ def test_pod_failure_skips_dry_run_instead_of_rejecting_config(
     api: Api, fake: FakeApi, status: Object, reason: str
 ) -> None:
     DryRunNode(fake, lambda _spec: status)
-    outcome = run_dry_run_job(api, dry_run_of(), ignore_progress)
+    outcome = run_dry_run_job(api, dry_run_of(), SILENT)
     assert outcome.refusal == ""
     assert reason in outcome.skip_reason
     assert not any(path.startswith(JOBS) for path in fake.objects)
@@ -65,12 +63,12 @@ def test_pod_failure_skips_dry_run_instead_of_rejecting_config(
 def test_image_without_a_shell_is_unsupported(api: Api, fake: FakeApi) -> None:
     message = 'runc create failed: exec: "sh": executable file not found in $PATH: unknown'
     DryRunNode(fake, lambda _spec: ended(128, message, "StartError"))
-    assert run_dry_run_job(api, dry_run_of(), ignore_progress) == DryRunResult(image_problem="it has no sh")
+    assert run_dry_run_job(api, dry_run_of(), SILENT) == DryRunResult(image_problem="it has no sh")
 
 
 def test_dry_run_is_skipped_without_permission_to_create_jobs(api: Api, fake: FakeApi) -> None:
     fake.fault = lambda method, path: 403 if method == "POST" and path.startswith(JOBS) else None
-    assert "jobs" in run_dry_run_job(api, dry_run_of(), ignore_progress).skip_reason
+    assert "jobs" in run_dry_run_job(api, dry_run_of(), SILENT).skip_reason
 
 
 def test_dry_run_is_skipped_if_pod_does_not_start_in_time(
@@ -78,16 +76,16 @@ def test_dry_run_is_skipped_if_pod_does_not_start_in_time(
 ) -> None:
     monkeypatch.setattr(config_check, "DRY_RUN_TIMEOUT_S", 0.4)
     DryRunNode(fake, lambda _spec: pending(*waiting("ContainerCreating")))
-    assert run_dry_run_job(api, dry_run_of(), ignore_progress) == DryRunResult(
+    assert run_dry_run_job(api, dry_run_of(), SILENT) == DryRunResult(
         skip_reason="the dry-run Pod did not start within 0 s"
     )
 
 
 def test_job_is_deleted_when_update_is_interrupted(api: Api, fake: FakeApi) -> None:
-    def interrupt(_line: str) -> None:
+    def interrupt() -> None:
         raise ReconcileInterruptedError("pulumi has ended")
 
     with pytest.raises(ReconcileInterruptedError):
-        run_dry_run_job(api, dry_run_of(), interrupt)
+        run_dry_run_job(api, dry_run_of(), ProgressLog(interrupt))
     assert ("POST", JOBS) in fake.seen
     assert not any(path.startswith(JOBS) for path in fake.objects)

@@ -14,10 +14,11 @@ import pytest
 
 from tests.unit.dataplane.cluster.views import endpoint, formed
 from tests.unit.operations.rollout_world import spec_of
-from valkeyctl.dataplane import deadline
+from valkeyctl.dataplane import deadline, wait
 from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
@@ -26,7 +27,7 @@ from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout import execute as rollout
-from valkeyctl.operations.rollout.execute import PodReplacer, Rollout, RolloutContext
+from valkeyctl.operations.rollout.execute import PodReplacer, Rollout
 from valkeyctl.operations.rollout.plan import (
     ObservedInstance,
     ObservedShard,
@@ -63,15 +64,16 @@ class LargeCluster(Rollout[Spec, View, Action]):
         server = formed(spec_of(1, 0)).view().nodes[Member(0, 0)]
         self._servers = {m: replace(server, endpoint=endpoint(m, "10.0.0.1"), link=IN_SYNC) for m in SPEC.members}
         self._members = {f"t-{member}": member for member in SPEC.members}
-        for module in (deadline, reconcile, rollout):
+        for module in (deadline, reconcile, rollout, wait):
             monkeypatch.setattr(module, "time", self)
         monkeypatch.setattr(rollout, "read_pod_states", self._read_pods)
         monkeypatch.setattr(rollout, "evict", self._evict)
         monkeypatch.setattr(rollout, "delete_pod", self._delete)
         self.deadline = deadline.Deadline.after(TIMEOUT_S)
-        context = RolloutContext(Mock(), Mock(), Mock(), Mock(), Mock(), self.deadline)
-        api = Mock(find=self._find_pod)
-        self.replacer = PodReplacer(api, InstanceRef("valkey", "t", "owner"), Mock(), SPEC.members, (), context)
+        session = Mock(
+            api=Mock(find=self._find_pod), ref=InstanceRef("valkey", "t", "owner"), spec=SPEC, members=SPEC.members
+        )
+        self.replacer = PodReplacer(session, SILENT, Mock(deadline=self.deadline), Mock())
         self.replacer.refresh()
         super().__init__(self.replacer, RolloutOptions(parallel_shards))
 
@@ -83,8 +85,8 @@ class LargeCluster(Rollout[Spec, View, Action]):
     def monotonic(self) -> float:
         return self.now
 
-    def sleep(self, _seconds: float) -> None:
-        self.now += TICK_S
+    def sleep(self, seconds: float) -> None:
+        self.now += TICK_S if seconds else 0.0
 
     # --- Kubernetes ---
 
@@ -139,9 +141,7 @@ class LargeCluster(Rollout[Spec, View, Action]):
             return planner(SPEC, view)
 
         work = Mock(observe=self.observe, plan=plan)
-        return reconcile.run(
-            work, deadline_s=float("inf"), deadline=self.deadline, progress=Mock(), check_interrupted=Mock()
-        )
+        return reconcile.run(work, deadline_s=float("inf"), deadline=self.deadline)
 
     def _current_spec(self) -> Spec:
         return SPEC

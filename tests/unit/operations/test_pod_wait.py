@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from datetime import UTC, datetime
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
+from tests.operation import ProgressLog
 from tests.unit.dataplane.cluster.views import S00, S01, absent, formed
 from tests.unit.kube.pod_builders import pod, workload
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems
 from valkeyctl.kube.pods.state import (
     DATA_DAMAGED,
@@ -157,13 +161,13 @@ def test_sidecar_that_has_just_restarted_is_not_ready() -> None:
 def test_sidecar_that_never_becomes_ready_is_named_at_the_deadline() -> None:
     pods = [with_sidecar(ready=False, state={"running": {}})]
     with pytest.raises(DeadlineExceededError, match="container proxy"):
-        wait_for_sidecars(lambda: pods, deadline=0.0, show_progress=print, check_interrupted=lambda: None)
+        wait_for_sidecars(Mock(read_pods=lambda _: pods), (), Deadline(0.0), SILENT)
 
 
 def test_replica_that_a_scale_in_has_removed_is_not_stuck(monkeypatch: pytest.MonkeyPatch) -> None:
     def check(leaving: list[Any]) -> list[str]:
         lines: list[str] = []
-        watch = PodWatch(cast("Any", None), lines.append)
+        watch = PodWatch(cast("Any", None), ProgressLog(messages=lines))
         monkeypatch.setattr(watch, "read_pods", lambda _members: [PodState(S01, "p", "Absent", reason=SCALED_DOWN)])
         watch.check([60.0], [S00, S01], lambda: [S01], leaving)
         return lines

@@ -28,7 +28,5 @@ def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, m
     monkeypatch.setattr(scale_in, "hold_update_lease", lambda *_a: nullcontext())
     monkeypatch.setattr(scale_in, "reconcile_cluster", lambda *_a, deadline_s, **_k: deadlines.append(deadline_s))
     unused: Any = None
-    scale_in.move_primaries_off_departing_members(
-        unused, scale_in.ReplicaScaleIn(replicas=1), unused, lambda _line: None
-    )
+    scale_in.move_primaries_off_departing_members(unused, scale_in.ReplicaScaleIn(replicas=1), unused)
     assert deadlines == [scale_in.SCALE_IN_TIMEOUT_S + extra * EXTRA_SWITCHOVER_S]

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.operation import ProgressLog
 from tests.unit.dataplane.cluster.test_properties import finish
 from tests.unit.dataplane.cluster.test_rebalance import formed as world_with_keys
 from tests.unit.dataplane.cluster.test_rebalance import target
@@ -18,6 +19,7 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import NodeView, Role, View
 from valkeyctl.kube.api.errors import ApiUnreachableError
@@ -210,7 +212,7 @@ def instance_ref(fake: FakeApi) -> InstanceRef:
 
 def run_guard(ref: InstanceRef) -> None:
     """Run the deletion guard of shard 2 once, without retries."""
-    require_shard_drained(ref, 2, None, on_retry=pytest.fail, timeout_s=0)
+    require_shard_drained(ref, 2, None, ProgressLog(pytest.fail), timeout_s=0)
 
 
 def put_formed_status(fake: FakeApi, **data: str) -> None:
@@ -235,14 +237,11 @@ def test_guard_retries_unreachable_shard_and_reports_it(fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s2", workload(2))
     lines: list[str] = []
     with pytest.raises(ShardStillNeededError, match="s2-0, s2-1 did not respond"):
-        require_shard_drained(instance_ref(fake), 2, None, on_retry=lambda _: None, timeout_s=1)
+        require_shard_drained(instance_ref(fake), 2, None, SILENT, timeout_s=1)
 
-    def mark_destroying(line: str) -> None:
-        lines.append(line)
-        put_formed_status(fake, destroying="true")
-
-    require_shard_drained(instance_ref(fake), 2, None, on_retry=mark_destroying)  # each retry reads the status again
-    assert lines == ["shard s2 may still hold data: s2-0, s2-1 did not respond; retrying for up to 30 s"]
+    operation = ProgressLog(lambda: put_formed_status(fake, destroying="true"), messages=lines)
+    require_shard_drained(instance_ref(fake), 2, None, operation)  # each retry reads the status again
+    assert lines == ["waiting for up to 30 s: shard s2 may still hold data: s2-0, s2-1 did not respond"]
 
 
 def test_shard_scaled_to_zero_is_kept(fake: FakeApi) -> None:
@@ -271,7 +270,7 @@ def test_deletion_is_allowed_while_instance_is_destroyed(fake: FakeApi) -> None:
 
 def test_deletion_is_allowed_without_statefulset(fake: FakeApi) -> None:
     put_formed_status(fake)
-    require_shard_drained(instance_ref(fake), 2, {"secretName": "gone", "key": "password"}, on_retry=pytest.fail)
+    require_shard_drained(instance_ref(fake), 2, {"secretName": "gone", "key": "password"}, ProgressLog(pytest.fail))
     assert all(method == "GET" for method, _ in fake.seen)
 
 

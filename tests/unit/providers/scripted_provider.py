@@ -25,7 +25,7 @@ class ScriptedProvider(Provider):
             engine().progress("halfway")
             engine().info("joined 2 nodes")
         for _ in range(int(props.get("steps") or 0)):
-            engine().require()
+            engine().check_interrupted()
             time.sleep(0.2)
         return CreateResult("id", {})
 

@@ -255,7 +255,7 @@ def test_the_diff_of_a_refresh_is_labeled(fake_engine: FakeEngine) -> None:
 def test_without_an_engine_messages_go_to_standard_error(capsys: pytest.CaptureFixture[str]) -> None:
     detached = PulumiEngine(None)
     detached.info("hello")
-    detached.require()
+    detached.check_interrupted()
     assert detached.alive()
     assert capsys.readouterr().err == "hello\n"
 
@@ -263,7 +263,7 @@ def test_without_an_engine_messages_go_to_standard_error(capsys: pytest.CaptureF
 def test_a_repeated_waiting_line_is_shown_once(capsys: pytest.CaptureFixture[str]) -> None:
     detached = PulumiEngine(None)
     for message in ("Pod starting", "Pod starting", "Pod ready", "Pod starting"):
-        detached.waiting(message)
+        detached.progress(message)
     assert capsys.readouterr().err.splitlines() == ["Pod starting", "Pod ready", "Pod starting"]
 
 
@@ -305,7 +305,7 @@ def test_an_engine_that_refuses_connections_interrupts_work() -> None:
         assert client.alive()
     time.sleep(0.3)
     with pytest.raises(ReconcileInterruptedError):
-        client.require()
+        client.check_interrupted()
     client.info("this line is lost without an error")
 
 

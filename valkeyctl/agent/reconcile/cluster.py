@@ -52,8 +52,7 @@ class ClusterHealer:
             reporter.endpoints,
             self._dialer,
             deadline_s=CLUSTER_TIMEOUT_S,
-            progress=reporter.progress,
-            check_interrupted=reporter.check_canceled,
+            operation=reporter,
             missing_since=reporter.context.missing_since,
             planner=self._plan,
         )

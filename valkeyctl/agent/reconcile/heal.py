@@ -20,6 +20,7 @@ from valkeyctl.dataplane.cluster.steps import TakeOver
 from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDialer
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pluralize
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.errors import KubeError
@@ -35,7 +36,7 @@ DESIRED_STATE_CHECK_S = 2.0
 
 
 @dataclass
-class ReconcileReporter:
+class ReconcileReporter(Operation):
     """The discovery, cancellation and reporting of one reconcile under the Lease.
 
     Attributes:
@@ -70,7 +71,7 @@ class ReconcileReporter:
         names = ", ".join(map(str, self.discovery.forbidden_members))
         return f"{names} may be healthy: an unfinished scale-in revoked the agents' access to them." if names else ""
 
-    def check_canceled(self) -> None:
+    def check_interrupted(self) -> None:
         """Raise if the reconcile must stop: on shutdown, a lost or requested Lease, or a changed desired state."""
         self.context.runtime.beat(SOURCE)
         if self.context.runtime.stopping.is_set():
@@ -83,7 +84,7 @@ class ReconcileReporter:
                 raise ReconcileInterruptedError("the desired state has changed")
             self.context.lease.check()
 
-    def progress(self, progress: Progress) -> None:
+    def report(self, progress: Progress) -> None:
         """Log the newly completed steps and record them as Events."""
         self.completed = progress.done
         log = self.context.runtime.log

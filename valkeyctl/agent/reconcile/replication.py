@@ -168,8 +168,7 @@ class ReplicationHealer:
             reporter.endpoints,
             self._dialer,
             deadline_s=TIMEOUT_S,
-            progress=reporter.progress,
-            check_interrupted=reporter.check_canceled,
+            operation=reporter,
             missing_since=reporter.context.missing_since,
             planner=self._plan,
         )
@@ -209,8 +208,7 @@ class ReplicationHealer:
             self._reporter.endpoints,
             primary=None if elected is None else elected.member,
             deadline_s=timeout_s,
-            progress=self._reporter.progress,
-            check_interrupted=self._reporter.check_canceled,
+            operation=self._reporter,
         )
 
     def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:

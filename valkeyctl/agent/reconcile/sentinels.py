@@ -12,7 +12,7 @@ from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.sentinel.apply import reconcile_sentinels
 from valkeyctl.dataplane.sentinel.conditions import SentinelReport, report_sentinels
 from valkeyctl.dataplane.sentinel.model import SentinelSpec, sentinel
@@ -48,8 +48,7 @@ class SentinelReconciler:
         servers: Callable[[], Mapping[Member, Endpoint]],
         *,
         deadline_s: float,
-        progress: Callable[[Progress], None],
-        check_interrupted: Callable[[], None],
+        operation: Operation,
         primary: Member | None = None,
         wanted: Member | None = None,
     ) -> SentinelReport:
@@ -71,8 +70,7 @@ class SentinelReconciler:
             self._sentinel_dialer(),
             self._server_dialer(),
             deadline_s=deadline_s,
-            progress=progress,
-            check_interrupted=check_interrupted,
+            operation=operation,
             monitor_as=Credentials(user=SENTINEL, password=self._sentinel_password(SENTINEL)),
         )
         return report_sentinels(spec, view)

@@ -30,9 +30,10 @@ from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import EndpointSource, Member, Spec, describe_endpoint
+from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile.loop import Hooks, run
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.reconcile.progress import MigrationProgress, Progress, format_migration
+from valkeyctl.dataplane.reconcile.progress import MigrationProgress, format_migration
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
 from valkeyctl.dataplane.view import Job, JobState, NodeView, Role, View
 
@@ -50,10 +51,7 @@ def reconcile_cluster(
     *,
     deadline_s: float,
     deadline: Deadline | None = None,
-    progress: Callable[[Progress], None],
-    check_interrupted: Callable[[], None],
-    timeout_s: float = TIMEOUT_S,
-    max_parallel: int = MAX_PARALLEL,
+    operation: Operation = SILENT,
     missing_since: Mapping[Member, float] | None = None,
     planner: Callable[[Spec, View], ClusterPlan] = plan,
 ) -> View:
@@ -66,21 +64,14 @@ def reconcile_cluster(
     # The wait for clients is not progress, so it must end well before the deadline.
     stall_timeout_s = deadline_s if deadline is None else deadline.stall_timeout_s
     redirects = RedirectTracker(spec.leaving, min(CLIENT_DRAIN_TIMEOUT_S, stall_timeout_s / 2))
-    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=max_parallel) as pool:
+    with ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
         members = MemberTracker[NodeView](
             discovery, lambda at: observe_over(pool, spec, at).outcomes, missing_since=missing_since
         )
         new_nodes, large_keys = NewNodeTracker(ping_cycle_s(spec)), LargeKeyCheck(spec, pool)
         work = _ClusterReconciler(spec, pool, members, new_nodes, redirects, large_keys, planner, deadline)
         try:
-            return run(
-                work,
-                deadline_s=deadline_s,
-                deadline=deadline,
-                progress=progress,
-                check_interrupted=check_interrupted,
-                hooks=work,
-            )
+            return run(work, deadline_s=deadline_s, deadline=deadline, operation=operation, hooks=work)
         except errors.BlockedError as e:
             if not large_keys.refused:
                 raise

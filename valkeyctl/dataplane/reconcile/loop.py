@@ -7,15 +7,16 @@ slot migrations keep running in the background between passes.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Generic, Protocol, TypeVar
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, Steps, StepT
-from valkeyctl.dataplane.reconcile.progress import Progress, ProgressEmitter
+from valkeyctl.dataplane.reconcile.progress import ProgressEmitter
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 
 READY = "Ready: Valkey is in the desired state"
@@ -87,29 +88,25 @@ def run(
     work: Reconciler[ViewT, StepT],
     *,
     deadline_s: float,
-    progress: Callable[[Progress], None],
-    check_interrupted: Callable[[], None],
+    operation: Operation = SILENT,
     deadline: Deadline | None = None,
-    settle_s: float = SETTLE_S,
     hooks: Hooks[ViewT, StepT] | None = None,
 ) -> ViewT:
     """Reconcile until the plan is `Done` and return the final observation.
 
     Idempotent and resumable: if the process is killed at any point, the next run finishes the work. Writes nothing in
-    the desired state. Errors from the callbacks and from observing propagate.
+    the desired state. Errors from `operation` and from observing propagate.
 
     Args:
         deadline_s: The maximum duration in seconds.
-        progress: Called on each change.
-        check_interrupted: Called before each observation and before applying steps. Stops the loop by raising.
+        operation: Receives each change, and may interrupt before each observation and before steps are applied.
         deadline: An additional, shared deadline, which may be extended while the loop runs.
 
     Raises:
-        errors.Blocked: The plan stayed blocked for `settle_s` seconds, or all remaining steps exhausted their retries.
+        errors.Blocked: The plan stayed blocked for `SETTLE_S` seconds, or all remaining steps exhausted their retries.
         errors.DeadlineExceededError: Either deadline has passed.
     """
-    emitter = ProgressEmitter(progress)
-    return _Loop(work, hooks or Hooks[ViewT, StepT](), check_interrupted, emitter, deadline_s, deadline, settle_s).run()
+    return _Loop(work, hooks or Hooks[ViewT, StepT](), operation, deadline_s, deadline).run()
 
 
 class _Attempts(Generic[StepT]):
@@ -153,14 +150,13 @@ class _Attempts(Generic[StepT]):
 class _Loop(Generic[ViewT, StepT]):
     work: Reconciler[ViewT, StepT]
     hooks: Hooks[ViewT, StepT]
-    check_interrupted: Callable[[], None]
-    emitter: ProgressEmitter
+    operation: Operation
     timeout_s: float
     shared_deadline: Deadline | None
-    settle_s: float
 
     def __post_init__(self) -> None:
         self._started_at = time.monotonic()
+        self._emitter = ProgressEmitter(self.operation)
         self._attempts = _Attempts[StepT]()
         self._blocked_since: float | None = None
 
@@ -176,14 +172,14 @@ class _Loop(Generic[ViewT, StepT]):
         previous_plan: Plan[StepT] | None = None
         poll_s = MIN_POLL_S
         while True:
-            self.check_interrupted()
+            self.operation.check_interrupted()
             view = self.work.observe()
             self._report_failures(self.hooks.background_failures(view), ())
             plan = self.work.plan(view)
             if message := self.hooks.after_plan(plan, view):
-                self.emitter.emit(message, ())
+                self._emitter.emit(message, ())
             if isinstance(plan, Done):
-                self.emitter.emit(READY, (), ready=True)
+                self._emitter.emit(READY, (), ready=True)
                 return view
             if isinstance(plan, Blocked):
                 self._wait_blocked(plan, view)
@@ -201,16 +197,16 @@ class _Loop(Generic[ViewT, StepT]):
         waiting = (*(f"about to: {step.describe()}" for step in unconfirmed), *(wait.describe() for wait in plan.waits))
         failed: Mapping[StepT, errors.ValkeyctlError] = {}
         if due:
-            self.check_interrupted()
+            self.operation.check_interrupted()
             failed = self.work.apply(due)
             self._attempts.record_applied(due)
         records = self.hooks.records([step for step in due if step not in failed], view)
-        self.emitter.emit(self.hooks.status(view) or self._summary(plan, view), waiting, new=records)
+        self._emitter.emit(self.hooks.status(view) or self._summary(plan, view), waiting, new=records)
         self._report_failures(failed.items(), waiting)
 
     def _report_failures(self, failed: Iterable[tuple[StepT, errors.ValkeyctlError]], waiting: tuple[str, ...]) -> None:
         for step, error in failed:
-            self.emitter.emit(f"{step.describe()}: {error}", waiting)
+            self._emitter.emit(f"{step.describe()}: {error}", waiting)
             self._attempts.record_failure(step, error)
 
     def _check_retries_exhausted(self, plan: Steps[StepT], view: ViewT) -> None:
@@ -226,15 +222,15 @@ class _Loop(Generic[ViewT, StepT]):
             cause=error.problem,
             remedy=error.remedy,
             view=view,
-            done=self.emitter.done,
+            done=self._emitter.done,
         ) from error
 
     def _wait_blocked(self, plan: Blocked, view: ViewT) -> None:
         now = time.monotonic()
         self._blocked_since = self._blocked_since or now
-        self.emitter.emit(f"Blocked: {plan.reason}", ())
-        if now - self._blocked_since >= max(self.settle_s, plan.grace_s):
-            raise errors.BlockedError(plan.reason, remedy=plan.remedy, view=view, done=self.emitter.done)
+        self._emitter.emit(f"Blocked: {plan.reason}", ())
+        if now - self._blocked_since >= max(SETTLE_S, plan.grace_s):
+            raise errors.BlockedError(plan.reason, remedy=plan.remedy, view=view, done=self._emitter.done)
 
     def _check_deadline(self, plan: Steps[StepT] | Blocked, view: ViewT) -> None:
         if time.monotonic() < self._deadline:
@@ -254,7 +250,7 @@ class _Loop(Generic[ViewT, StepT]):
             pending=pending,
             wait_reasons=frozenset(wait.reason for wait in remaining.waits[:_MAX_LISTED]),
             view=view,
-            done=self.emitter.done,
+            done=self._emitter.done,
         )
 
     def _summary(self, plan: Steps[StepT], view: ViewT) -> str:
@@ -262,5 +258,6 @@ class _Loop(Generic[ViewT, StepT]):
         if plan.actions:
             return f"{summary}; {pluralize(len(plan.actions), 'step')}"
         first = plan.waits[0].describe() if plan.waits else ""
-        more = f" and {len(plan.waits) - 1} more" if len(plan.waits) > 1 else ""
+        others = len({wait.member for wait in plan.waits}) - 1
+        more = f" (and {pluralize(others, 'more Pod')})" if others > 0 else ""
         return f"{summary}; {first}{more}"

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 
 MB = 1_000_000
@@ -131,16 +132,16 @@ def _format_duration(seconds: float) -> str:
 class ProgressEmitter:
     """A sender of progress reports that suppresses consecutive duplicates."""
 
-    listener: Callable[[Progress], None]
+    operation: Operation
     done: tuple[str, ...] = ()
     _last: tuple[str, tuple[str, ...]] = ("", ())
 
     def emit(
         self, text: str, waiting: tuple[str, ...], *, new: tuple[CompletedStep, ...] = (), ready: bool = False
     ) -> None:
-        """Report the current state to the listener, unless nothing has changed."""
+        """Report the current state to the operation, unless nothing has changed."""
         if not new and (text, waiting) == self._last:
             return
         self._last = (text, waiting)
         self.done += tuple(step.message for step in new)
-        self.listener(Progress(text, new, self.done, waiting, ready))
+        self.operation.report(Progress(text, new, self.done, waiting, ready))

@@ -12,9 +12,9 @@ from valkeyctl.dataplane.connection.client import Client, Command, Dialer
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member
+from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile.plan import Plan, StepT
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, failover_to
 from valkeyctl.dataplane.replication.observe import query_members
 from valkeyctl.dataplane.replication.plan import plan
@@ -134,11 +134,8 @@ def reconcile_replication(
     *,
     deadline_s: float,
     deadline: Deadline | None = None,
-    progress: Callable[[Progress], None],
-    check_interrupted: Callable[[], None],
-    timeout_s: float = TIMEOUT_S,
+    operation: Operation = SILENT,
     missing_since: Mapping[Member, float] | None = None,
-    settle_s: float = reconcile.SETTLE_S,
     planner: Planner = plan,
 ) -> ReplicationView:
     """Reconcile the replication group to `spec`, and return the observation that shows the desired state.
@@ -146,19 +143,12 @@ def reconcile_replication(
     `discovery` supplies the endpoints for the observations, `missing_since` is passed to `MemberTracker`, and `planner`
     is the planner. Observed progress extends `deadline`. See `reconcile.run` for the other arguments and the errors.
     """
-    with ConnectionPool(dialer, timeout_s=timeout_s, max_parallel=MAX_PARALLEL) as pool:
+    with ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
         tracker = MemberTracker[ServerView](
             discovery, lambda at: query_members(pool, spec, at), missing_since=missing_since
         )
         work = _ReplicationReconciler(spec, pool, tracker, planner, deadline)
-        return reconcile.run(
-            work,
-            deadline_s=deadline_s,
-            deadline=deadline,
-            progress=progress,
-            check_interrupted=check_interrupted,
-            settle_s=settle_s,
-        )
+        return reconcile.run(work, deadline_s=deadline_s, deadline=deadline, operation=operation)
 
 
 @dataclass

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Generator, Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 
 from valkeyctl.dataplane import errors
@@ -13,9 +13,9 @@ from valkeyctl.dataplane.connection.client import Client, Command, Credentials, 
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
+from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.replication.apply import send_steps
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
 from valkeyctl.dataplane.sentinel import observe, steps
@@ -333,13 +333,11 @@ def open_reconciler(
     server_dialer: Dialer,
     *,
     monitor_as: Credentials = NO_CREDENTIALS,
-    timeout_s: float = TIMEOUT_S,
-    max_parallel: int = MAX_PARALLEL,
 ) -> Generator[MonitorReconciler]:
     """Yield a `MonitorReconciler` with new connection pools, and close them afterward."""
     with (
-        ConnectionPool(sentinel_dialer, timeout_s=timeout_s, max_parallel=max_parallel) as to_sentinels,
-        ConnectionPool(server_dialer, timeout_s=timeout_s, max_parallel=max_parallel) as to_servers,
+        ConnectionPool(sentinel_dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as to_sentinels,
+        ConnectionPool(server_dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as to_servers,
     ):
         yield MonitorReconciler(spec, sentinels, servers, (to_sentinels, to_servers), monitor_as)
 
@@ -352,11 +350,8 @@ def reconcile_sentinels(
     server_dialer: Dialer,
     *,
     deadline_s: float,
-    progress: Callable[[Progress], None],
-    check_interrupted: Callable[[], None],
+    operation: Operation = SILENT,
     monitor_as: Credentials = NO_CREDENTIALS,
-    timeout_s: float = TIMEOUT_S,
-    max_parallel: int = MAX_PARALLEL,
 ) -> SentinelsView:
     """Reconcile the Sentinels with `spec` and return the final observation.
 
@@ -364,16 +359,7 @@ def reconcile_sentinels(
     `monitor_as` holds the credentials with which the Sentinels authenticate to the servers.
 
     Idempotent and resumable; sends no changes if the state already matches. `reconcile.run` documents the deadline, the
-    callbacks and the errors.
+    operation and the errors.
     """
-    with open_reconciler(
-        spec,
-        sentinels,
-        servers,
-        sentinel_dialer,
-        server_dialer,
-        monitor_as=monitor_as,
-        timeout_s=timeout_s,
-        max_parallel=max_parallel,
-    ) as work:
-        return reconcile.run(work, deadline_s=deadline_s, progress=progress, check_interrupted=check_interrupted)
+    with open_reconciler(spec, sentinels, servers, sentinel_dialer, server_dialer, monitor_as=monitor_as) as work:
+        return reconcile.run(work, deadline_s=deadline_s, operation=operation)

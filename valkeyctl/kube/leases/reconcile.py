@@ -14,12 +14,13 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Generator
+from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import Any
 
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
+from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundError, KubeError, LeaseHeldError
 from valkeyctl.kube.api.objects import Object, age_s, annotation_of, path_of, timestamp
@@ -87,10 +88,6 @@ class LeaseRequest:
     def path(self) -> str:
         """The API path of the instance's Lease."""
         return f"{self.collection}/{self.instance}"
-
-
-def _ignore_progress(_line: str) -> None:
-    pass
 
 
 class Lease:
@@ -189,21 +186,20 @@ def hold(
     owner: str,
     purpose: str,
     timing: LockTiming | None = None,
-    progress: Callable[[str], None] = _ignore_progress,
-    check_interrupted: Callable[[], None] = lambda: None,
+    operation: Operation = SILENT,
 ) -> Generator[Lease, None, None]:
     """Hold and renew the instance's Lease for the duration of the block, then release it.
 
     The Lease is acquired immediately if it is absent or released, or if its holder died on this machine. An agent that
     holds it is asked to release it. Any other live holder is awaited for `timing.wait_s`, and a holder that has
-    stopped renewing until the Lease expires. `check_interrupted` is called before each attempt and may raise to cancel.
+    stopped renewing until the Lease expires. `operation` may interrupt before each attempt.
 
     Raises:
         LeaseHeldError: A live holder did not release the Lease in time. The message names the holder.
     """
     with locked_holder(purpose) as holder:
         claim = LeaseRequest(namespace, instance, owner, holder, timing or LockTiming())
-        lease = acquire(api, claim, progress=progress, check_interrupted=check_interrupted)
+        lease = acquire(api, claim, operation=operation)
         try:
             yield lease
         finally:
@@ -214,13 +210,12 @@ def acquire(
     api: Api,
     claim: LeaseRequest,
     *,
-    progress: Callable[[str], None] = _ignore_progress,
-    check_interrupted: Callable[[], None] = lambda: None,
+    operation: Operation = SILENT,
 ) -> Lease:
     """Acquire the Lease as `hold` does. The caller must release it."""
     observer = _LeaseObserver(claim.timing)
     while True:
-        check_interrupted()
+        operation.check_interrupted()
         sent_at = time.monotonic()
         current = api.find(claim.path)
         try:
@@ -241,7 +236,7 @@ def acquire(
                     f"cannot create Lease {claim.instance}", cause=f"namespace {claim.namespace} does not exist"
                 ) from error
             continue
-        observer.wait(current, claim.instance, progress)
+        observer.wait(current, claim.instance, operation)
 
 
 class AgentLock:
@@ -365,7 +360,7 @@ class _LeaseObserver:
         if before["metadata"].get("resourceVersion") == self._version:
             self._version = after["metadata"].get("resourceVersion")
 
-    def wait(self, lease: Object, instance: str, progress: Callable[[str], None]) -> None:
+    def wait(self, lease: Object, instance: str, operation: Operation) -> None:
         """Sleep for one poll interval. Raises LeaseHeldError after the timeout if the holder was seen to renew."""
         spec: dict[str, Any] = lease.get("spec") or {}
         holder, since = spec.get("holderIdentity"), spec.get("acquireTime")
@@ -382,7 +377,7 @@ class _LeaseObserver:
         if now - self._reported_at >= 1:
             self._reported_at = now
             suffix = "; requested its release" if is_held_by_agent(lease) else ""
-            progress(f"waiting for Lease {instance}, held by {holder} since {since}{suffix}")
+            operation.progress(f"waiting for Lease {instance}, held by {holder} since {since}{suffix}")
         time.sleep(self._timing.poll_s)
 
 

@@ -39,6 +39,8 @@ from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, Connect
 from valkeyctl.dataplane.errors import DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
+from valkeyctl.dataplane.view import join_truncated
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.api.portforward import dialer_for
@@ -46,7 +48,7 @@ from valkeyctl.kube.labels import PASSWORD_KEY, ROTATED_ANNOTATION, system_secre
 from valkeyctl.kube.pods.discovery import SentinelDiscovery, is_ready
 from valkeyctl.kube.secrets import generate_password, operator_credentials, read_credentials
 from valkeyctl.operations.auth.pods import list_hashes, refresh_mounts, servers_using
-from valkeyctl.operations.output.progress import Engine
+from valkeyctl.operations.output.engine import Engine
 
 ACCEPT_TIMEOUT_S = 180.0
 """Seconds to wait for the Pods to accept new passwords. It covers the kubelet's periodic update of a mounted Secret."""
@@ -201,18 +203,18 @@ class PasswordRotation:
 
     def _wait(self, attempt: Callable[[], Problems]) -> None:
         """Repeat `attempt` until it reports no problems."""
-        deadline = time.monotonic() + self.timeout_s
-        while problems := attempt():
-            pods = ", ".join(sorted(problems))
-            if time.monotonic() >= deadline:
-                raise DeadlineExceededError(
-                    f"{pods} did not accept the new passwords within {self.timeout_s:.0f} s",
-                    where=self.target,
-                    cause="; ".join(f"{pod}: {problem}" for pod, problem in sorted(problems.items())),
-                    remedy="Check the logs of these Pods, or delete the Pods. Then run `pulumi up` again; it resumes.",
-                )
-            self.engine.waiting(f"waiting for {pods} to accept the new passwords")
-            time.sleep(_POLL_S)
+        problems: Problems = {}
+        poll = Poll("the Pods to accept the new passwords", self.timeout_s, _POLL_S, self.engine)
+        for _ in poll:
+            if not (problems := attempt()):
+                return
+            poll.description = f"{join_truncated(sorted(problems))} to accept the new passwords"
+        raise DeadlineExceededError(
+            f"{', '.join(sorted(problems))} did not accept the new passwords within {self.timeout_s:.0f} s",
+            where=self.target,
+            cause="; ".join(f"{pod}: {problem}" for pod, problem in sorted(problems.items())),
+            remedy="Check the logs of these Pods, or delete the Pods. Then run `pulumi up` again; it resumes.",
+        )
 
 
 def _is_staged(secret: Object) -> bool:

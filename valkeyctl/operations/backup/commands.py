@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
 from valkeyctl.backup.dataset import format_keys
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
@@ -23,7 +24,7 @@ class BackupNotConfiguredError(ValkeyctlError):
 
 @dataclass(frozen=True)
 class Backups:
-    """The backups of one instance. `show_progress` and `warn` receive the messages of the Jobs.
+    """The backups of one instance. `operation` receives the messages of the Jobs.
 
     The methods that run a Job raise BackupNotConfiguredError, JobError or KubeError.
     """
@@ -31,8 +32,7 @@ class Backups:
     api: Api
     namespace: str
     instance: str
-    show_progress: Callable[[str], None]
-    warn: Callable[[str], None]
+    operation: Operation
 
     def create(self) -> Mapping[str, Any]:
         """Take a backup and apply the retention, as a scheduled run does. Returns its `Manifest.summary`."""
@@ -50,7 +50,7 @@ class Backups:
         template = require_template(self.api, self.namespace, self.instance, cron_job)
         # A unique name, so that the result never comes from a Job that an interrupted command left behind.
         job = job_from(template, f"{self.instance}-{kind}-{secrets.token_hex(3)}", args)
-        return run_job(self.api, job, action=action, show_progress=self.show_progress, warn=self.warn)
+        return run_job(self.api, job, self.operation, action=action)
 
 
 def require_template(api: Api, namespace: str, instance: str, cron_job: str) -> Object:

@@ -7,12 +7,15 @@ with the same manifest returns its result.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
 from valkeyctl.backup.report import Record, RecordType, parse_record
+from valkeyctl.dataplane.deadline import Deadline
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import READ_TIMEOUT_S, Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
@@ -44,11 +47,9 @@ POLL_INTERVAL_S = 0.4
 def run_job(
     api: Api,
     job: Object,
+    operation: Operation,
     *,
     action: str,
-    show_progress: Callable[[str], None],
-    warn: Callable[[str], None],
-    check_interrupted: Callable[[], None] = lambda: None,
     spec_key: str = "backup",
     stall_timeout_s: float = STALL_TIMEOUT_S,
     keep: bool = False,
@@ -59,14 +60,12 @@ def run_job(
     Pods have stopped, so two such Jobs never run at the same time.
 
     The Job is deleted if it succeeds, cannot start or stalls. A failed Job is kept for its log. After any other error,
-    such as one from `check_interrupted`, the Job keeps running.
+    such as one from `operation`, the Job keeps running.
 
     Args:
         job: A manifest from `job_from`.
         action: The Job's work as errors name it, such as "the backup".
-        show_progress: Receives each new progress message.
-        warn: Receives the Job's warnings.
-        check_interrupted: Is called at every poll, and may raise to end the wait.
+        operation: Receives the Job's progress and warnings, and may interrupt at every poll.
         spec_key: The key of the instance's spec that configures the Job, for remedies.
         stall_timeout_s: Seconds for which the Job may report no new progress.
         keep: Whether to keep a Job that succeeded, until the caller deletes it or `FINISHED_TTL_S` have passed.
@@ -75,7 +74,7 @@ def run_job(
         JobStartError, JobStalledError, JobFailedError: See these classes.
         KubeError: A request failed.
     """
-    run = _Run(api, job, action, spec_key, stall_timeout_s, show_progress, warn, check_interrupted)
+    run = _Run(api, job, action, spec_key, stall_timeout_s, operation)
     try:
         result = run.follow(run.start())
     except (JobStartError, JobStalledError):
@@ -95,21 +94,19 @@ class _Run:
     action: str
     spec_key: str
     stall_timeout_s: float
-    show_progress: Callable[[str], None]
-    warn: Callable[[str], None]
-    check_interrupted: Callable[[], None]
+    operation: Operation
 
     def __post_init__(self) -> None:
         self._namespace: str = self.manifest["metadata"]["namespace"]
         self._name: str = self.manifest["metadata"]["name"]
-        self._progress, self._progressed_at = "", time.monotonic()
+        self._progress, self._deadline = "", Deadline.after(self.stall_timeout_s)
         self._blocked_since: float | None = None
         self._logs: dict[str, _RecordLog] = {}
 
     def start(self) -> Object:
         """Return the Job to follow, which is created unless a usable one exists."""
-        while True:
-            self.check_interrupted()
+        for _ in Poll(f"Job {self._name}", self._deadline, POLL_INTERVAL_S):
+            self.operation.check_interrupted()
             existing = self.api.find(job_path(self._namespace, self._name))
             if existing is not None:
                 if is_same_job(existing, self.manifest) and job_state(existing) is not JobState.FAILED:
@@ -120,13 +117,13 @@ class _Run:
             else:
                 with suppress(ApiConflictError):  # Another process has just created it.
                     return self.api.create(job_path(self._namespace), self.manifest)
-            self._wait()
+        raise self._stalled()
 
     def follow(self, started: Object) -> Mapping[str, Any]:
         """Report the Job's progress until it ends, and return its result."""
         self._advance(f"starting Job {self._name}")
-        while True:
-            self.check_interrupted()
+        for _ in Poll(f"Job {self._name}", self._deadline, POLL_INTERVAL_S):
+            self.operation.check_interrupted()
             job = self.api.find(job_path(self._namespace, self._name))
             if job is None or job["metadata"]["uid"] != started["metadata"]["uid"]:
                 raise JobFailedError(f"{self.action} failed", cause=f"Job {self._name} was deleted while it ran")
@@ -143,7 +140,7 @@ class _Run:
             if job_state(job) is JobState.FAILED:
                 raise failure_of(job, pod, self.action, self.spec_key)
             self._check_start(job, None if pod is None or phase_of(pod) == "Failed" or terminating(pod) else pod)
-            self._wait()
+        raise self._stalled()
 
     def delete(self) -> None:
         """Delete the Job. If that fails, Kubernetes deletes it later."""
@@ -161,7 +158,7 @@ class _Run:
         latest = self._progress
         for record in records:
             if record.type is RecordType.WARNING:
-                self.warn(record.message)
+                self.operation.warn(record.message)
             elif record.type is RecordType.PROGRESS:
                 latest = record.message
             elif record.type is RecordType.ERROR:
@@ -200,20 +197,17 @@ class _Run:
 
     def _advance(self, message: str) -> None:
         if message != self._progress:
-            self._progress, self._progressed_at = message, time.monotonic()
-            self.show_progress(message)
+            self._progress, self._deadline.at = message, time.monotonic() + self.stall_timeout_s
+            self.operation.progress(message)
 
-    def _wait(self) -> None:
-        """Sleep until the next poll. Raises JobStalledError if the progress has not changed for too long."""
-        if time.monotonic() - self._progressed_at >= self.stall_timeout_s:
-            causes = [f"last progress: {self._progress or 'none'}", *(log.problem for log in self._logs.values())]
-            raise JobStalledError(
-                f"{self.action} made no progress for {self.stall_timeout_s:.0f} s, and was stopped",
-                cause="; ".join(filter(None, causes)),
-                remedy=f"Check `kubectl -n {self._namespace} get events`, and that the Job's Pod can reach the servers "
-                "and the storage.",
-            )
-        time.sleep(POLL_INTERVAL_S)
+    def _stalled(self) -> JobStalledError:
+        causes = [f"last progress: {self._progress or 'none'}", *(log.problem for log in self._logs.values())]
+        return JobStalledError(
+            f"{self.action} made no progress for {self.stall_timeout_s:.0f} s, and was stopped",
+            cause="; ".join(filter(None, causes)),
+            remedy=f"Check `kubectl -n {self._namespace} get events`, and that the Job's Pod can reach the servers "
+            "and the storage.",
+        )
 
 
 class _RecordLog:

@@ -21,7 +21,8 @@ from valkeyctl.operations.backup.commands import describe_contents, require_temp
 from valkeyctl.operations.backup.diagnosis import JobError
 from valkeyctl.operations.backup.jobs import job_from
 from valkeyctl.operations.backup.runner import run_job
-from valkeyctl.operations.output.progress import Engine, format_duration
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.progress import format_duration
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import InstanceRef
 
@@ -119,9 +120,7 @@ def back_up_before(
             api,
             job,
             action=f"the backup before the change to {upgrade.target}",
-            show_progress=engine.progress,
-            warn=engine.warn,
-            check_interrupted=engine.require,
+            operation=engine,
             stall_timeout_s=stall_timeout_s,
             keep=True,
         )

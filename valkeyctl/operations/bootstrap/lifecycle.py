@@ -81,9 +81,7 @@ class BootstrapPhase:
             context.api,
             job_from(template, name, [*args, "--allow-data-loss"] if desired.allow_data_loss else args),
             action="the bootstrap",
-            show_progress=context.engine.progress,
-            warn=context.engine.warn,
-            check_interrupted=context.check_interrupted,
+            operation=context,
             spec_key="bootstrap",
             stall_timeout_s=desired.timeout_s,
         )

@@ -7,7 +7,6 @@ rewritten after the eviction, also if the user deleted the keys. An RDB file is 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 
 from valkeyctl.dataplane.cluster.slots.capacity import DEFAULT_POLICY, MAXMEMORY_POLICY, OVERFULL_RATIO
@@ -18,6 +17,7 @@ from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, Valk
 from valkeyctl.dataplane.memory_budget import MemoryBudget, limit_for
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.pods.workloads import revision_of, template_of
 from valkeyctl.operations.memory.limits import format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.memory.servers import ServerMemory, read_servers
@@ -46,19 +46,19 @@ def prepare_lower_limit(session: AnySession, context: UpdateContext) -> None:
     shrinking = {member for member, old in read_limits(session.discovery).items() if is_lower(limit, old.spec)}
     if not shrinking:
         return
-    deadline = context.reporter.deadline
+    deadline, pending = context.reporter.deadline, ""
     with ConnectionPool(session.dialer, timeout_s=STATUS_TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
         step = _Preparation(session, context, pool, limit, shrinking)
-        while pending := step.advance():
+        for _ in Poll("the data to fit the lower limit", deadline, _POLL_INTERVAL_S):
+            if not (pending := step.advance()):
+                return
             context.check_interrupted()
-            if deadline.has_passed:
-                raise DeadlineExceededError(
-                    step.failure,
-                    cause=f"{deadline.timeout_message}, {pending}",
-                    remedy="Check the logs with `valkeyctl logs`, and run `pulumi up` again.",
-                )
-            context.engine.waiting(pending)
-            time.sleep(_POLL_INTERVAL_S)
+            context.progress(pending)
+    raise DeadlineExceededError(
+        step.failure,
+        cause=f"{deadline.timeout_message}, {pending}",
+        remedy="Check the logs with `valkeyctl logs`, and run `pulumi up` again.",
+    )
 
 
 class _Preparation:

@@ -10,13 +10,13 @@ import time
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum, auto
-from typing import Protocol
 
 from valkeyctl.dataplane.cluster import steps as cluster
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import DeadlineExceededError, ReconcileInterruptedError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, pluralize
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import BaseStep, CompletedStep
 from valkeyctl.dataplane.replication import steps as replication
@@ -24,48 +24,14 @@ from valkeyctl.dataplane.sentinel import steps as sentinel
 from valkeyctl.dataplane.view import Condition, Phase, View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError, LeaseHeldError
+from valkeyctl.kube.leases.reconcile import Lease
 from valkeyctl.kube.pods.diagnosis import as_remedy, describe_pod_problems, suggest_fixes
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.events import EventRecorder
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, write_status
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import InstanceRef
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The interface to the Pulumi engine.
-
-
-class Engine(Protocol):
-    """The part of the Pulumi engine that operations use. `providers.pulumi_compat.Engine` implements it."""
-
-    def debug(self, message: str) -> None:
-        """Log a line that only `pulumi --debug` shows."""
-        ...
-
-    def info(self, message: str) -> None:
-        """Log a line that stays in the output."""
-        ...
-
-    def warn(self, message: str) -> None:
-        """Log a warning that stays in the output."""
-        ...
-
-    def progress(self, message: str) -> None:
-        """Show a progress line, which the next one replaces."""
-        ...
-
-    def waiting(self, message: str) -> None:
-        """Show a progress line unless it is shown already. Raises like `require`."""
-        ...
-
-    def alive(self) -> bool:
-        """Return whether the Pulumi CLI is still running."""
-        ...
-
-    def require(self) -> None:
-        """Raise ReconcileInterruptedError if the Pulumi CLI has exited."""
-        ...
-
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Grouping of steps into phases.
@@ -259,6 +225,33 @@ _REPEATED_SYNC_REMEDY = (
 
 class UpdateFailedError(ValkeyctlError):
     """The desired state was not reached. The cause includes the problems of the Pods."""
+
+
+@dataclass
+class PulumiOperation(Operation):
+    """A part of `pulumi up` that changes an instance, usually under its `lease`. `prefix` starts each progress line."""
+
+    engine: Engine
+    lease: Lease | None = None
+    prefix: str = ""
+
+    def check_interrupted(self) -> None:
+        """Raise if the Pulumi CLI has exited or the Lease is lost."""
+        self.engine.check_interrupted()
+        if self.lease is not None:
+            self.lease.check()
+
+    def progress(self, message: str) -> None:
+        """Show a progress line."""
+        self.engine.progress(f"{self.prefix}{message}")
+
+    def warn(self, message: str) -> None:
+        """Log a warning."""
+        self.engine.warn(message)
+
+    def record_step(self, step: CompletedStep) -> None:
+        """Log a completed step."""
+        log_step(self.engine, step)
 
 
 @dataclass(frozen=True)

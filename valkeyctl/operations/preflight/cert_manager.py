@@ -5,15 +5,15 @@ The conditions are described at https://cert-manager.io/docs/reference/api-docs/
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CERT_MANAGER_API
-from valkeyctl.operations.output.progress import Engine
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef, Props
 from valkeyctl.operations.session import kube_client
@@ -33,24 +33,25 @@ def wait_until_issued(ref: InstanceRef, name: str, engine: Engine, *, timeout_s:
     A failed attempt ends the wait, because cert-manager retries it only after an hour. Raises
     CertificateNotIssuedError, ReconcileInterruptedError or KubeError.
     """
-    api, deadline = kube_client(ref, retry_s=WRITE_RETRY_S), time.monotonic() + timeout_s
-    while True:
+    api, failed, cause = kube_client(ref, retry_s=WRITE_RETRY_S), False, ""
+    poll = Poll(f"Certificate {name}", timeout_s, _POLL_INTERVAL_S, engine)
+    for _ in poll:
         certificate = api.get(path_of(CERT_MANAGER_API, "certificates", ref.namespace, name))
         if _current_condition(certificate, "Ready").get("status") == "True":
             return
         issuing = _current_condition(certificate, "Issuing")
         failed = issuing.get("status") == "False"
         cause = str(issuing.get("message")) if failed else _pending_reason(api, certificate)
-        if failed or time.monotonic() >= deadline:
-            raise CertificateNotIssuedError(
-                f"Certificate {name} was not issued" + ("" if failed else f" within {timeout_s:.0f} s"),
-                where=_CONFIG_PATH,
-                cause=cause,
-                remedy=f"Check the issuer, and `kubectl -n {ref.namespace} describe certificates,certificaterequests`. "
-                f"Then retry with `cmctl -n {ref.namespace} renew {name}`, and run `pulumi up` again.",
-            )
-        engine.waiting(f"waiting for Certificate {name}: {cause}")
-        time.sleep(_POLL_INTERVAL_S)
+        if failed:
+            break
+        poll.description = f"Certificate {name}: {cause}"
+    raise CertificateNotIssuedError(
+        f"Certificate {name} was not issued" + ("" if failed else f" within {timeout_s:.0f} s"),
+        where=_CONFIG_PATH,
+        cause=cause,
+        remedy=f"Check the issuer, and `kubectl -n {ref.namespace} describe certificates,certificaterequests`. "
+        f"Then retry with `cmctl -n {ref.namespace} renew {name}`, and run `pulumi up` again.",
+    )
 
 
 def _current_condition(item: Object, kind: str) -> Object:

@@ -46,7 +46,7 @@ from valkeyctl.kube.secrets import (
     running_servers,
 )
 from valkeyctl.operations.live_instance import SecretReference, find_instance
-from valkeyctl.operations.output.progress import Engine
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.preflight.cert_manager import refuse_issuer_change
 from valkeyctl.operations.preflight.crds import refuse_missing_crds
 from valkeyctl.operations.preflight.immutable import (

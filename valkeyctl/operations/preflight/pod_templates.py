@@ -18,7 +18,7 @@ from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiInvalidErr
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import DATA_VOLUME
 from valkeyctl.kube.pods.diagnosis import Rejection, quota_advice, rejection_of
-from valkeyctl.operations.output.progress import Engine
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import Props, changed, instance_ref_of
 from valkeyctl.operations.session import kube_client
 

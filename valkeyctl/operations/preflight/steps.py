@@ -18,7 +18,7 @@ from valkeyctl.kube.records.desired_state import ensure_desired_state, layout_of
 from valkeyctl.kube.records.status import ensure_status, read_status
 from valkeyctl.operations import scale_in
 from valkeyctl.operations.config_check import ConfigUnderTest, dry_run
-from valkeyctl.operations.output.progress import Engine
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.pause import PauseSpec, describe_pause, pause, resume
 from valkeyctl.operations.preflight import storage
 from valkeyctl.operations.preflight.checks import (
@@ -93,7 +93,7 @@ def wait_for_terminating(props: Props, found: Mapping[ObjectRef, Object], engine
     Also waits for workloads of another `workloadType`, whose Pods have the same host names as the new ones.
     """
     ref = instance_ref_of(props)
-    wait_for_deletion(kube_client(ref), ref.namespace, {**found, **workloads_of_other_kind(props)}, engine.waiting)
+    wait_for_deletion(kube_client(ref), ref.namespace, {**found, **workloads_of_other_kind(props)}, engine)
 
 
 def release_field_managers(props: Props, found: Mapping[ObjectRef, Object]) -> None:
@@ -193,9 +193,9 @@ def prepare_scale_in(props: Props, engine: Engine) -> None:
         ref, spec.replicas, api_retry_s=WRITE_RETRY_S
     )
     if removed:
-        scale_in.move_primaries_off_departing_members(ref, spec, engine, engine.progress)
+        scale_in.move_primaries_off_departing_members(ref, spec, engine)
     if (sentinels := sentinels_of(props)) is not None:
-        scale_in.deregister_departing_sentinels(sentinels, ref, spec, engine, engine.progress)
+        scale_in.deregister_departing_sentinels(sentinels, ref, spec, engine)
 
 
 def _replica_scale_in(props: Props) -> ReplicaScaleIn:
@@ -217,4 +217,4 @@ def pause_or_resume(props: Props, engine: Engine) -> None:
         is_cluster=not is_replication_group(props),
     )
     action = pause if props.get("paused") else resume
-    action(instance_ref_of(props), spec, engine, engine.progress)
+    action(instance_ref_of(props), spec, engine)

@@ -12,7 +12,7 @@ from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import service_host
 from valkeyctl.kube.secrets import mounted_certificates, read_certificates
-from valkeyctl.operations.output.progress import Engine
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import InstanceRef, Props
 from valkeyctl.operations.session import kube_client

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.secrets import read_user_secret
-from valkeyctl.operations.output.progress import Engine
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import Props, instance_ref_of, users_of
 from valkeyctl.operations.session import kube_client
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane.cluster.plan import plan
@@ -11,6 +11,7 @@ from valkeyctl.dataplane.cluster.replicas import is_switchover_candidate, owner_
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member, Spec
+from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.pods.placement import Placement, placement_of
@@ -231,7 +232,7 @@ def with_placed_primaries(
     session: ClusterSession,
     view: View,
     pods: Sequence[PodState],
-    show_progress: Callable[[str], None] = lambda _line: None,
+    operation: Operation = SILENT,
     *,
     is_new: bool = False,
 ) -> Spec:
@@ -239,7 +240,7 @@ def with_placed_primaries(
 
     The spec is returned unchanged unless spreading is enabled or the cluster was just formed (`is_new`). A new cluster
     needs spreading because a Pod that started late loses its slots to another member, which can put most primaries on
-    one Kubernetes node. If spreading is enabled and RBAC forbids reading Nodes, `show_progress` receives a notice.
+    one Kubernetes node. If spreading is enabled and RBAC forbids reading Nodes, `operation` receives a notice.
     Raises KubeError.
     """
     desired = session.desired
@@ -248,7 +249,7 @@ def with_placed_primaries(
         return session.spec
     placement = placement_of(session.api, pods, with_zones="zone" in axes)
     if not placement.can_read_nodes and desired.spread_primaries:
-        show_progress(_NO_ZONES)
+        operation.progress(_NO_ZONES)
     return with_spread_primaries(
         session.spec, view, placement, prefer_zero=desired.prefer_ordinal_zero, nodes_first=axes[0] == "node"
     )

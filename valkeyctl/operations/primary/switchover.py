@@ -6,18 +6,19 @@ import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.model import EndpointSource, Member, pod_name
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.loop import run as run_loop
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
+from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, SwitchoverState
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.state import ReplicationState
@@ -30,8 +31,10 @@ from valkeyctl.dataplane.sentinel.state import ReportedPrimary, SentinelState, p
 from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
 from valkeyctl.dataplane.sentinel.steps import StopMonitoring
 from valkeyctl.dataplane.view import Role
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiConflictError
+from valkeyctl.kube.api.errors import ApiConflictError, KubeError
+from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
 from valkeyctl.kube.leases.primary import (
     DEFAULT_DURATION_S,
     PrimaryLease,
@@ -48,6 +51,10 @@ from valkeyctl.kube.records.status import InstanceStatus, recorded_primary
 from valkeyctl.kube.replication import with_lease_holder, with_sentinel_primary
 from valkeyctl.kube.sentinels import SentinelAccess
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef
+from valkeyctl.operations.session import ReplicationSession
+
+if TYPE_CHECKING:
+    from valkeyctl.operations.live_instance import LiveGroup
 
 # ----------------------------------------------------------------------------------------------------------------------
 # A failover mode defines who chooses the primary: `pulumi up` (manual), the primary Lease, or the Sentinels.
@@ -69,43 +76,50 @@ _POLL_S = 0.2
 GroupPlanner = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
 
 
-class ReconcileCall(Protocol):
-    """A function that runs the reconcile loop on the servers."""
+@dataclass
+class GroupLoop:
+    """The reconcile loop of a replication group under its failover mode, on behalf of one operation."""
 
-    def __call__(
-        self,
-        decide: GroupPlanner,
-        at_most_s: float = float("inf"),
-        *,
-        wanted: Member | None = None,
+    group: ReplicationSession | LiveGroup
+    mode: SwitchoverStrategy
+    operation: Operation
+    deadline: Deadline
+
+    def reconcile(
+        self, decide: GroupPlanner, at_most_s: float = float("inf"), *, wanted: Member | None = None
     ) -> ReplicationView:
         """Reconcile until `decide` returns Done, for at most `at_most_s` seconds. `wanted` is the desired primary."""
-        ...
+        spec = self.group.spec if wanted is None else replace(self.group.spec, primary=wanted.ordinal)
+        return self._run(lambda spec, view: self._plan(decide, spec, view), spec, at_most_s)
 
+    def observe_until(self, condition: GroupPlanner) -> None:
+        """Observe the servers until `condition` returns Done, without recording a primary or routing clients."""
+        self._run(condition, self.group.spec, float("inf"))
 
-@dataclass(frozen=True)
-class SwitchoverContext:
-    """The callbacks and the deadline that a failover mode gets from its caller.
-
-    Attributes:
-        reconcile: Runs the reconcile loop on the servers.
-        check_interrupted: Raises if the update must stop.
-        progress: Receives progress reports.
-        record_step: Records a completed step.
-        on_primary_changed: Receives the new primary as soon as it is confirmed.
-        deadline: The caller's deadline.
-    """
-
-    reconcile: ReconcileCall
-    check_interrupted: Callable[[], None]
-    progress: Callable[[Progress], None]
-    record_step: Callable[[CompletedStep], None]
-    on_primary_changed: Callable[[Member], None]
-    deadline: Deadline
+    def on_primary_changed(self, primary: Member) -> None:
+        """Point the primary Service at a confirmed new primary. A failure is ignored: the agents write it too."""
+        group = self.group
+        with suppress(KubeError):
+            if (endpoint := group.discovery().get(primary)) is not None:
+                write_endpoints(group.api, group.ref.namespace, group.ref.instance, DesiredEndpoints(rw=(endpoint,)))
 
     def remaining_s(self, at_most_s: float) -> float:
         """Return the seconds until the deadline, counted as at least one, and capped at `at_most_s`."""
-        return min(at_most_s, max(self.deadline.at - time.monotonic(), 1.0))
+        return min(at_most_s, max(self.deadline.remaining_s, 1.0))
+
+    def _plan(self, decide: GroupPlanner, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+        return self.mode.adapt_plan(decide(spec_with_fresh_primary(view, self.mode, spec), view))
+
+    def _run(self, planner: GroupPlanner, spec: ReplicationSpec, at_most_s: float) -> ReplicationView:
+        return reconcile_replication(
+            spec,
+            self.group.discovery,
+            self.group.dialer,
+            deadline_s=at_most_s,
+            deadline=self.deadline,
+            operation=self.operation,
+            planner=planner,
+        )
 
 
 class SwitchoverStrategy(Protocol):
@@ -124,10 +138,10 @@ class SwitchoverStrategy(Protocol):
         """Adapt the plan to the failover mode, e.g. replace `Promote` with assigning the Lease. Raises KubeError."""
         ...
 
-    def switch_over(self, to: Member, current: Member, context: SwitchoverContext) -> None:
+    def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
         """Switch the primary over from `current` to `to`, and return when `current` is no longer primary.
 
-        Raises BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`.
+        Raises BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
         """
         ...
 
@@ -158,11 +172,11 @@ class ManualStrategy:
         """Return the plan unchanged."""
         return planned
 
-    def switch_over(self, to: Member, current: Member, context: SwitchoverContext) -> None:
+    def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
         """Switch over with the server's `FAILOVER` command."""
-        context.reconcile(_until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
+        loop.reconcile(_until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
         self.last_primary = to.ordinal
-        context.on_primary_changed(to)
+        loop.on_primary_changed(to)
 
 
 @dataclass
@@ -213,7 +227,7 @@ class LeaseStrategy:
         waits = (*planned.waits, *(Wait(member, "its agent has promoted it") for member in promoted))
         return Steps(other_actions, waits, planned.blocked)
 
-    def switch_over(self, to: Member, current: Member, context: SwitchoverContext) -> None:
+    def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
         """Request the switchover on the Lease, and wait for the holder's agent to perform it."""
         ref, lease = self.ref, self._read_lease()
         if lease is not None and self._ignores_leases(current):
@@ -223,35 +237,34 @@ class LeaseStrategy:
         # means that the agents run another failover mode, as after an interrupted topology change.
         if self._holder in (None, to):
             decide = _until_switched(to, current)
-            context.reconcile(
+            loop.reconcile(
                 lambda spec, view: decide(replace(spec, external_election=False), view), SWITCHOVER_TIMEOUT_S, wanted=to
             )
             self.last_primary = to.ordinal
-            context.on_primary_changed(to)
+            loop.on_primary_changed(to)
             return
-        until = time.monotonic() + context.remaining_s(SWITCHOVER_TIMEOUT_S)
-        requested_of: Member | None = None
-        # The former holder may accept writes until it has finished yielding.
-        while self._holder != to or not self._yield_finished:
-            context.check_interrupted()
-            if self._holder not in (None, to) and self._requested != to:
+        requested_of = current
+        for _ in Poll("the switchover", loop.remaining_s(SWITCHOVER_TIMEOUT_S), _POLL_S):
+            self._read_lease()
+            # The former holder may accept writes until it has finished yielding.
+            if self._holder == to and self._yield_finished:
+                break
+            loop.operation.check_interrupted()
+            if self._holder is not None and to not in (self._holder, self._requested):
                 # A change of holder clears the request. Repeat it if another member took over, or if the former holder
                 # took the role back because the target was not ready.
                 requested_of = self._holder
                 request_switchover(self.api, ref.namespace, ref.instance, to)
-            if time.monotonic() >= until:
-                cancel_switchover(self.api, ref.namespace, ref.instance)
-                raise errors.BlockedError(
-                    f"the switchover from {requested_of or current} to {to} did not finish within "
-                    f"{SWITCHOVER_TIMEOUT_S:.0f} s",
-                    where=ref.instance,
-                    remedy=f"Check the agent's log: `kubectl -n {ref.namespace} logs "
-                    f"{pod_name(ref.instance, requested_of or current)} -c agent`.",
-                )
-            time.sleep(_POLL_S)
-            self._read_lease()
-        context.record_step(CompletedStep(f"{current}: switch over to {to} (primary Lease)"))
-        context.on_primary_changed(to)
+        else:
+            cancel_switchover(self.api, ref.namespace, ref.instance)
+            raise errors.BlockedError(
+                f"the switchover from {requested_of} to {to} did not finish within {SWITCHOVER_TIMEOUT_S:.0f} s",
+                where=ref.instance,
+                remedy=f"Check the agent's log: `kubectl -n {ref.namespace} logs "
+                f"{pod_name(ref.instance, requested_of)} -c agent`.",
+            )
+        loop.operation.record_step(CompletedStep(f"{current}: switch over to {to} (primary Lease)"))
+        loop.on_primary_changed(to)
 
     def _resolve_stalled_election(self, planned: Steps[Action]) -> Steps[Action]:
         """Handle a primary that has been undecided for `STALLED_LEASE_DURATIONS` Lease durations.
@@ -349,7 +362,7 @@ class SentinelStrategy:
     """
 
     access: SentinelAccess
-    servers: Callable[[], Mapping[Member, Endpoint]]
+    servers: EndpointSource
     server_pool: ConnectionPool
     sentinel_pool: ConnectionPool
     last_primary: int | None = None
@@ -380,7 +393,7 @@ class SentinelStrategy:
         ]
         return replace(planned, waits=(*stop_waits, *planned.waits))
 
-    def switch_over(self, to: Member, current: Member, context: SwitchoverContext) -> None:
+    def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
         """Switch over through a Sentinel.
 
         If no Sentinel knows the servers yet, the servers switch over directly. This happens when Sentinels are added to
@@ -389,38 +402,31 @@ class SentinelStrategy:
         if not any(isinstance(item, SentinelView) and item.knows_servers for item in self._query_sentinels().values()):
             self._bypassed = True
             try:
-                context.reconcile(_until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
+                loop.reconcile(_until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
             finally:
                 self._bypassed = False
             self.last_primary = to.ordinal
-            context.on_primary_changed(to)
-            self._announce_primary(to, context)
+            loop.on_primary_changed(to)
+            self._announce_primary(to, loop)
             return
-        self._run_until(_SentinelSwitchover, to, context, SWITCHOVER_TIMEOUT_S)
-        context.on_primary_changed(to)
+        self._run_until(_SentinelSwitchover, to, loop, SWITCHOVER_TIMEOUT_S)
+        loop.on_primary_changed(to)
 
     def work(self) -> MonitorReconciler:
         """Return the work item that reconciles the Sentinels."""
         return self._work(MonitorReconciler, self.access.spec)
 
-    def _announce_primary(self, primary: Member, context: SwitchoverContext) -> None:
+    def _announce_primary(self, primary: Member, loop: GroupLoop) -> None:
         """Make the Sentinels monitor a primary that was promoted without them. Starting members query them for it.
 
         A failure is ignored, because the end of the update reconciles the Sentinels again.
         """
         with suppress(errors.DeadlineExceededError, errors.BlockedError):
-            self._run_until(_Announcement, primary, context, _ANNOUNCE_TIMEOUT_S)
+            self._run_until(_Announcement, primary, loop, _ANNOUNCE_TIMEOUT_S)
 
-    def _run_until(
-        self, kind: type[_PrimaryChange], primary: Member, context: SwitchoverContext, at_most_s: float
-    ) -> None:
+    def _run_until(self, kind: type[_PrimaryChange], primary: Member, loop: GroupLoop, at_most_s: float) -> None:
         work = self._work(kind, replace(self.access.spec, requested_primary=primary))
-        run_loop(
-            work,
-            deadline_s=context.remaining_s(at_most_s),
-            progress=context.progress,
-            check_interrupted=context.check_interrupted,
-        )
+        run_loop(work, deadline_s=loop.remaining_s(at_most_s), operation=loop.operation)
         self._read_at = float("-inf")
 
     def _work(self, kind: type[MonitorReconciler], spec: SentinelSpec) -> MonitorReconciler:
@@ -513,19 +519,14 @@ class _Announcement(_PrimaryChange):
         return state.agreeing == tuple(state.sentinels)
 
 
-def reconcile_sentinels(sentinels: SentinelStrategy, context: SwitchoverContext) -> SentinelsView:
-    """Reconcile the Sentinels, and return their final observed state.
+def reconcile_sentinels(loop: GroupLoop) -> None:
+    """Reconcile the group's Sentinels, if it has any.
 
     Afterward they monitor the primary with the desired parameters, know each other, and have forgotten removed members.
-    Raises BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`.
+    Raises BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
     """
-    return run_loop(
-        sentinels.work(),
-        deadline_s=float("inf"),
-        deadline=context.deadline,
-        progress=context.progress,
-        check_interrupted=context.check_interrupted,
-    )
+    if isinstance(loop.mode, SentinelStrategy):
+        run_loop(loop.mode.work(), deadline_s=float("inf"), deadline=loop.deadline, operation=loop.operation)
 
 
 # ----------------------------------------------------------------------------------------------------------------------

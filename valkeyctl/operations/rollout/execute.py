@@ -11,14 +11,14 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
 from valkeyctl.dataplane.cluster.steps import Action
-from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, MigrationRefusedError
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.loop import SETTLE_S
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps, StepT
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
@@ -26,18 +26,17 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.steps import Action as GroupAction
 from valkeyctl.dataplane.view import View, join_truncated
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
-from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.eviction import delete_pod, evict
 from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_state_of, read_pod_states
 from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
-from valkeyctl.operations.output.progress import TIMEOUT_REMEDY
-from valkeyctl.operations.pod_wait import SidecarWatch, has_failing_sidecar
+from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
+from valkeyctl.operations.pod_wait import PodStartDeadline, SidecarWatch, has_failing_sidecar
 from valkeyctl.operations.primary.placement import with_placed_primaries
-from valkeyctl.operations.primary.switchover import SwitchoverContext, SwitchoverStrategy
-from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.primary.switchover import GroupLoop
 from valkeyctl.operations.rollout.plan import (
     Await,
     Finished,
@@ -53,7 +52,7 @@ from valkeyctl.operations.rollout.plan import (
     rollout_pods,
     serving_primary,
 )
-from valkeyctl.operations.session import ClusterSession
+from valkeyctl.operations.session import ClusterSession, Session
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Eviction of server and Sentinel Pods. Each plan makes one attempt, and then the rollout plans again.
@@ -117,18 +116,18 @@ class Evictor:
     def _resume_deployment(self, pod: PodState) -> None:
         """Resume the Pod's Deployment, and wait until the Pod is terminating, as it would be after an eviction."""
         set_paused(self.api, self.namespace, pod.held_by, paused=False)
-        until, path = time.monotonic() + CONTROLLER_TIMEOUT_S, path_of("v1", "pods", self.namespace, pod.pod)
-        while (current := self.api.find(path)) is not None and not terminating(current):
-            if time.monotonic() >= until:
-                # Otherwise the controller would replace the Pod later, when that may no longer be safe.
-                set_paused(self.api, self.namespace, pod.held_by, paused=True)
-                raise BlockedError(
-                    f"Deployment {pod.held_by} did not replace Pod {pod.pod} within {CONTROLLER_TIMEOUT_S:.0f} s",
-                    where=self.where,
-                    remedy=f"Find the cause with `kubectl -n {self.namespace} describe deployment {pod.held_by}`, and "
-                    "run `pulumi up` again.",
-                )
-            time.sleep(_POLL_S)
+        for _ in Poll(f"Pod {pod.pod} to terminate", CONTROLLER_TIMEOUT_S, _POLL_S):
+            current = self.api.find(path_of("v1", "pods", self.namespace, pod.pod))
+            if current is None or terminating(current):
+                return
+        # Otherwise the controller would replace the Pod later, when that may no longer be safe.
+        set_paused(self.api, self.namespace, pod.held_by, paused=True)
+        raise BlockedError(
+            f"Deployment {pod.held_by} did not replace Pod {pod.pod} within {CONTROLLER_TIMEOUT_S:.0f} s",
+            where=self.where,
+            remedy=f"Find the cause with `kubectl -n {self.namespace} describe deployment {pod.held_by}`, and "
+            "run `pulumi up` again.",
+        )
 
     def _record_refusal(self, pod: PodState, reason: str, deadline: float) -> EvictionRefusal:
         now = time.monotonic()
@@ -172,48 +171,25 @@ _POD_CACHE_S = 1.0
 """Maximum age in seconds of the cached Pod state during reconciliation."""
 
 
-@dataclass(frozen=True)
-class RolloutContext:
-    """The callbacks and the deadline that a rollout gets from its update.
-
-    Attributes:
-        check_interrupted: Raises if the update must stop.
-        record_step: Records a completed step.
-        warn: Logs a warning.
-        show_progress: Shows a progress line.
-        on_replaced: Receives the members whose Pods were just evicted or deleted.
-    """
-
-    check_interrupted: Callable[[], None]
-    record_step: Callable[[CompletedStep], None]
-    warn: Callable[[str], None]
-    show_progress: Callable[[str], None]
-    on_replaced: Callable[[Sequence[Member]], None]
-    deadline: Deadline
-
-
 @dataclass
 class PodReplacer:
     """The tracker and replacer of one instance's outdated Pods during one update.
 
-    `members` are the desired members. `leaving` are members that still exist but are no longer desired. `pods` is the
-    cached state of the desired members' Pods.
+    `pods` is the cached state of the desired members' Pods.
     """
 
-    api: Api
-    ref: InstanceRef
-    discovery: MemberDiscovery
-    members: Sequence[Member]
-    leaving: Sequence[Member]
-    context: RolloutContext
+    session: Session[Any]
+    operation: Operation
+    reporter: ProgressReporter
+    start_deadline: PodStartDeadline
     pods: Sequence[PodState] = ()
     _refreshed_at: float = field(default=float("-inf"))
     _config_changed_at: str = ""
     _total: int = 0
     _resumed: Sequence[str] = ()
-    _evictor: Evictor = field(init=False)
 
     def __post_init__(self) -> None:
+        self.api, self.ref, self.discovery = self.session.api, self.session.ref, self.session.discovery
         self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance)
 
     @property
@@ -235,7 +211,7 @@ class PodReplacer:
             return
         self.pods = [
             replace(pod, outdated=True) if _crashes_on_old_config(pod, self._config_changed_at) else pod
-            for pod in read_pod_states(self.discovery, self.members)
+            for pod in read_pod_states(self.discovery, self.session.members)
         ]
         self._refreshed_at = time.monotonic()
         self._total = max(self._total, len(self.outdated))
@@ -248,10 +224,10 @@ class PodReplacer:
 
         A Deployment that stays resumed is harmless: Pulumi pauses it along with the next change to its template.
         """
-        until = time.monotonic() + CONTROLLER_TIMEOUT_S
-        while self._resumed and time.monotonic() < until:
-            self.context.check_interrupted()
-            time.sleep(_POLL_S)
+        for _ in Poll("the Deployment controller", CONTROLLER_TIMEOUT_S, _POLL_S):
+            if not self._resumed:
+                return
+            self.operation.check_interrupted()
             self.refresh()
 
     def poll(self, *, members_missing: bool) -> None:
@@ -268,18 +244,19 @@ class PodReplacer:
         Outdated Pods cannot be identified before that. Raises BlockedError after `CONTROLLER_TIMEOUT_S` seconds or at
         the deadline.
         """
-        until = min(time.monotonic() + CONTROLLER_TIMEOUT_S, self.context.deadline.at)
-        while pending := [item for item in self.discovery.workloads() if not is_observed(item)]:
-            self.context.check_interrupted()
-            if time.monotonic() >= until:
-                raise BlockedError(
-                    f"the {kind_of(pending[0])} controller did not observe {', '.join(map(name_of, pending[:4]))} "
-                    f"within {CONTROLLER_TIMEOUT_S:.0f} s",
-                    where=self.ref.instance,
-                    cause="status.observedGeneration is behind metadata.generation",
-                    remedy="Check that kube-controller-manager is running.",
-                )
-            time.sleep(_POLL_S)
+        pending: list[Object] = []
+        timeout_s = min(CONTROLLER_TIMEOUT_S, self.reporter.deadline.remaining_s)
+        for _ in Poll("the controller to observe the update", timeout_s, _POLL_S, self.operation):
+            if not (pending := [item for item in self.discovery.workloads() if not is_observed(item)]):
+                break
+        else:
+            raise BlockedError(
+                f"the {kind_of(pending[0])} controller did not observe {', '.join(map(name_of, pending[:4]))} "
+                f"within {CONTROLLER_TIMEOUT_S:.0f} s",
+                where=self.ref.instance,
+                cause="status.observedGeneration is behind metadata.generation",
+                remedy="Check that kube-controller-manager is running.",
+            )
         path = path_of("v1", "configmaps", self.ref.namespace, config_name(self.ref.instance))
         self._config_changed_at = _last_changed_at(self.api.find(path) or {})
         self.refresh()
@@ -289,7 +266,7 @@ class PodReplacer:
         outdated = self.outdated
         names = join_truncated(pod.pod for pod in outdated)
         return DeadlineExceededError(
-            f"the rollout {self.context.deadline.timeout_message}",
+            f"the rollout {self.reporter.deadline.timeout_message}",
             where=self.ref.instance,
             cause="; ".join(filter(None, (cause, f"{len(outdated)} of {self._total} Pods are outdated: {names}"))),
             remedy=TIMEOUT_REMEDY,
@@ -304,17 +281,18 @@ class PodReplacer:
         pods = {pod.member: pod for pod in self.pods}
         removed: list[Member] = []
         for member in step.members:
-            self.context.check_interrupted()
+            self.operation.check_interrupted()
             pod = pods[member]
             if not self._remove(pod, step, is_first=not removed):
                 break
             removed.append(member)
             if step.loses_data:
-                self.context.warn(f"DATA LOSS: Pod {pod.pod} had the only copy of its data; `allowDataLoss` is set")
-            self.context.record_step(CompletedStep(describe_replacement(pod, step), frozenset({member.shard})))
+                self.operation.warn(f"DATA LOSS: Pod {pod.pod} had the only copy of its data; `allowDataLoss` is set")
+            self.operation.record_step(CompletedStep(describe_replacement(pod, step), frozenset({member.shard})))
         if removed:
-            self.context.deadline.record_replaced(removed)
-            self.context.on_replaced(removed)
+            self.reporter.deadline.record_replaced(removed)
+            self.start_deadline.reset_replaced(removed)
+            self.reporter.phases.add_replaced(removed)
             self._refreshed_at = float("-inf")
         return bool(removed)
 
@@ -336,9 +314,9 @@ class PodReplacer:
 
         if not step.not_running and self._evictor.is_backing_off(pod):
             return False
-        refusal = self._evictor.remove(pod, step, deadline=self.context.deadline.at, may_bypass=may_bypass)
+        refusal = self._evictor.remove(pod, step, deadline=self.reporter.deadline.at, may_bypass=may_bypass)
         if refusal is not None and refusal.duration_s >= REPORT_REFUSAL_AFTER_S:
-            self.context.show_progress(f"{self.progress_prefix}{refusal.message}")
+            self.operation.progress(refusal.message)
         return refusal is None
 
     def _is_shard_undisturbed(self, pod: PodState) -> bool:
@@ -354,7 +332,8 @@ class PodReplacer:
         return True
 
     def _has_unready_departing_pod(self) -> bool:
-        return bool(self.leaving) and any(not pod.ready for pod in read_pod_states(self.discovery, self.leaving))
+        leaving = self.session.spec.leaving
+        return bool(leaving) and any(not pod.ready for pod in read_pod_states(self.discovery, leaving))
 
 
 def _last_changed_at(item: Object) -> str:
@@ -399,8 +378,10 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
     def _replace_outdated_pods(self) -> ViewT:
         """Reconcile and execute rollout steps until no Pod is outdated. Return the final observed state."""
         replacer = self._replacer
-        while True:
-            replacer.context.check_interrupted()
+        step: RolloutStep | None = None
+        poll = Poll("the rollout", float("inf"), _POLL_S)
+        for _ in poll:
+            replacer.operation.check_interrupted()
             view = self._reconcile(self.plan_pass)
             if not replacer.outdated:
                 return view
@@ -410,15 +391,17 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
             if isinstance(step, Finished) and isinstance(self._plan(spec, view), Done):
                 return view
             self._execute(step, view)
-            if replacer.outdated and replacer.context.deadline.has_passed:
-                raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
+            if replacer.outdated and replacer.reporter.deadline.has_passed:
+                break
+            poll.interval_s = _POLL_S if isinstance(step, Await | Finished) else 0.0
+        raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
 
     def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
         replacer = self._replacer
         step = plan_rollout(self._observed(spec, view), rollout_pods(replacer.pods), self._options)
         disrupts = isinstance(step, SwitchPrimaries) or (isinstance(step, Replace) and not step.not_running)
         if disrupts and (reason := self._sidecars.pending(replacer.pods)):
-            replacer.context.show_progress(f"{replacer.progress_prefix}{reason}")
+            replacer.operation.progress(reason)
             return Await(reason)
         return step
 
@@ -432,7 +415,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
             case Refuse():
                 raise BlockedError(step.what, where=self._replacer.ref.instance, cause=step.cause, remedy=step.remedy)
             case Await() | Finished():
-                time.sleep(_POLL_S)
+                pass
 
     def _retry_eviction(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
         """Retry a refused eviction for as long as the planner still calls for a replacement.
@@ -473,34 +456,25 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
     `desired_primary` is the ordinal of the preferred switchover target. The caller sets it before `run`.
     """
 
-    def __init__(
-        self,
-        spec: ReplicationSpec,
-        options: RolloutOptions,
-        replacer: PodReplacer,
-        mode: SwitchoverStrategy,
-        context: SwitchoverContext,
-    ) -> None:
+    def __init__(self, loop: GroupLoop, options: RolloutOptions, replacer: PodReplacer) -> None:
         super().__init__(replacer, options)
         self.desired_primary: int | None = None
-        self._spec = spec
-        self._mode = mode
-        self._context = context
+        self._loop = loop
 
     def run(self) -> ReplicationView:
         """Reconcile the servers, replace all outdated Pods, and return the final observed state.
 
         The primary moves only as the rollout needs; the caller places it afterward. Idempotent and resumable. Raises
-        BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`.
+        BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
         """
         self._replacer.wait_for_controller()
         return self._replace_outdated_pods()
 
     def _current_spec(self) -> ReplicationSpec:
-        return self._mode.with_primary(self._spec)
+        return self._loop.mode.with_primary(self._loop.group.spec)
 
     def _reconcile(self, planner: Callable[[ReplicationSpec, ReplicationView], Plan[GroupAction]]) -> ReplicationView:
-        return self._context.reconcile(planner)
+        return self._loop.reconcile(planner)
 
     def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[GroupAction]:
         return plan_group(spec, view)
@@ -510,7 +484,7 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
 
     def _switch_over(self, primaries: Mapping[int, int], view: ReplicationView) -> None:
         if (primary := serving_primary(self._current_spec(), view)) is not None:
-            self._mode.switch_over(Member(0, primaries[0]), primary, self._context)
+            self._loop.mode.switch_over(Member(0, primaries[0]), primary, self._loop)
 
 
 ClusterPlanner = Callable[[Spec, View], Plan[Action]]
@@ -541,7 +515,7 @@ class ClusterRollout(Rollout[Spec, View, Action]):
 
         Idempotent and resumable. `postpone_migration` postpones slot migration until the Pods are replaced, for slots
         that need the larger memory of the new Pods. The Pods are also replaced first if a key is too large for the old
-        ones. Raises BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`.
+        ones. Raises BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
         """
         self._replacer.wait_for_controller()
         try:
@@ -592,7 +566,7 @@ class ClusterRollout(Rollout[Spec, View, Action]):
         for _ in range(_PLACEMENT_ATTEMPTS):
             if session.desired.spread_primaries or is_new:
                 replacer.refresh()
-            spec = with_placed_primaries(session, view, replacer.pods, replacer.context.show_progress, is_new=is_new)
+            spec = with_placed_primaries(session, view, replacer.pods, replacer.operation, is_new=is_new)
             if isinstance(plan(spec, view), Done):
                 break
             view = self._reconcile_to(spec, plan, float("inf"))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Self
@@ -17,6 +17,7 @@ from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, V
 from valkeyctl.dataplane.model import Member, describe_endpoint
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, majority, sentinel
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import PASSWORD_KEY, system_credentials
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes, with_pod_problems
@@ -25,7 +26,8 @@ from valkeyctl.kube.pods.state import PodState, read_pod_states
 from valkeyctl.kube.pods.workloads import is_observed
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
-from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, Engine
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.progress import TIMEOUT_REMEDY
 from valkeyctl.operations.pod_wait import PodStartDeadline, SidecarWatch, has_failing_sidecar, restore_selector_labels
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
 from valkeyctl.operations.rollout.execute import Evictor, describe_replacement, is_refused_by
@@ -323,7 +325,7 @@ def _describe_order(members: Iterable[Member]) -> str:
     return ", then ".join(map(str, sorted(members, reverse=True)))
 
 
-def roll_out_sentinels(props: Props, engine: Engine, show_progress: Callable[[str], None]) -> None:
+def roll_out_sentinels(props: Props, engine: Engine) -> None:
     """Replace Sentinel Pods until all are reachable and up to date. Idempotent and resumable.
 
     Does nothing if the set is paused. Raises BlockedError, DeadlineExceededError, ReconcileInterruptedError,
@@ -337,9 +339,7 @@ def roll_out_sentinels(props: Props, engine: Engine, show_progress: Callable[[st
         engine.info(step.message)
     evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name)
     with sentinels.connect() as connections:
-        _SentinelRollout(
-            sentinels, connections, evictor, engine, show_progress, Deadline.after(sentinels.timeout_s)
-        ).run()
+        _SentinelRollout(sentinels, connections, evictor, engine, Deadline.after(sentinels.timeout_s)).run()
 
 
 @dataclass
@@ -350,17 +350,16 @@ class _SentinelRollout:
     connections: SentinelAuthCheck
     evictor: Evictor
     engine: Engine
-    show_progress: Callable[[str], None]
     deadline: Deadline
     _start_deadline: PodStartDeadline = field(default_factory=PodStartDeadline)
     _sidecars: SidecarWatch = field(default_factory=SidecarWatch)
-    _last_line: str = ""
     _unhealthy_since: dict[str, float] = field(default_factory=dict[str, float])
     _ignored_names: frozenset[str] = frozenset()
 
     def run(self) -> None:
-        while True:
-            self.engine.require()
+        # `_report_wait` enforces the deadline, because its error names the reason.
+        for _ in Poll("the Sentinel rollout", float("inf"), _POLL_S):
+            self.engine.check_interrupted()
             pods = self.sentinels.pods()
             reports, stale_password = self.connections.query()
             for pod in pods:
@@ -374,15 +373,15 @@ class _SentinelRollout:
             )
             workload = self.sentinels.discovery.workload()
             if workload is None or not is_observed(workload):
-                self._wait("waiting for the StatefulSet controller to observe the update", pods)
+                self._report_wait("waiting for the StatefulSet controller to observe the update", pods)
             elif reason := self._sidecars.pending([pod for pod in pods if pod.member in reports]):
-                self._wait(reason, pods)
+                self._report_wait(reason, pods)
             elif isinstance(step, Finished):
                 return
             elif isinstance(step, Await):
-                self._wait(step.reason, pods)
+                self._report_wait(step.reason, pods)
             elif rejecting := self.connections.servers_rejecting_password():
-                self._wait(f"waiting for {', '.join(rejecting)} to accept the Sentinels' new password", pods)
+                self._report_wait(f"waiting for {', '.join(rejecting)} to accept the Sentinels' new password", pods)
             else:
                 self._replace(step, pods)
 
@@ -409,13 +408,13 @@ class _SentinelRollout:
             pod = by_member[member]
             if refusal := self.evictor.remove(pod, step, deadline=self.deadline.at, may_bypass=may_bypass):
                 # Retry only after observing the other Sentinels again, because one may fail in the meantime.
-                self._wait(refusal.message, pods)
+                self._report_wait(refusal.message, pods)
                 return
             self.engine.info(describe_replacement(pod, step))
         self._start_deadline.reset_replaced(step.members)
         self.deadline.record_replaced(step.members)
 
-    def _wait(self, reason: str, pods: list[PodState]) -> None:
+    def _report_wait(self, reason: str, pods: list[PodState]) -> None:
         line = with_pod_problems(reason, describe_pod_problems(pods))
         if self.deadline.has_passed:
             raise DeadlineExceededError(
@@ -426,10 +425,7 @@ class _SentinelRollout:
                 if (fix := "; ".join(suggest_fixes(pods)))
                 else TIMEOUT_REMEDY,
             )
-        if line != self._last_line:
-            self._last_line = line
-            self.show_progress(line)
-        time.sleep(_POLL_S)
+        self.engine.progress(line)
 
 
 def _rollout_pods(pods: Iterable[PodState]) -> Pods:

@@ -2,25 +2,29 @@
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any, Generic, Protocol
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, PlanLine
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
+from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.leases.reconcile import Lease
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.output.progress import Engine, Health, ProgressReporter
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.progress import Health, ProgressReporter, PulumiOperation
 from valkeyctl.operations.pod_wait import EgressWatch, PodWatch
 from valkeyctl.operations.props import AssignmentInputs
-from valkeyctl.operations.rollout.execute import PodReplacer, RolloutContext
-from valkeyctl.operations.session import AnySession
+from valkeyctl.operations.rollout.execute import PodReplacer
+from valkeyctl.operations.session import Session, SpecT
 
 # ----------------------------------------------------------------------------------------------------------------------
 # Drift.
@@ -148,8 +152,8 @@ def health_outputs(phase: Phase, conditions: Sequence[Condition], server_version
 # Updates.
 
 
-@dataclass
-class UpdateContext:
+@dataclass(kw_only=True)
+class UpdateContext(PulumiOperation):
     """The state that the update flow shares with an `Updater` while it holds the instance's Lease.
 
     Attributes:
@@ -160,8 +164,6 @@ class UpdateContext:
     """
 
     api: Api
-    engine: Engine
-    lease: Lease
     previous: InstanceStatus | None
     formed: bool
     finished: bool
@@ -171,30 +173,8 @@ class UpdateContext:
 
     def check_interrupted(self) -> None:
         """Raise if the Pulumi CLI has exited, the Lease is lost, or the Pods' egress is blocked."""
-        self.engine.require()
-        self.lease.check()
+        super().check_interrupted()
         self.egress.check()
-
-    def track_pods(self, session: AnySession, check_continue: Callable[[], None]) -> tuple[PodWatch, PodReplacer]:
-        """Return the detector of stuck Pods and the replacer of outdated Pods, both connected to the reporter."""
-
-        def on_replaced(members: Sequence[Member]) -> None:
-            watch.start_deadline.reset_replaced(members)
-            self.reporter.phases.add_replaced(members)
-
-        watch = PodWatch(session.discovery, lambda line: self.engine.progress(f"{pods.progress_prefix}{line}"))
-        context = RolloutContext(
-            check_interrupted=check_continue,
-            record_step=lambda step: self.reporter.record_steps((step,)),
-            warn=self.engine.warn,
-            show_progress=self.engine.progress,
-            on_replaced=on_replaced,
-            deadline=self.reporter.deadline,
-        )
-        pods = PodReplacer(
-            session.api, session.ref, session.discovery, session.spec.members, session.spec.leaving, context
-        )
-        return watch, pods
 
 
 @dataclass(frozen=True)
@@ -206,45 +186,52 @@ class UpdateResult:
     outputs: Mapping[str, Any]
 
 
-class Updater(Protocol):
+class Updater(Operation, ABC, Generic[SpecT]):
     """The topology-specific steps of one update, in the order in which `operations.update` calls them.
 
-    Methods raise BlockedError, DeadlineExceededError, KubeError, or the errors of `check_continue`, unless stated
+    Methods raise BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`, unless stated
     otherwise.
     """
 
-    @property
-    def session(self) -> AnySession:
-        """Return the session of this update."""
-        ...
+    def __init__(self, session: Session[SpecT], context: UpdateContext) -> None:
+        self.session: Session[SpecT] = session
+        self.watch = PodWatch(session.discovery, self)
+        self._context, self._reporter, self._desired = context, context.reporter, session.desired
+        self._pods = PodReplacer(session, self, context.reporter, self.watch.start_deadline)
 
-    @property
-    def watch(self) -> PodWatch:
-        """Return the detector of stuck Pods."""
-        ...
-
+    @abstractmethod
     def prepare(self) -> None:
         """Do what must precede the new spec in the status and at the agents. A failure leaves the old spec in both."""
-        ...
 
+    @abstractmethod
     def reconcile(self) -> None:
         """Reconcile the servers, replace the outdated Pods and place the primaries."""
-        ...
 
-    def check_continue(self) -> None:
-        """Raise if the Pulumi CLI has exited, the Lease is lost, or a Pod is permanently stuck."""
-        ...
-
+    @abstractmethod
     def finish(self) -> UpdateResult:
         """Return the final state after `reconcile` has succeeded. A further call observes the instance again."""
-        ...
 
+    @abstractmethod
     def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:
         """Return the health after `error`, and a warning about Pods that must not restart, or "".
 
         Raises a ValkeyctlError if the instance cannot be observed.
         """
-        ...
+
+    def progress(self, message: str) -> None:
+        """Show a progress line, after the number of replaced Pods."""
+        self._context.progress(f"{self._pods.progress_prefix}{message}")
+
+    def warn(self, message: str) -> None:
+        """Log a warning."""
+        self._context.warn(message)
+
+    def record_step(self, step: CompletedStep) -> None:
+        """Record a step in the Pulumi log, in an Event and in the status."""
+        self._reporter.record_steps((step,))
+
+
+AnyUpdater = Updater[Spec] | Updater[ReplicationSpec]
 
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -270,7 +257,7 @@ class Topology(Protocol):
         """
         ...
 
-    def start_update(self, context: UpdateContext) -> Updater:
+    def start_update(self, context: UpdateContext) -> AnyUpdater:
         """Open a session, and return the updater of one update. Raises SecretMissingError or another KubeError."""
         ...
 

@@ -38,7 +38,8 @@ from valkeyctl.kube.pods.state import PodState, mark_members_without_data, read_
 from valkeyctl.kube.pods.workloads import kind_of, name_of
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.memory.limits import settings_by_shard
-from valkeyctl.operations.output.progress import Engine, Health
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.progress import Health
 from valkeyctl.operations.pod_wait import check_overloaded, drained_workloads, scale_down_drained_shards
 from valkeyctl.operations.primary.placement import with_placed_primaries
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef, endpoint_outputs
@@ -59,6 +60,7 @@ from valkeyctl.operations.topology.base import (
     MigrationEstimate,
     Observation,
     UpdateContext,
+    Updater,
     UpdateResult,
     data_loss_blocker,
     health_outputs,
@@ -209,17 +211,16 @@ def _measure_slots(
     return replace(size, unknown=size.unknown | (moving - owned)), migrated
 
 
-class ClusterUpdater:
+class ClusterUpdater(Updater[Spec]):
     """The `Updater` of one update of a cluster."""
 
     def __init__(self, topology: ClusterTopology, context: UpdateContext) -> None:
         """Open a session. Raises SecretMissingError or another KubeError."""
-        self.session = session = topology.connect(context.api, formed=context.formed)
-        self.watch, self._pods = context.track_pods(session, self.check_continue)
-        self._topology, self._desired = topology, topology.desired
-        self._context, self._reporter = context, context.reporter
+        session = topology.connect(context.api, formed=context.formed)
+        super().__init__(session, context)
+        self._topology = topology
         self._rollout = ClusterRollout(session, topology.rollout_options, self._pods, self._run_loop)
-        self._capacity = CapacityCheck(session.dialer, {}, context.engine.warn)
+        self._capacity = CapacityCheck(session.dialer, {}, context.engine)
         self._migrate_after_rollout = False
         self._pods_lack_capacity = False
         self._last_view: View | None = None
@@ -241,8 +242,8 @@ class ClusterUpdater:
         """Reconcile the cluster and roll out its Pods."""
         self._final_view = self._rollout.run(postpone_migration=self._migrate_after_rollout)
 
-    def check_continue(self) -> None:
-        """Raise if the update must stop. If a Pod cannot be scheduled, scale drained shards to zero."""
+    def check_interrupted(self) -> None:
+        """Raise if the update is interrupted or a Pod is stuck. If a Pod lacks capacity, stop the drained shards."""
         self._context.check_interrupted()
         if (view := self._last_view) is not None:
             spec = self.session.spec
@@ -252,6 +253,10 @@ class ClusterUpdater:
             if self.watch.check(missing, spec.all_members, lambda: state.awaited, spec.leaving):
                 self._pods_lack_capacity = True
                 self._reporter.record_steps(scale_down_drained_shards(self.session.discovery, state))
+
+    def report(self, progress: Progress) -> None:
+        """Record the progress of a reconcile."""
+        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=self._rollout.has_pending_work)
 
     def finish(self) -> UpdateResult:
         """Scale down leftover shards, and return the final state."""
@@ -291,13 +296,12 @@ class ClusterUpdater:
             self.session.dialer,
             deadline_s=timeout_s,
             deadline=self._reporter.deadline,
-            progress=self._on_progress,
-            check_interrupted=self.check_continue,
+            operation=self,
             planner=lambda spec, view: self._plan(decide, spec, view),
         )
 
     def _plan(self, decide: ClusterPlanner, spec: Spec, view: View) -> ClusterPlan:
-        """Return the plan of `decide`, and keep the view so that `check_continue` can find unreachable members."""
+        """Return the plan of `decide`, and keep the view so that `check_interrupted` can find unreachable members."""
         self._last_view = view
         self._reporter.phases.observe(view)
         spec = replace(spec, no_spare_capacity=self._pods_lack_capacity)
@@ -305,9 +309,6 @@ class ClusterUpdater:
         planned = decide(spec, mark_members_without_data(spec, view, self.session.discovery))
         # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
         return self._capacity.filter_plan(spec, view, planned) if self._desired.layout_changed else planned
-
-    def _on_progress(self, progress: Progress) -> None:
-        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=self._rollout.has_pending_work)
 
 
 def _health(health: Report, pods: list[PodState]) -> Health:

@@ -6,17 +6,18 @@ instead of receiving them as Pulumi outputs, which are unknown in a preview and 
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from dataclasses import replace
 
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.model import ExternalAddress, pluralize
 from valkeyctl.dataplane.view import join_truncated
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CLUSTER, INSTANCE_LABEL, external_service_name
-from valkeyctl.operations.output.progress import Engine, UpdateFailedError
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.props import AssignmentInputs, ExternalAccess
 from valkeyctl.operations.topology.base import Topology
 
@@ -39,23 +40,23 @@ def await_external_addresses(topology: Topology, api: Api, engine: Engine, deadl
     desired, access = topology.desired, topology.desired.access
     if access is None:
         return topology
-    while True:
+    pending: list[str] = []
+    poll = Poll("the load balancers", deadline, _POLL_INTERVAL_S, engine)
+    for _ in poll:
         addresses = _read_addresses(desired, access, api)
         pending = [external_service_name(desired.instance, name) for name in access.services if name not in addresses]
         if not pending:
             break
-        engine.require()
         deadline.record(desired.instance, Milestone.ADDRESSES_ASSIGNED, len(addresses))
-        if deadline.has_passed:
-            raise UpdateFailedError(
-                f"Service {join_truncated(pending)} has no external address",
-                where=desired.instance,
-                cause=f"no load balancer was assigned within {desired.timeout_s:g} s",
-                remedy=f"Check the Events in `kubectl -n {desired.namespace} describe service {pending[0]}`. If the "
-                "cluster has no load balancer controller, set `networking.access.type: NodePort`.",
-            )
-        engine.waiting(f"waiting for the address of {pluralize(len(pending), 'load balancer')}")
-        time.sleep(_POLL_INTERVAL_S)
+        poll.description = f"the address of {pluralize(len(pending), 'load balancer')}"
+    else:
+        raise UpdateFailedError(
+            f"Service {join_truncated(pending)} has no external address",
+            where=desired.instance,
+            cause=f"no load balancer was assigned within {desired.timeout_s:g} s",
+            remedy=f"Check the Events in `kubectl -n {desired.namespace} describe service {pending[0]}`. If the "
+            "cluster has no load balancer controller, set `networking.access.type: NodePort`.",
+        )
     resolved = replace(desired, external=addresses)
     _refuse_unusable(resolved)
     return topology.with_desired(resolved)

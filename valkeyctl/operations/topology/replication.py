@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
@@ -11,10 +10,10 @@ from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.dataplane.info import candidate_disk_problem, minor_version_tuple
 from valkeyctl.dataplane.model import Member, pluralize, pod_name
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Plan, PlanLine, Steps, lines_of
 from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
-from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.election import decide_primary, settled_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
@@ -22,8 +21,9 @@ from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action, Promote
 from valkeyctl.dataplane.view import Phase
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, KubeError, SecretMissingError
+from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, SecretMissingError
 from valkeyctl.kube.endpointslices import DesiredEndpoints, ensure_endpoints, write_endpoints
 from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
 from valkeyctl.kube.pods.diagnosis import pod_conditions
@@ -37,13 +37,14 @@ from valkeyctl.kube.replication import (
     observe_replication_group,
 )
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
-from valkeyctl.operations.output.progress import Engine, Health
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.progress import Health
 from valkeyctl.operations.pod_wait import check_overloaded
 from valkeyctl.operations.primary.switchover import (
     SWITCHOVER_TIMEOUT_S,
+    GroupLoop,
     GroupPlanner,
-    SentinelStrategy,
-    SwitchoverContext,
+    SwitchoverStrategy,
     open_strategy,
     reconcile_sentinels,
     spec_with_fresh_primary,
@@ -51,7 +52,7 @@ from valkeyctl.operations.primary.switchover import (
     vacate_unused_lease,
 )
 from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
-from valkeyctl.operations.rollout.execute import GroupRollout
+from valkeyctl.operations.rollout.execute import GroupRollout, PodReplacer
 from valkeyctl.operations.rollout.plan import (
     ObservedGroup,
     RolloutOptions,
@@ -72,14 +73,15 @@ from valkeyctl.operations.topology.base import (
     DriftQuery,
     Observation,
     UpdateContext,
+    Updater,
     UpdateResult,
     data_loss_blocker,
     health_outputs,
 )
 from valkeyctl.operations.topology.source import SourceUpdate
 
-FINAL_OBSERVATION_RETRIES = 5
-"""The number of retries of the final observation if it is not Ready."""
+FINAL_OBSERVATION_TIMEOUT_S = 5.0
+"""Seconds for which the final observation is repeated if it is not Ready."""
 ENDPOINT_WRITE_ATTEMPTS = 5
 """Maximum attempts to write the EndpointSlices when agents write them concurrently."""
 _RETRY_INTERVAL_S = 1.0
@@ -234,15 +236,67 @@ def target_disk_problem(view: ReplicationView, primary: Member, target: Member) 
     )
 
 
-class ReplicationUpdater:
+class _UpdateLoop(GroupLoop):
+    """The `GroupLoop` of an update, which also waits for the source, records the primary and routes the clients."""
+
+    def __init__(
+        self,
+        session: ReplicationSession,
+        mode: SwitchoverStrategy,
+        operation: Operation,
+        context: UpdateContext,
+        pods: PodReplacer,
+    ) -> None:
+        super().__init__(session, mode, operation, context.reporter.deadline)
+        self.source = SourceUpdate(session, context, self)
+        self.last_view: ReplicationView | None = None
+        self.primary_moved = False
+        self._desired, self._reporter, self._pods = session.desired, context.reporter, pods
+        self._endpoints = EndpointUpdater(session.api, session.ref.namespace, session.ref.instance, context)
+
+    def on_primary_changed(self, primary: Member) -> None:
+        self.primary_moved = True
+        self._record_primary(primary)
+        super().on_primary_changed(primary)
+
+    def _run(self, planner: GroupPlanner, spec: ReplicationSpec, at_most_s: float) -> ReplicationView:
+        def plan_and_keep_view(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+            self.last_view = view
+            self._pods.start_deadline.reset_responding(view.nodes)
+            return planner(spec, view)
+
+        return super()._run(plan_and_keep_view, spec, at_most_s)
+
+    def _plan(self, decide: GroupPlanner, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+        if (waiting := self.source.pending(view, replaces_pods=bool(self._pods.outdated))) is not None:
+            return waiting
+        current = spec_with_fresh_primary(view, self.mode, spec)
+        primary = settled_primary(ReplicationState(current, view))
+        if primary is not None and primary.ordinal != self.mode.last_primary:
+            self._record_primary(primary)
+        # Update the endpoints now, because the rest of the plan may wait a long time for a missing member.
+        self._endpoints.update(current, view)
+        planned = self.mode.adapt_plan(decide(current, view))
+        if isinstance(planned, Steps) and any(isinstance(step, Promote) for step in planned.actions):
+            vacate_unused_lease(self.group.api, self._desired)
+        return planned
+
+    def _record_primary(self, primary: Member) -> None:
+        """Record the primary for this and later updates: the former one may return and still claim the role."""
+        self.mode.last_primary = primary.ordinal
+        self._reporter.write(
+            replace(self._reporter.status, primaries={"s0": pod_name(self._desired.instance, primary)})
+        )
+
+
+class ReplicationUpdater(Updater[ReplicationSpec]):
     """The `Updater` of one update of a replication group."""
 
     def __init__(self, topology: ReplicationTopology, context: UpdateContext) -> None:
         """Open a session and select the failover mode. Raises SecretMissingError or another KubeError."""
-        self.session = session = topology.connect(context.api, context.previous, formed=context.formed)
-        self.watch, self._pods = context.track_pods(session, self.check_continue)
-        self._topology, self._desired, self._ref = topology, topology.desired, session.ref
-        self._context, self._reporter = context, context.reporter
+        session = topology.connect(context.api, context.previous, formed=context.formed)
+        super().__init__(session, context)
+        self._topology, self._ref = topology, session.ref
         self._sentinels = topology.connect_sentinels(session)
         self._mode = open_strategy(
             session.discovery,
@@ -254,21 +308,10 @@ class ReplicationUpdater:
             uses_lease=self._desired.automatic_failover_s is not None,
             recorded=recorded_primary(context.previous),
         )
-        self._switchover = SwitchoverContext(
-            self._run_loop,
-            self.check_continue,
-            self._on_progress,
-            lambda step: self._reporter.record_steps((step,)),
-            self._on_new_primary,
-            self._reporter.deadline,
-        )
+        self._loop = _UpdateLoop(session, self._mode, self, context, self._pods)
         options = RolloutOptions(version=minor_version_tuple(self._desired.version))
-        self._rollout = GroupRollout(session.spec, options, self._pods, self._mode, self._switchover)
+        self._rollout = GroupRollout(self._loop, options, self._pods)
         self._rollout.desired_primary = self._desired.primary
-        self._endpoints = EndpointUpdater(session.api, self._ref.namespace, self._ref.instance, context.engine.progress)
-        self._source = SourceUpdate(session, context, self._await)
-        self._last_view: ReplicationView | None = None
-        self._primary_moved = False
 
     # --- The steps of an update --------------------------------------------------------------------------------------
 
@@ -283,7 +326,7 @@ class ReplicationUpdater:
             ensure_primary_lease(api, namespace, instance, owner, duration_s=desired.automatic_failover_s)
             # A switchover request left by a killed run would fire as soon as its target is in sync again.
             cancel_switchover(api, namespace, instance)
-        self._source.prepare()
+        self._loop.source.prepare()
 
     def reconcile(self) -> None:
         """Reconcile the servers, Pods and Sentinels, and finally switch over to the desired primary."""
@@ -292,32 +335,35 @@ class ReplicationUpdater:
             self._rollout.desired_primary = request.to  # Make the rollout promote the requested target directly.
         view = self._rollout.run()
         self._write_endpoints(view)
-        self._reconcile_sentinels()
+        reconcile_sentinels(self._loop)
         self._place_primary(view, request)
-        self._reconcile_sentinels()
+        reconcile_sentinels(self._loop)
         # Observe again: the primary may have changed while the Sentinels were reconciled.
-        self._write_endpoints(self._run_loop(self._rollout.plan_pass))
+        self._write_endpoints(self._loop.reconcile(self._rollout.plan_pass))
         if self._desired.automatic_failover_s is None:
             # The Lease is unused now, and its holder would be stale if Lease failover were enabled again.
             delete_primary_lease(self.session.api, self._ref.namespace, self._ref.instance)
 
-    def check_continue(self) -> None:
-        """Raise if the update must stop."""
+    def check_interrupted(self) -> None:
+        """Raise if the update is interrupted or a Pod is stuck."""
         self._context.check_interrupted()
-        if (view := self._last_view) is not None:
+        if (view := self._loop.last_view) is not None:
             missing = {member: entry.for_s for member, entry in view.missing.items()}
             spec = self.session.spec
             check_overloaded(self._ref.namespace, view.missing.values())
             self.watch.check(missing.values(), spec.all_members, lambda: missing, spec.leaving)
 
+    def report(self, progress: Progress) -> None:
+        """Record the progress of a reconcile."""
+        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=bool(self._pods.outdated))
+
     def finish(self) -> UpdateResult:
         """Return the final state. The group was just reconciled, so a result other than Ready is retried briefly."""
         observed = self._observe()
-        for _ in range(FINAL_OBSERVATION_RETRIES):
-            if observed.report.phase is Phase.READY:
-                break
-            time.sleep(_RETRY_INTERVAL_S)
-            observed = self._observe()
+        if observed.report.phase is not Phase.READY:
+            for _ in Poll("the instance to be Ready", FINAL_OBSERVATION_TIMEOUT_S, _RETRY_INTERVAL_S):
+                if (observed := self._observe()).report.phase is Phase.READY:
+                    break
         spec, pods = self.session.spec, self.watch.read_pods(self.session.spec.members)
         source = self._desired.source
         role = f"read-only copy of {source.address} on" if source else "primary"
@@ -348,74 +394,6 @@ class ReplicationUpdater:
 
     # --- The reconcile loop ------------------------------------------------------------------------------------------
 
-    def _run_loop(
-        self, decide: GroupPlanner, at_most_s: float = float("inf"), *, wanted: Member | None = None
-    ) -> ReplicationView:
-        """Run the reconcile loop on the servers for at most `at_most_s` seconds, within the update's deadline."""
-        spec = self.session.spec if wanted is None else replace(self.session.spec, primary=wanted.ordinal)
-        return self._reconcile_with(lambda spec, view: self._plan(decide, spec, view), spec, at_most_s)
-
-    def _await(self, condition: GroupPlanner) -> ReplicationView:
-        """Observe the servers until `condition` returns Done, without recording a primary or routing clients."""
-        return self._reconcile_with(condition, self.session.spec, float("inf"))
-
-    def _reconcile_with(self, planner: GroupPlanner, spec: ReplicationSpec, at_most_s: float) -> ReplicationView:
-        def plan_and_keep_view(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-            self._last_view = view  # For `check_continue`.
-            self.watch.start_deadline.reset_responding(view.nodes)
-            return planner(spec, view)
-
-        return reconcile_replication(
-            spec,
-            self.session.discovery,
-            self.session.dialer,
-            deadline_s=at_most_s,
-            deadline=self._reporter.deadline,
-            progress=self._on_progress,
-            check_interrupted=self.check_continue,
-            planner=plan_and_keep_view,
-        )
-
-    def _plan(self, decide: GroupPlanner, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-        """Plan one pass under the failover mode."""
-        if (waiting := self._source.pending(view, replaces_pods=bool(self._pods.outdated))) is not None:
-            return waiting
-        current = spec_with_fresh_primary(view, self._mode, spec)
-        primary = settled_primary(ReplicationState(current, view))
-        if primary is not None and primary.ordinal != self._mode.last_primary:
-            self._record_primary(primary)
-        # Update the endpoints now, because the rest of the plan may wait a long time for a missing member.
-        self._endpoints.update(current, view)
-        planned = self._mode.adapt_plan(decide(current, view))
-        if isinstance(planned, Steps) and any(isinstance(step, Promote) for step in planned.actions):
-            vacate_unused_lease(self.session.api, self._desired)
-        return planned
-
-    def _on_progress(self, progress: Progress) -> None:
-        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=bool(self._pods.outdated))
-
-    def _on_new_primary(self, primary: Member) -> None:
-        """Record the new primary, and point the primary Service at it.
-
-        A failed EndpointSlice write is ignored, because the end of the update repeats it.
-        """
-        self._primary_moved = True
-        self._record_primary(primary)
-        with suppress(KubeError):
-            if (endpoint := self.session.discovery().get(primary)) is not None:
-                write_endpoints(
-                    self.session.api, self._ref.namespace, self._ref.instance, DesiredEndpoints(rw=(endpoint,))
-                )
-
-    def _record_primary(self, primary: Member) -> None:
-        """Record the primary for this and later updates: the former one may return and still claim the role."""
-        self._mode.last_primary = primary.ordinal
-        self._reporter.write(replace(self._reporter.status, primaries={"s0": pod_name(self._ref.instance, primary)}))
-
-    def _reconcile_sentinels(self) -> None:
-        if isinstance(self._mode, SentinelStrategy):
-            reconcile_sentinels(self._mode, self._switchover)
-
     def _write_endpoints(self, view: ReplicationView) -> None:
         """Write the EndpointSlices. Agents write them too when the role moves, so observe again after a conflict."""
         for attempt in range(ENDPOINT_WRITE_ATTEMPTS):
@@ -426,7 +404,7 @@ class ReplicationUpdater:
             except ApiConflictError:
                 if attempt == ENDPOINT_WRITE_ATTEMPTS - 1:
                     raise
-                view = self._run_loop(self._rollout.plan_pass)
+                view = self._loop.reconcile(self._rollout.plan_pass)
             else:
                 self._reporter.record_steps([CompletedStep(f"endpoints of {line}") for line in changes], debug=True)
                 return
@@ -442,10 +420,10 @@ class ReplicationUpdater:
             self._record_switchover(request)
             return
         self._await_writable_disk(view, primary, target)
-        self._mode.switch_over(target, primary, self._switchover)
+        self._mode.switch_over(target, primary, self._loop)
         # Record it immediately, so that the next update does not repeat it if this one fails later.
         self._record_switchover(request)
-        self._run_loop(self._rollout.plan_pass)
+        self._loop.reconcile(self._rollout.plan_pass)
 
     def _record_switchover(self, request: SwitchoverSpec | None) -> None:
         if request is not None:
@@ -467,7 +445,7 @@ class ReplicationUpdater:
         previous = self._context.previous
         # If the rollout has already moved the role off the original primary, the request is satisfied.
         if (
-            self._primary_moved
+            self._loop.primary_moved
             and previous is not None
             and primary is not None
             and pod_name(self._ref.instance, primary) != previous.primaries.get("s0")
@@ -485,14 +463,14 @@ class ReplicationUpdater:
 
     def _await_writable_disk(self, view: ReplicationView, primary: Member, target: Member) -> None:
         """Wait until the target can write to its volume, which may still be growing. Raises BlockedError on timeout."""
-        deadline = time.monotonic() + self._switchover.remaining_s(SWITCHOVER_TIMEOUT_S)
-        while problem := target_disk_problem(view, primary, target):
-            if time.monotonic() >= deadline:
-                raise BlockedError(
-                    f"cannot switch over from {primary} to {target}",
-                    where=self._ref.instance,
-                    cause=f"{target} would reject writes ({problem})",
-                    remedy="Free space on its volume or increase `persistence.size`, then run `pulumi up` again.",
-                )
-            time.sleep(_RETRY_INTERVAL_S)
-            view = self._run_loop(self._rollout.plan_pass)
+        if not (problem := target_disk_problem(view, primary, target)):
+            return
+        for _ in Poll(f"the volume of {target}", self._loop.remaining_s(SWITCHOVER_TIMEOUT_S), _RETRY_INTERVAL_S, self):
+            if not (problem := target_disk_problem(self._loop.reconcile(self._rollout.plan_pass), primary, target)):
+                return
+        raise BlockedError(
+            f"cannot switch over from {primary} to {target}",
+            where=self._ref.instance,
+            cause=f"{target} would reject writes ({problem})",
+            remedy="Free space on its volume or increase `persistence.size`, then run `pulumi up` again.",
+        )

@@ -31,7 +31,7 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import SourceConfig, read_desired_state
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
-from valkeyctl.operations.primary.switchover import GroupPlanner
+from valkeyctl.operations.primary.switchover import GroupLoop
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef
 from valkeyctl.operations.session import ReplicationSession, kube_client
 from valkeyctl.operations.topology.base import UpdateContext
@@ -143,11 +143,8 @@ def _preview_cutover(desired: AssignmentInputs, source: SourceConfig) -> Iterato
 class SourceUpdate:
     """The steps of one update that concern the source. They do nothing for an instance that neither has nor had one."""
 
-    def __init__(
-        self, session: ReplicationSession, context: UpdateContext, observe_until: Callable[[GroupPlanner], object]
-    ) -> None:
-        """Store the dependencies. `observe_until` observes the servers until its argument returns Done."""
-        self._session, self._context, self._observe_until = session, context, observe_until
+    def __init__(self, session: ReplicationSession, context: UpdateContext, loop: GroupLoop) -> None:
+        self._session, self._context, self._loop = session, context, loop
         self._source = session.desired.source
         self._previous: SourceConfig | None = None
         self._began_at = time.monotonic()
@@ -220,11 +217,11 @@ class SourceUpdate:
             missing = [member for member in spec.members if member in view.missing]
             return Steps((), tuple(Wait(member, "its server responds") for member in missing)) if missing else Done()
 
-        self._observe_until(all_empty)
+        self._loop.observe_until(all_empty)
 
     def _await_catch_up(self, source: SourceConfig) -> None:
         try:
-            self._observe_until(lambda _spec, view: self._plan_cutover(source, view))
+            self._loop.observe_until(lambda _spec, view: self._plan_cutover(source, view))
         except DeadlineExceededError as error:
             remedy = "Stop the clients that write to the source, and run `pulumi up` again."
             raise self._cutover_error(source, remedy) from error

@@ -196,8 +196,6 @@ def test_replication_group_outlasts_timeout_only_while_it_progresses(
             Mock(),
             deadline_s=float("inf"),
             deadline=Deadline.after(STALL_TIMEOUT_S),
-            progress=lambda _: None,
-            check_interrupted=lambda: None,
             planner=lambda *_: Steps((), (Wait(replica, "it responds"),)),
         )
     assert "s0-1" in raised.value.cause
@@ -234,8 +232,6 @@ class SlowCluster:
             lambda _: pytest.fail("no connection is expected"),
             deadline_s=float("inf"),
             deadline=Deadline(started_at + STALL_TIMEOUT_S, STALL_TIMEOUT_S),
-            progress=lambda _: None,
-            check_interrupted=lambda: None,
         )
         return self.clock.now - started_at
 
@@ -275,8 +271,6 @@ def test_retry_delay_counts_from_end_of_slow_step(clock: Clock, view: View, monk
             lambda: view.endpoints,
             lambda _: pytest.fail("no connection is expected"),
             deadline_s=12.0,
-            progress=lambda _: None,
-            check_interrupted=lambda: None,
             planner=lambda *_: Steps((step,)),
         )
     assert started_at[1] - started_at[0] >= apply_s + step.retry_after_s

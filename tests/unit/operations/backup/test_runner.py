@@ -10,8 +10,10 @@ from typing import Any
 
 import pytest
 
+from tests.operation import ProgressLog
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.backup.fake_jobs import JOBS, PODS, FakeJobs, cron_job
+from valkeyctl.dataplane import deadline, wait
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
@@ -32,11 +34,10 @@ class Caller:
     progress: list[str] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
 
-    def run(self, *args: str, **options: Any) -> Mapping[str, Any]:
+    def run(self, *args: str, on_check: Callable[[], None] = lambda: None, **options: Any) -> Mapping[str, Any]:
         job = job_from(self.template, NAME, args or None)
-        return runner.run_job(
-            self.api, job, action="the backup", show_progress=self.progress.append, warn=self.warnings.append, **options
-        )
+        operation = ProgressLog(on_check, messages=self.progress, warnings=self.warnings)
+        return runner.run_job(self.api, job, operation, action="the backup", **options)
 
     def run_until_killed(self, jobs: FakeJobs) -> None:
         polls = count()
@@ -47,7 +48,7 @@ class Caller:
 
         jobs.play(jobs.add_pod)
         with pytest.raises(ReconcileInterruptedError):
-            self.run(check_interrupted=check_interrupted)
+            self.run(on_check=check_interrupted)
 
 
 @pytest.fixture
@@ -55,7 +56,8 @@ def caller(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Caller:
     clock = SimpleNamespace(now=0.0)
     clock.monotonic = lambda: clock.now
     clock.sleep = lambda _: setattr(clock, "now", clock.now + SECONDS_PER_POLL)
-    monkeypatch.setattr(runner, "time", clock)
+    for module in (runner, wait, deadline):
+        monkeypatch.setattr(module, "time", clock)
     return Caller(api, cron_job(fake))
 
 
@@ -121,7 +123,7 @@ def test_other_job_is_replaced_only_after_its_pod_has_stopped(caller: Caller, jo
             fake.remove(old_pod)
 
     jobs.play(lambda: None, lambda: jobs.succeed(name="b2"))
-    assert caller.run("create", "--keep", "1", check_interrupted=remove_pod_once_awaited) == {"name": "b2"}
+    assert caller.run("create", "--keep", "1", on_check=remove_pod_once_awaited) == {"name": "b2"}
     assert jobs.created == 2
     assert old_pod not in fake.objects
 

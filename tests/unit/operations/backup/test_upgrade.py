@@ -28,7 +28,7 @@ class Log(list[str]):
     def progress(self, message: str) -> None:
         pass
 
-    def require(self) -> None:
+    def check_interrupted(self) -> None:
         pass
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane import errors
@@ -25,6 +25,7 @@ from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.model import MAX_SHARDS, Member, Spec
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Blocked, Steps, merge_blocked
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.reconcile.steps import Wait
@@ -185,13 +186,13 @@ class CapacityCheck:
 
     Attributes:
         settings: The desired settings that are applied to running servers.
-        warn: Receives a warning if keys will be evicted or shards will be full.
+        operation: Receives a warning if keys will be evicted or shards will be full.
         keys: The key count of each slot to migrate, or None until it has been queried.
     """
 
     dialer: Dialer
     settings: ShardSettings
-    warn: Callable[[str], None]
+    operation: Operation
     keys: Mapping[int, int] | None = None
     _until: float | None = None
     _passed: bool = False
@@ -237,7 +238,7 @@ class CapacityCheck:
         if blocked is not None:
             return _without_moves(next_plan, blocked)
         if crowded_shards:
-            self.warn(capacity_warning(crowded_shards))
+            self.operation.warn(capacity_warning(crowded_shards))
         self._passed = True
         return next_plan
 

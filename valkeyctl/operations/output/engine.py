@@ -1,0 +1,19 @@
+"""The interface to the Pulumi engine, which keeps the operations from importing Pulumi."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+
+from valkeyctl.dataplane.operation import Operation
+
+
+class Engine(Operation, ABC):
+    """A provider call, which is interrupted when the Pulumi CLI exits. See `providers.pulumi_compat.PulumiEngine`."""
+
+    @abstractmethod
+    def debug(self, message: str) -> None:
+        """Log a line that only `pulumi --debug` shows."""
+
+    @abstractmethod
+    def info(self, message: str) -> None:
+        """Log a line that stays in the output."""
