@@ -4,19 +4,14 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
 
-from valkeyctl.agent.failover.sentinel.mode import SentinelMode
-from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.server.monitor import ServerPoller
 from valkeyctl.agent.shutdown.switchover import ShutdownSwitchover
 from valkeyctl.agent.shutdown.teardown import SOURCE
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.operation import Operation
 
 
 class SentinelShutdown(ShutdownSwitchover):
@@ -55,19 +50,9 @@ class SentinelShutdown(ShutdownSwitchover):
         except (ValkeyctlError, OSError) as error:
             self._log.warning(SOURCE, f"switchover to {member} through the Sentinels failed: {_problem(error)}")
 
-
-@dataclass
-class _UntilSwitched(Operation):
-    """A reconcile that ends with the switchover, because the Sentinels' other repairs must not delay the shutdown."""
-
-    local: LocalMember
-    group: ReplicationGroup
-    mode: SentinelMode
-    target: Member
-
-    def check_interrupted(self) -> None:
-        state, desired = self.local.monitor.refresh(0.2), self.group.desired
-        if not state.serving or (state.is_replica and desired.member_at(self.mode.query().certain_host) == self.target):
+    def _interrupt_when_done(self, target: Member) -> None:
+        state = self._monitor.refresh(0.2)
+        if not state.serving or (state.is_replica and self._reported_primary() == target):
             raise ReconcileInterruptedError("the switchover is complete")
 
 

@@ -5,6 +5,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -17,6 +18,7 @@ from valkeyctl.agent.shutdown.teardown import QUERY_S
 from valkeyctl.agent.threads import Threads
 from valkeyctl.agent.topology.replication import ReplicationTopology
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.kube.records.desired_state import read_desired_state
 
 if TYPE_CHECKING:
@@ -66,8 +68,7 @@ class SentinelTopology(ReplicationTopology[SentinelMode]):
                 self._group.endpoints,
                 wanted=target,
                 deadline_s=timeout_s,
-                progress=lambda _: None,
-                check_interrupted=check,
+                operation=_Switchover(check),
             )
 
     @cached_property
@@ -97,3 +98,11 @@ class SentinelTopology(ReplicationTopology[SentinelMode]):
 
     def _primary_silence_s(self, state: ServerState) -> float:
         return link_silence_s(state, overdue_s=HELLO_OVERDUE_S)
+
+
+@dataclass
+class _Switchover(Operation):
+    interrupt_when_done: Callable[[], None]
+
+    def check_interrupted(self) -> None:
+        self.interrupt_when_done()
