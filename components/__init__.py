@@ -17,12 +17,13 @@ from valkeyctl.providers import Connection, Namespace
 from . import input_types
 from .args.cluster import ClusterSettings
 from .args.replication import FailoverSettings, referenced_sentinel_owner
-from .base import Args
 from .cluster import ValkeyCluster
+from .failover import ValkeyFailover
 from .input_types import *  # noqa: F403 - the argument models and their typed dicts
 from .provider import ManagedProvider
-from .replication import ValkeyFailover, ValkeyReplica, ValkeyReplicationGroup
+from .replication import ValkeyReplica, ValkeyReplicationGroup
 from .sentinel import ValkeySentinel
+from .servers import Args
 
 __all__ = [
     "Connection",

@@ -9,15 +9,19 @@ import pulumi
 from pulumi import ResourceOptions
 
 from valkeyctl.kube.labels import CLUSTER
-from valkeyctl.providers import Preflight, ShardGuard, SlotAssignment
+from valkeyctl.providers import ShardGuard, SlotAssignment
+from valkeyctl.providers.preflight import TopologyInputs
 
 from .args.cluster import ClusterArgs
 from .base import ValkeyInstance
+from .children.monitoring import create_monitoring
+from .children.workloads import create_workloads
 from .config.render import node_timeout_ms
 from .input_types import ClusterArgsDict
 from .inputs import Inputs
 from .manifests.rbac import Rule
 from .manifests.rbac import rules as agent_rules
+from .servers import Servers
 
 
 class ValkeyCluster(ValkeyInstance):
@@ -55,13 +59,16 @@ class ValkeyCluster(ValkeyInstance):
             pulumi.RunError: `name` or an argument is invalid, or the Kubernetes provider has an unsupported setting.
         """
         inputs = Inputs(f"instance {name}", ClusterArgs, args)
-        self._args = inputs.spec
-        super().__init__(CLUSTER, name, inputs, opts, shards=self._args.shards)
-        preflight = self._create_preflight(opts, shards=self._args.shards, slots=self._derive(self._slots))
-        prerequisites = self._create_prerequisites(preflight)
-        shards = [self._create_shard(shard, preflight, [prerequisites]) for shard in range(self._args.shards)]
-        assignment = self._create_slot_assignment(preflight, [resource for shard in shards for resource in shard])
-        self._create_monitoring(preflight, assignment)
+        servers = ClusterServers(name, inputs, shards=inputs.spec.shards)
+        super().__init__(servers, opts)
+        children = self._children
+        with children.preflight.collecting_objects():
+            prerequisites = self._create_prerequisites(self._create_certificate())
+            shards = [one for shard in range(servers.shards) for one in self._create_shard(shard, prerequisites)]
+            assignment = SlotAssignment(
+                name, children.access.connection, servers.desired_state(), children.options(children.preflight, *shards)
+            )
+            create_monitoring(children, servers, assignment)
 
         self._set_outputs(assignment)
         self.layout = assignment.layout
@@ -73,52 +80,60 @@ class ValkeyCluster(ValkeyInstance):
         """All outputs, keyed by their stack export names. They include the password's Secret, never the password."""
         return {**super().summary, "layout": self.layout, "primaries": self.primaries}
 
-    def _rbac_rules(self) -> Sequence[Rule]:
-        return agent_rules(
-            self._instance,
-            shards=self._args.shards,
-            replicas=self._args.replicas,
-            kind=self._workload_kind,
-            config_map=self._names.config_map,
-            secret=self._password.name,
-        )
-
-    def _create_shard(
-        self, shard: int, preflight: Preflight, before: Sequence[pulumi.Resource]
-    ) -> list[pulumi.Resource]:
+    def _create_shard(self, shard: int, prerequisites: pulumi.Resource) -> list[pulumi.Resource]:
         """Create the workloads of a shard, and the guard that blocks their deletion while the shard holds data."""
-        workloads = self._create_workloads(shard, preflight, before)
+        children, servers = self._children, self._servers
+        workloads = create_workloads(children, servers, shard, prerequisites)
         guard = ShardGuard(
-            self._names.workload(shard),
-            connection=self._access.connection,
-            namespace=self._args.namespace,
-            instance=self._instance,
+            servers.names.workload(shard),
+            connection=children.access.connection,
+            namespace=servers.args.namespace,
+            instance=servers.instance,
             shard=shard,
-            credentials=self._credentials,
-            opts=self._child_options(*workloads),
+            credentials=servers.credentials,
+            opts=children.options(*workloads),
         )
         return [*workloads, guard]
 
-    def _slots(self) -> dict[str, str] | None:
-        """Return the explicit slot layout, or None if the spec has none."""
-        return {str(shard): slots for shard, slots in sorted(self._args.slots.items())} if self._args.slots else None
 
-    def _create_slot_assignment(self, preflight: Preflight, shards: Sequence[pulumi.Resource]) -> SlotAssignment:
-        args, derive = self._args, self._derive
-        return SlotAssignment(
-            self._instance,
-            connection=self._access.connection,
-            **self._desired_state(),
-            shards=args.shards,
-            slots=derive(self._slots),
-            node_timeout_ms=derive(lambda: node_timeout_ms(args)),
-            takeover_after_s=derive(lambda: args.takeover.after_s if args.takeover else None),
-            migration=derive(lambda: dict(args.migration)),
-            primary_ordinals=derive(
+class ClusterServers(Servers[ClusterArgs]):
+    """The servers of a cluster."""
+
+    architecture = CLUSTER
+
+    def rbac_rules(self) -> Sequence[Rule]:
+        """Return the RBAC rules of the agent."""
+        return agent_rules(
+            self.instance,
+            shards=self.args.shards,
+            replicas=self.args.replicas,
+            kind=self.workload_kind,
+            config_map=self.names.config_map,
+            secret=self.password.name,
+        )
+
+    def topology_inputs(self) -> TopologyInputs:
+        """Return the shards and their slots."""
+        return TopologyInputs(shards=self.shards, slots=self.derive(self._slots))
+
+    def desired_state(self) -> dict[str, Any]:
+        """Return the inputs of `SlotAssignment`."""
+        args, derive = self.args, self.derive
+        return {
+            **super().desired_state(),
+            "shards": args.shards,
+            "slots": derive(self._slots),
+            "node_timeout_ms": derive(lambda: node_timeout_ms(args)),
+            "takeover_after_s": derive(lambda: args.takeover.after_s if args.takeover else None),
+            "migration": derive(lambda: dict(args.migration)),
+            "primary_ordinals": derive(
                 lambda: {str(shard): ordinal for shard, ordinal in args.primary_ordinals.items()} or None
             ),
-            spread_primaries=derive(lambda: list(args.scheduling.primary_axes) or None),
-            prefer_ordinal_zero=derive(lambda: bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero),
-            parallel_shards=derive(lambda: args.rollout.max_parallel_shards),
-            opts=self._child_options(preflight, *shards),
-        )
+            "spread_primaries": derive(lambda: list(args.scheduling.primary_axes) or None),
+            "prefer_ordinal_zero": derive(lambda: bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero),
+            "parallel_shards": derive(lambda: args.rollout.max_parallel_shards),
+        }
+
+    def _slots(self) -> dict[str, str] | None:
+        """Return the explicit slot layout, or None if the spec has none."""
+        return {str(shard): slots for shard, slots in sorted(self.args.slots.items())} if self.args.slots else None

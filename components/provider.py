@@ -106,23 +106,6 @@ def access_of(component: pulumi.ComponentResource, name: str, connection: Connec
     return KubernetesAccess(ManagedProvider(provider_name, connection, opts), connection)
 
 
-def child_options(
-    component: pulumi.Resource,
-    *depends_on: pulumi.Resource,
-    provider: pulumi.ProviderResource | None = None,
-    **options: Any,
-) -> pulumi.ResourceOptions:
-    """Return the resource options for a child of `component`.
-
-    Kubernetes objects, which are the children with a `provider`, have fixed names. On `pulumi up --replace` the old
-    object must therefore be deleted first; otherwise Pulumi would delete the object that it has just written.
-    """
-    delete_first = None if provider is None else True
-    return pulumi.ResourceOptions(
-        parent=component, depends_on=list(depends_on), provider=provider, delete_before_replace=delete_first, **options
-    )
-
-
 def _fixed_settings() -> dict[str, Any]:
     """Return the provider settings that must not depend on the program or on the environment in which Pulumi runs."""
     settings: dict[str, Any] = {

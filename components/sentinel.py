@@ -13,30 +13,31 @@ from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.sentinel.model import CRASHES_ON_SWITCHOVER, SENTINEL_PORT
 from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL, system_credentials
-from valkeyctl.providers import Password, Preflight, SentinelMonitor, SystemPasswords
+from valkeyctl.providers import Preflight, SentinelMonitor
+from valkeyctl.providers.preflight import PreflightArgs, ServerInputs, TopologyInputs
+from valkeyctl.providers.sentinels import SentinelMonitorArgs
 
 from .args.access import Access
 from .args.instance import Location
 from .args.sentinel import SentinelArgs
-from .base import component_type, owner_of, revision_of
-from .certificate import certificate_objects, create_certificate
-from .config.render import CLIENT_PORT
+from .base import component_type
+from .children.certificate import create_certificate
+from .children.context import Children
+from .children.monitoring import create_pod_monitor
 from .config.versions import is_official_release, version_label
 from .input_types import SentinelArgsDict
 from .inputs import Inputs
 from .manifests import sentinel
 from .manifests.metadata import NO_WAIT, selector, template_labels
-from .manifests.monitoring import objects as monitoring
-from .manifests.network.external_access import service_annotations
 from .manifests.network.policy import sentinel_policy_spec
 from .manifests.network.tls import CertificateNames, credentials_with_tls, preflight_input
 from .manifests.pod import exporter
 from .manifests.pod.scheduling import dry_run_placement, selector_warnings
 from .manifests.sentinel import SentinelIdentity, SentinelPods, config_data, start_hash
 from .manifests.workloads import statefulset
-from .monitoring import create_pod_monitor, has_sentinel_pod_monitor
 from .names import SentinelNames, sentinel_name_problem
-from .provider import KubernetesAccess, access_of, child_options
+from .provider import access_of
+from .servers import owner_of, revision_of
 
 
 @dataclass(frozen=True)
@@ -44,17 +45,13 @@ class InstanceContext:
     """The context that a `ValkeyFailover` passes to its own Sentinels.
 
     Attributes:
-        inputs: The instance's arguments, from which those of the Sentinels are derived.
-        preflight: The instance's `Preflight`, which also checks the objects of the Sentinels.
-        access: The instance's providers and connection.
+        children: The factory of the instance's children. Its `Preflight` also checks the objects of the Sentinels.
         paused: Whether the instance is paused, which also stops its Sentinels.
         timeout_s: Seconds for which an update of the instance may make no progress.
         certificate: The resources that provide the instance's certificate, which its Sentinels share.
     """
 
-    inputs: Inputs[Location]
-    preflight: Preflight
-    access: KubernetesAccess
+    children: Children
     paused: bool
     timeout_s: pulumi.Input[int]
     certificate: Sequence[pulumi.Resource]
@@ -111,27 +108,22 @@ class ValkeySentinel(pulumi.ComponentResource):
         if context is None:
             inputs = Inputs(f"Sentinel set {name}", SentinelArgs, args)
             inputs.check(partial(_refuse_access, name, inputs.spec))
-            self._inputs, self._args, opts = inputs, inputs.spec, inputs.component_options(opts)
+            self._args, opts = inputs.spec, inputs.component_options(opts)
         else:
-            self._inputs, self._args = context.inputs, cast("SentinelArgs", args)
+            inputs, self._args = context.children.inputs, cast("SentinelArgs", args)
         super().__init__(component_type(SENTINEL), name, {}, opts)
         self._name = name
         self._owned = context is not None
-        self._paused = context is not None and context.paused
-        self._derive = self._inputs.derive
+        self._derive = inputs.derive
         self._names = SentinelNames(name)
-        self._owner = owner_of(name)
-        self._timeout_s = context.timeout_s if context else TIMEOUT_S
-        self._access = context.access if context else access_of(self, self._names.set_name, self._args.connection)
-        self._identity = SentinelIdentity(self._names, self._args.namespace, self._owner)
-        self._inputs.warn(self, self._warnings)
-        preflight = context.preflight if context else self._create_preflight(opts)
-        certificate = context.certificate if context else self._create_certificate(preflight)
-        self.workload = self._create_statefulset(preflight, certificate)
-        self.monitor = self._create_monitor(self.workload)
-        self._create_pod_monitor(preflight)
+        self._identity = SentinelIdentity(self._names, self._args.namespace, owner_of(name))
+        inputs.warn(self, self._warnings)
+        if context is None:
+            self._create_standalone(inputs, opts)
+        else:
+            self._create_children(context)
 
-        self.namespace = self._inputs.output(lambda: self._args.namespace)
+        self.namespace = inputs.output(lambda: self._args.namespace)
         self.service = pulumi.Output.from_input(self._names.set_name)
         self.port = pulumi.Output.from_input(SENTINEL_PORT)
         self.secret_name = pulumi.Output.from_input(self._names.set_name)
@@ -148,8 +140,6 @@ class ValkeySentinel(pulumi.ComponentResource):
             "secretName": self.secret_name,
             "secretKey": self.secret_key,
         }
-
-    _child_options = child_options
 
     def _current_pods(self) -> SentinelPods:
         """Return the inputs of the Pod template, with the revision that identifies up-to-date Pods."""
@@ -168,19 +158,33 @@ class ValkeySentinel(pulumi.ComponentResource):
         for warning in selector_warnings(self._args.scheduling, pod_labels, self._identity.selector):
             yield f"Sentinels of {self._name}: {warning}"
 
-    def _create_preflight(self, opts: ResourceOptions | None) -> Preflight:
-        """Create the `Preflight` of a standalone set."""
-        args, derive = self._args, self._derive
-        objects = sentinel_objects(self._names, args)
-        objects += certificate_objects(args.tls, self._names.set_name)
-        return Preflight(
-            self._names.set_name,
-            connection=self._access.connection,
-            provider_id=self._access.provider_id,
-            owner=self._owner,
+    def _create_standalone(self, inputs: Inputs[Location], opts: ResourceOptions | None) -> None:
+        """Create the `Preflight` and the certificate, which an instance would provide, and then the other children."""
+        name, args = self._names.set_name, self._args
+        access, checked = access_of(self, name, args.connection), self._preflight_args()
+        preflight = Preflight(
+            name,
+            access.connection,
+            checked,
+            servers=ServerInputs(),
+            topology=TopologyInputs(architecture=SENTINEL),
+            provider_id=access.provider_id,
+            opts=inputs.preflight_options(self, opts),
+        )
+        children = Children(self, inputs, access, self._identity, preflight)
+        with preflight.collecting_objects():
+            certificate = create_certificate(
+                children, args.tls, checked.tls, instance=name, architecture=SENTINEL, timeout_s=TIMEOUT_S
+            )
+            self._create_children(InstanceContext(children, paused=False, timeout_s=TIMEOUT_S, certificate=certificate))
+
+    def _preflight_args(self) -> PreflightArgs:
+        name, args, derive = self._names.set_name, self._args, self._derive
+        dns_names = sentinel_certificate_names(self._names, args.replicas)
+        return PreflightArgs(
+            owner=self._identity.owner,
             namespace=args.namespace,
-            instance=self._names.set_name,
-            objects=[{"apiVersion": version, "kind": kind, "name": name} for version, kind, name in objects],
+            instance=name,
             pod_templates=derive(lambda: [sentinel_pod_template(self._current_pods())]),
             start=derive(lambda: None if is_official_release(args.server_image) else {"image": args.server_image}),
             dry_run_placement=derive(
@@ -188,177 +192,63 @@ class ValkeySentinel(pulumi.ComponentResource):
             ),
             storage=derive(lambda: statefulset.storage_of(args.persistence)),
             version=derive(lambda: version_label(args.server_image)),
-            port=CLIENT_PORT,
-            architecture=SENTINEL,
-            tls=derive(self._tls_input),
+            tls=derive(lambda: preflight_input(args.networking, name, dns_names)),
             cluster_domain=derive(lambda: args.networking.cluster_domain),
-            opts=self._inputs.preflight_options(self, opts),
         )
 
-    def _tls_input(self) -> dict[str, Any] | None:
-        names = sentinel_certificate_names(self._names, self._args.replicas)
-        return preflight_input(self._args.networking, self._names.set_name, names)
-
-    def _create_certificate(self, preflight: Preflight) -> list[pulumi.Resource]:
-        """Create the cert-manager Certificate of a standalone set if the spec has an issuer."""
-        if self._args.tls is None or self._args.tls.certificate.issuer_ref is None:
-            return []
-        name = self._args.tls.secret_of(self._names.set_name)
-        issued = create_certificate(
-            self,
-            preflight,
-            self._access,
-            self._inputs,
-            name=name,
-            tls=self._tls_input,
-            metadata=self._identity.metadata(name, NO_WAIT),
-            instance=self._names.set_name,
-            architecture=SENTINEL,
-            timeout_s=self._timeout_s,
-        )
-        return [issued]
-
-    def _create_network_policy(self, preflight: Preflight) -> list[pulumi.Resource]:
-        name, policy = self._names.set_name, self._args.networking.policy
-        if not policy.enabled:
-            return []
-        return [
-            kubernetes.networking.v1.NetworkPolicy(
-                name,
-                metadata=self._identity.metadata(name),
-                spec=self._derive(
-                    lambda: sentinel_policy_spec(
-                        self._identity.selector, self._args.networking, exporter=self._args.exporter.enabled
-                    )
-                ),
-                opts=self._child_options(preflight, provider=self._access.objects),
-            )
-        ]
-
-    def _create_pod_monitor(self, preflight: Preflight) -> None:
-        name, identity, settings = self._names.set_name, self._identity, self._args.monitoring
-        if has_sentinel_pod_monitor(settings, self._args.exporter):
-            opts = self._child_options(preflight, provider=self._access.objects)
-            metadata = self._inputs.with_metadata(identity.metadata(name), "labels", lambda: settings.labels)
-            create_pod_monitor(name, metadata, pod_labels=identity.selector, ports=[exporter.PORT_NAME], opts=opts)
-
-    def _create_statefulset(
-        self, preflight: Preflight, certificate: Sequence[pulumi.Resource]
-    ) -> kubernetes.apps.v1.StatefulSet:
-        """Create the StatefulSet, and the resources that must exist before its first Pod."""
-        name, identity = self._names.set_name, self._identity
-        child_opts = self._child_options(preflight, provider=self._access.objects)
-        before: Sequence[pulumi.Resource] = [
-            kubernetes.core.v1.ConfigMap(
-                name,
-                metadata=identity.metadata(name),
-                data=self._derive(lambda: _config_files(self._args)),
-                opts=child_opts,
-            ),
-            kubernetes.core.v1.Service(
-                name,
-                metadata=identity.metadata(name, NO_WAIT),
-                spec=sentinel.headless_spec(identity),
-                opts=child_opts,
-            ),
-            *self._create_budgets(child_opts),
-            *self._create_network_policy(preflight),
-            *certificate,
-            *self._create_external_services(child_opts),
-            *self._create_passwords(preflight),
-            *self._create_claims(preflight),
-        ]
-        template = self._derive(lambda: sentinel.pod_template(self._current_pods()))
-        claim = self._args.persistence and statefulset.claim_spec(self._args.persistence, self._derive)
-        return kubernetes.apps.v1.StatefulSet(
+    def _create_children(self, context: InstanceContext) -> None:
+        name, args, identity, derive = self._names.set_name, self._args, self._identity, self._derive
+        children = replace(context.children, component=self, identity=identity)
+        prerequisites = [*self._create_prerequisites(children), *context.certificate]
+        template = derive(lambda: sentinel.pod_template(self._current_pods()))
+        claim = args.persistence and statefulset.claim_spec(args.persistence, derive)
+        self.workload = kubernetes.apps.v1.StatefulSet(
             name,
             metadata=identity.metadata(name, NO_WAIT),
             spec=sentinel.workload_spec(
-                identity, template, replicas=0 if self._paused else self._args.replicas, claim=claim
+                identity, template, replicas=0 if context.paused else args.replicas, claim=claim
             ),
-            opts=self._child_options(
-                *before, provider=self._access.objects, ignore_changes=statefulset.IGNORED_CHANGES
-            ),
+            opts=children.object_options(*prerequisites, ignore_changes=statefulset.IGNORED_CHANGES),
         )
-
-    def _create_budgets(self, opts: ResourceOptions) -> list[pulumi.Resource]:
-        if self._args.budget_mode == "Disabled":
-            return []
-        name, spec = self._names.set_name, statefulset.budget_spec(self._identity.selector)
-        return [
-            kubernetes.policy.v1.PodDisruptionBudget(name, metadata=self._identity.metadata(name), spec=spec, opts=opts)
-        ]
-
-    def _create_external_services(self, opts: ResourceOptions) -> list[pulumi.Resource]:
-        """Create a Service for each Sentinel, if the instance that owns them serves outside Sentinel clients."""
-        access, identity = self._args.networking.access, self._identity
-        names = [f"{self._names.set_name}-{ordinal}" for ordinal in range(self._args.replicas)]
-        return [
-            kubernetes.core.v1.Service(
-                name,
-                metadata=self._inputs.with_metadata(
-                    identity.metadata(name), "annotations", partial(service_annotations, access, name)
-                ),
-                spec=self._derive(partial(sentinel.external_spec, identity, access, ordinal)),
-                opts=opts,
-            )
-            for ordinal, name in enumerate(names if access.sentinels else ())
-        ]
-
-    def _create_passwords(self, preflight: Preflight) -> list[pulumi.Resource]:
-        """Generate the password of the Sentinels' clients, and those of the system users in a second Secret."""
-        name = self._names.set_name
-        shared: dict[str, Any] = {
-            "connection": self._access.connection,
-            "namespace": self._args.namespace,
-            "owner": self._owner,
-            "labels": self._identity.labels,
-        }
-        clients = Password(name, secret_name=name, **shared, opts=self._child_options(preflight))
-        system = SystemPasswords(
-            self._names.system_secret,
-            target=name,
-            sentinels=True,
-            client_secret=name,
-            rotate=self._derive(lambda: self._args.rotate),
-            **shared,
-            opts=self._child_options(preflight, clients),
-        )
-        return [clients, system]
-
-    def _create_claims(self, preflight: Preflight) -> list[pulumi.Resource]:
-        persistence = self._args.persistence
-        if persistence is None:
-            return []
-        return [
-            statefulset.claim(
-                name,
-                self._identity.metadata(name, statefulset.claim_annotations(persistence)),
-                persistence,
-                self._derive,
-                preflight=preflight,
-                opts=self._child_options(preflight, provider=self._access.objects),
-            )
-            for name in map(self._names.claim, range(self._args.replicas))
-        ]
-
-    def _create_monitor(self, workload: pulumi.Resource) -> SentinelMonitor:
-        return SentinelMonitor(
-            self._names.set_name,
-            connection=self._access.connection,
-            owner=self._owner,
-            namespace=self._args.namespace,
-            set_name=self._names.set_name,
-            replicas=self._args.replicas,
+        desired = SentinelMonitorArgs(
+            owner=identity.owner,
+            namespace=args.namespace,
+            set_name=name,
+            replicas=args.replicas,
             port=SENTINEL_PORT,
-            credentials=self._derive(
-                lambda: operator_credentials(self._names, _tls_secret(self._name, self._args, owned=self._owned))
+            credentials=derive(
+                lambda: operator_credentials(self._names, _tls_secret(self._name, args, owned=self._owned))
             ),
-            workload_revision=self._derive(lambda: self._current_pods().revision),
-            paused=self._paused,
-            timeout_s=self._timeout_s,
-            opts=self._child_options(workload),
+            workload_revision=derive(lambda: self._current_pods().revision),
+            paused=context.paused,
+            timeout_s=context.timeout_s,
         )
+        self.monitor = SentinelMonitor(name, children.access.connection, desired, children.options(self.workload))
+        # Sentinels have no agents, so only exporters can be scraped.
+        if args.monitoring.pod_monitor and args.exporter.enabled:
+            create_pod_monitor(children, name, args.monitoring, identity.selector, [exporter.PORT_NAME])
+
+    def _create_prerequisites(self, children: Children) -> Iterator[pulumi.Resource]:
+        """Create the resources that must exist before the first Pod."""
+        name, args, identity, derive = self._names.set_name, self._args, self._identity, self._derive
+        yield children.config_map(name, derive(lambda: _config_files(args)))
+        yield children.service(name, sentinel.headless_spec(identity))
+        yield from children.passwords(name, name, derive(lambda: args.rotate))
+        if args.budget_mode != "Disabled":
+            yield children.disruption_budget(name, identity.selector)
+        if args.networking.policy.enabled:
+            policy = derive(
+                lambda: sentinel_policy_spec(identity.selector, args.networking, exporter=args.exporter.enabled)
+            )
+            yield children.network_policy(name, policy)
+        if (access := args.networking.access).sentinels:
+            for ordinal in range(args.replicas):
+                spec = derive(partial(sentinel.external_spec, identity, access, ordinal))
+                yield children.service(f"{name}-{ordinal}", spec, access)
+        if args.persistence is not None:
+            for claim in map(self._names.claim, range(args.replicas)):
+                metadata = identity.metadata(claim, statefulset.claim_annotations(args.persistence))
+                yield children.claim(claim, metadata, args.persistence)
 
 
 def _refuse_access(name: str, args: SentinelArgs) -> None:
@@ -407,26 +297,3 @@ def operator_credentials(names: SentinelNames, tls_secret: str | None) -> dict[s
 def sentinel_certificate_names(names: SentinelNames, replicas: int) -> CertificateNames:
     """Return the DNS names that the TLS certificate of a set must cover (Pods) and should cover (the Service)."""
     return CertificateNames([f"{names.set_name}-{n}.{names.set_name}" for n in range(replicas)], [names.set_name])
-
-
-def sentinel_objects(names: SentinelNames, args: SentinelArgs) -> list[tuple[str, str, str]]:
-    """Return the API version, kind and name of each Kubernetes object of a set of Sentinels."""
-    kinds = (
-        ("v1", "ConfigMap"),
-        ("v1", "Service"),
-        *([("policy/v1", "PodDisruptionBudget")] if args.budget_mode != "Disabled" else []),
-        *([("networking.k8s.io/v1", "NetworkPolicy")] if args.networking.policy.enabled else []),
-        *(
-            [(monitoring.API_VERSION, monitoring.POD_MONITOR)]
-            if has_sentinel_pod_monitor(args.monitoring, args.exporter)
-            else []
-        ),
-        ("v1", "Secret"),
-        ("apps/v1", "StatefulSet"),
-    )
-    claims = [names.claim(ordinal) for ordinal in range(args.replicas)] if args.persistence else []
-    return [
-        *((version, kind, names.set_name) for version, kind in kinds),
-        ("v1", "Secret", names.system_secret),
-        *(("v1", "PersistentVolumeClaim", claim) for claim in claims),
-    ]

@@ -21,9 +21,6 @@ if TYPE_CHECKING:
         ValidatingAdmissionPolicySpecArgsDict,
     )
 
-API_VERSION = "admissionregistration.k8s.io/v1"
-KINDS = ("ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding")
-
 
 @dataclass(frozen=True)
 class WritePolicy:

@@ -158,9 +158,8 @@ class SentinelIdentity:
         """The labels that select the Sentinel Pods, and no server Pods. They must never change."""
         return {NAME_LABEL: SENTINEL_NAME, INSTANCE_LABEL: self.names.name}
 
-    @property
     def labels(self) -> dict[str, str]:
-        """The standard labels."""
+        """Return the standard labels."""
         return sentinel_labels(self.names.name)
 
     def metadata(self, name: str, annotations: Mapping[str, str] | None = None) -> ObjectMetaArgsDict:
@@ -168,7 +167,7 @@ class SentinelIdentity:
         return {
             "name": name,
             "namespace": self.namespace,
-            "labels": self.labels,
+            "labels": self.labels(),
             "annotations": {OWNER_ANNOTATION: self.owner, **FORCE_APPLY, **(annotations or {})},
         }
 
@@ -235,7 +234,7 @@ def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
     }
     template: PodTemplateSpecArgsDict = {
         "metadata": {
-            "labels": pods.labels | NO_MESH_LABELS | ({VERSION_LABEL: version} if version else {}),
+            "labels": pods.labels() | NO_MESH_LABELS | ({VERSION_LABEL: version} if version else {}),
             "annotations": {
                 **NO_MESH_ANNOTATIONS,
                 CONFIG_ANNOTATION: pods.config_hash,

@@ -205,7 +205,7 @@ def input_keys() -> tuple[str, ...]:
 
 
 def checked_inputs(inputs: Props) -> Props:
-    """Return the keyword arguments of a resource unchanged. Raises TypeError if one is not among `input_keys`."""
+    """Return the inputs of a resource unchanged. Raises TypeError if one is not among `input_keys`."""
     if unexpected := sorted(inputs.keys() - set(input_keys())):
         raise TypeError(f"unexpected inputs: {', '.join(unexpected)}; add a field to DesiredState or its subclass")
     return inputs

@@ -256,9 +256,7 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
     primaries: pulumi.Output[dict[str, str]]
     server_version: pulumi.Output[str]
 
-    def __init__(
-        self, name: str, *, connection: Connection, opts: pulumi.ResourceOptions | None = None, **inputs: Any
-    ) -> None:
+    def __init__(self, name: str, connection: Connection, inputs: Props, opts: pulumi.ResourceOptions) -> None:
         """Declare the desired state. `inputs` are the fields of `AssignmentInputs` and of its topology's section."""
         props: dict[str, Any] = {
             **connection.props(),
@@ -312,9 +310,7 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
     primary: pulumi.Output[str]
     server_version: pulumi.Output[str]
 
-    def __init__(
-        self, name: str, *, connection: Connection, opts: pulumi.ResourceOptions | None = None, **inputs: Any
-    ) -> None:
+    def __init__(self, name: str, connection: Connection, inputs: Props, opts: pulumi.ResourceOptions) -> None:
         """Declare the desired state. `inputs` are the fields of `AssignmentInputs` and of its topology's section."""
         props: dict[str, Any] = {
             **connection.props(),

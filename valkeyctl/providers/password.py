@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 import pulumi
@@ -120,33 +121,28 @@ def _generate_missing(olds: Props, news: Props) -> bool:
     )
 
 
+@dataclass(frozen=True)
+class SecretLocation:
+    """The Kubernetes cluster and namespace of a generated Secret, and the metadata that ties it to its instance."""
+
+    connection: Connection
+    namespace: pulumi.Input[str]
+    owner: str
+    labels: Mapping[str, str]
+
+    def props(self) -> Props:
+        """Return the fields as inputs of a dynamic resource."""
+        return {**self.connection.props(), "namespace": self.namespace, "owner": self.owner, "labels": self.labels}
+
+
 class Password(dynamic.Resource, module="valkey", name="Password"):
-    """A generated password, stored under the key `password` in the Secret `secret_name`. An existing one is kept.
+    """A generated password, stored under the key `password` in the Secret `name`. An existing one is kept.
 
     The password never enters Pulumi's state.
     """
 
-    secret_name: pulumi.Output[str]
-
-    def __init__(
-        self,
-        name: str,
-        *,
-        connection: Connection,
-        namespace: pulumi.Input[str],
-        secret_name: pulumi.Input[str],
-        owner: pulumi.Input[str],
-        labels: Mapping[str, pulumi.Input[str]] | None = None,
-        opts: pulumi.ResourceOptions | None = None,
-    ) -> None:
-        props: dict[str, Any] = {
-            **connection.props(),
-            "namespace": namespace,
-            "secret_name": secret_name,
-            "keys": [PASSWORD_KEY],
-            "owner": owner,
-            "labels": dict(labels or {}),
-        }
+    def __init__(self, name: str, location: SecretLocation, opts: pulumi.ResourceOptions) -> None:
+        props = {**location.props(), "secret_name": name, "keys": [PASSWORD_KEY]}
         super().__init__(PasswordProvider(), name, props, with_secret_outputs(opts))
 
 
@@ -209,16 +205,13 @@ class SystemPasswords(dynamic.Resource, module="valkey", name="SystemPasswords")
     def __init__(
         self,
         name: str,
+        location: SecretLocation,
         *,
-        connection: Connection,
-        namespace: pulumi.Input[str],
         target: str,
-        owner: pulumi.Input[str],
-        sentinels: bool = False,
-        client_secret: str | None = None,
-        rotate: pulumi.Input[str | None] = None,
-        labels: Mapping[str, pulumi.Input[str]] | None = None,
-        opts: pulumi.ResourceOptions | None = None,
+        sentinels: bool,
+        client_secret: str | None,
+        rotate: pulumi.Input[str | None],
+        opts: pulumi.ResourceOptions,
     ) -> None:
         """Declare the Secret.
 
@@ -229,12 +222,9 @@ class SystemPasswords(dynamic.Resource, module="valkey", name="SystemPasswords")
             rotate: A token. Each new value causes one rotation.
         """
         props: dict[str, Any] = {
-            **connection.props(),
-            "namespace": namespace,
+            **location.props(),
             "secret_name": system_secret_name(target),
             "keys": [*SENTINEL_SET_USERS, EXPORTER] if sentinels else list(INSTANCE_USERS),
-            "owner": owner,
-            "labels": dict(labels or {}),
             "target": target,
             "sentinels": sentinels,
             "client_secret": client_secret,

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
 from typing import Any
 
 import pulumi
 from pulumi import dynamic
 
+from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.operations.output.preview import describe_changes
 from valkeyctl.operations.preflight.immutable import owners, refuse_access_change, refuse_move
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
@@ -187,6 +191,82 @@ class PreflightProvider(Provider):
             delete_runtime_objects(api, ref.namespace, ref.instance, owner_ids)
 
 
+@dataclass(frozen=True, kw_only=True)
+class PreflightArgs:
+    """The location, Pods and volumes of an instance, or of a standalone set of Sentinels.
+
+    Attributes:
+        pod_templates: The fields of a `PodTemplate` for each kind of Pod, which the API server validates in a dry
+            run.
+        storage: `{"size", "bytes", "storageClassName"}` of each Pod's PVC, or None without PVCs.
+        start: `{"image", "settings", "modules"}` with what requires a restart, or None if an official image runs
+            with the defaults. If it changes, or no running server can test the live settings, a temporary server
+            tests the image and all settings.
+        dry_run_placement: Scheduling fields of the Pod of that temporary server. A change causes no dry run.
+        tls: The argument of `check_certificates`, or None without TLS.
+    """
+
+    owner: pulumi.Input[str]
+    namespace: pulumi.Input[str]
+    instance: pulumi.Input[str]
+    pod_templates: pulumi.Input[Sequence[tuple[str, str, Mapping[str, Any]]]]
+    storage: pulumi.Input[Mapping[str, Any] | None]
+    start: pulumi.Input[Mapping[str, Any] | None]
+    dry_run_placement: pulumi.Input[Mapping[str, Any] | None]
+    version: pulumi.Input[str | None]
+    tls: pulumi.Input[Mapping[str, Any] | None]
+    cluster_domain: pulumi.Input[str | None]
+
+
+@dataclass(frozen=True, kw_only=True)
+class ServerInputs:
+    """The desired state of the servers; the defaults stand for none. See also `AssignmentInputs`.
+
+    Attributes:
+        persistent: Whether the servers keep their data on the volumes when they stop.
+        settings: The live settings. A change is tested on a running server of the same minor version as `version`,
+            if one responds, before it is written.
+        users: The encoded `UserSpec` records. Changed rules are tested like `settings`.
+        replicas: Number of replicas per primary.
+        client_secret: `{"secretName", "key"}` of the applications' password.
+    """
+
+    persistent: pulumi.Input[bool] = False
+    settings: pulumi.Input[Mapping[str, str] | None] = None
+    users: pulumi.Input[Sequence[Mapping[str, Any]] | None] = None
+    replicas: pulumi.Input[int] | None = None
+    workload_revision: pulumi.Input[str | None] = None
+    allow_data_loss: pulumi.Input[bool] = False
+    port: int = CLIENT_PORT
+    credentials: pulumi.Input[Mapping[str, pulumi.Input[str] | None] | None] = None
+    client_secret: pulumi.Input[Mapping[str, str] | None] = None
+    access: pulumi.Input[Mapping[str, Any] | None] = None
+    paused: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class TopologyInputs:
+    """The inputs that only some topologies have.
+
+    Attributes:
+        architecture: "replica" or "failover". None or "cluster" means a cluster. "sentinel" means a standalone set
+            of Sentinels, which skips the checks and steps for servers.
+        source: The `source` input of `PrimaryAssignment`.
+        sentinels: The `sentinel` input of `PrimaryAssignment`. Sentinels are deregistered before a scale-in.
+        sentinel_storage: Like `storage`, for the instance's own Sentinels. False if they have no PVCs.
+        sentinel_start: `{"image", "placement"}` of a temporary server that tests the image of the instance's own
+            Sentinels. None if they run the servers' image or an official one.
+    """
+
+    architecture: str | None = None
+    shards: pulumi.Input[int] | None = None
+    slots: pulumi.Input[Mapping[str, str] | None] = None
+    source: pulumi.Input[Mapping[str, Any] | None] = None
+    sentinels: pulumi.Input[Mapping[str, Any] | None] = None
+    sentinel_storage: pulumi.Input[Mapping[str, Any] | bool | None] = None
+    sentinel_start: pulumi.Input[Mapping[str, Any] | None] = None
+
+
 def _as_json(value: object) -> pulumi.Input[str]:
     return value.apply(_as_json) if isinstance(value, pulumi.Output) else json.dumps(value, sort_keys=True)
 
@@ -207,105 +287,47 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
     def __init__(
         self,
         name: str,
-        *,
         connection: Connection,
-        owner: pulumi.Input[str],
-        namespace: pulumi.Input[str],
-        instance: pulumi.Input[str],
-        objects: Sequence[Mapping[str, pulumi.Input[str]]],
-        pod_templates: pulumi.Input[Sequence[tuple[str, str, Mapping[str, Any]]]] = (),
-        storage: pulumi.Input[Mapping[str, Any] | None] = None,
-        persistent: pulumi.Input[bool] = False,
-        settings: pulumi.Input[Mapping[str, str] | None] = None,
-        users: pulumi.Input[Sequence[Mapping[str, Any]] | None] = None,
-        start: pulumi.Input[Mapping[str, Any] | None] = None,
-        dry_run_placement: pulumi.Input[Mapping[str, Any] | None] = None,
-        version: pulumi.Input[str | None] = None,
-        replicas: pulumi.Input[int] | None = None,
-        shards: pulumi.Input[int] | None = None,
-        slots: pulumi.Input[Mapping[str, str] | None] = None,
-        workload_revision: pulumi.Input[str | None] = None,
-        allow_data_loss: pulumi.Input[bool] = False,
-        port: int = 6379,
-        credentials: pulumi.Input[Mapping[str, pulumi.Input[str] | None] | None] = None,
-        client_secret: pulumi.Input[Mapping[str, str] | None] = None,
-        tls: pulumi.Input[Mapping[str, Any] | None] = None,
-        cluster_domain: pulumi.Input[str | None] = None,
-        access: pulumi.Input[Mapping[str, Any] | None] = None,
-        paused: bool = False,
-        architecture: str | None = None,
-        sentinels: pulumi.Input[Mapping[str, Any] | None] = None,
-        sentinel_storage: pulumi.Input[Mapping[str, Any] | bool | None] = None,
-        sentinel_start: pulumi.Input[Mapping[str, Any] | None] = None,
-        source: pulumi.Input[Mapping[str, Any] | None] = None,
-        provider_id: pulumi.Input[str] | None = None,
-        opts: pulumi.ResourceOptions | None = None,
+        args: PreflightArgs,
+        *,
+        servers: ServerInputs,
+        topology: TopologyInputs,
+        provider_id: pulumi.Input[str] | None,
+        opts: pulumi.ResourceOptions,
     ) -> None:
-        """Declare the checks. See `AssignmentInputs` for the shared arguments.
+        """Declare the checks. They start when the block of `collecting_objects` ends.
 
-        Args:
-            objects: `{"kind", "apiVersion", "name"}` of each object that the instance writes in `namespace`. The names
-                must be known during the preview.
-            pod_templates: The fields of a `PodTemplate` for each kind of Pod, which the API server validates in a dry
-                run.
-            storage: `{"size", "bytes", "storageClassName"}` of each Pod's PVC, or None without PVCs.
-            persistent: Whether the servers keep their data on the volumes when they stop.
-            settings: The live settings. A change is tested on a running server of the same minor version as `version`,
-                if one responds, before it is written.
-            users: The encoded `UserSpec` records. Changed rules are tested like `settings`.
-            start: `{"image", "settings", "modules"}` with what requires a restart, or None if an official image runs
-                with the defaults. If it changes, or no running server can test the live settings, a temporary server
-                tests the image and all settings.
-            dry_run_placement: Scheduling fields of the Pod of that temporary server.
-            replicas: Number of replicas per primary.
-            client_secret: `{"secretName", "key"}` of the applications' password.
-            tls: The argument of `check_certificates`, or None without TLS.
-            architecture: "replica" or "failover". None or "cluster" means a cluster. "sentinel" means a standalone set
-                of Sentinels, which skips the checks and steps for servers.
-            sentinels: The `sentinel` input of `PrimaryAssignment`. Sentinels are deregistered before a scale-in.
-            source: The `source` input of `PrimaryAssignment`.
-            sentinel_storage: Like `storage`, for the instance's own Sentinels. False if they have no PVCs.
-            sentinel_start: `{"image", "placement"}` of a temporary server that tests the image of the instance's own
-                Sentinels. None if they run the servers' image or an official one.
-            provider_id: ID of the program's Kubernetes provider, if `connection` is derived from it.
+        `provider_id` is the ID of the program's Kubernetes provider, if `connection` is derived from it.
         """
+        self._objects: list[Mapping[str, pulumi.Input[str]]] = []
+        # Not an Output, because one unknown name would make the whole list unknown.
+        self._all_objects = asyncio.Future[object]()
         props: dict[str, Any] = {
             **connection.props(),
-            "owner": owner,
-            "namespace": namespace,
-            "instance": instance,
-            "objects": [dict(entry) for entry in objects],
+            **vars(args),
+            **vars(servers),
+            **vars(topology),
+            "objects": self._all_objects,
             # As JSON, because Pulumi passes integers as floats. Not compared in `diff`, because only `check` uses it.
-            "pod_templates": _as_json(pod_templates) if pod_templates else None,
-            "storage": storage,
-            "persistent": persistent,
-            "settings": settings,
-            "users": users,
-            "start": start,
-            # Not compared in `diff`, because a change to it alone does not require another dry run.
-            "dry_run_placement": dry_run_placement,
-            "version": version,
-            "replicas": replicas,
-            "shards": shards,
-            "slots": slots,
-            "workload_revision": workload_revision,
-            "allow_data_loss": allow_data_loss,
-            "port": port,
-            "credentials": credentials,
-            "client_secret": client_secret,
-            "tls": tls,
-            "cluster_domain": cluster_domain,
-            "access": access,
-            "paused": paused,
-            "architecture": architecture,
-            "sentinels": sentinels,
+            "pod_templates": _as_json(args.pod_templates),
             "provider_id": provider_id,
-            "sentinel_storage": sentinel_storage,
-            "sentinel_start": sentinel_start,
-            "source": source,
             "larger_claims": None,
         }
         super().__init__(PreflightProvider(), name, props, with_secret_outputs(opts))
+
+    @contextmanager
+    def collecting_objects(self) -> Generator[None, None, None]:
+        """Wrap the declaration of the instance's other resources. If it fails, none of them is registered."""
+        try:
+            yield
+        except BaseException as error:
+            self._all_objects.set_exception(error)
+            raise
+        self._all_objects.set_result(self._objects)
+
+    def add_object(self, api_version: str, kind: str, name: pulumi.Input[str]) -> None:
+        """Add a Kubernetes object that the instance writes. Call it within `collecting_objects`."""
+        self._objects.append({"apiVersion": api_version, "kind": kind, "name": name})
 
     def claim_size(self, name: str, size: pulumi.Input[str]) -> pulumi.Output[str]:
         """Return the size with which Pulumi can create or adopt the PVC `name`: `size`, unless the PVC is larger.

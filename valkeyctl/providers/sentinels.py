@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
+from dataclasses import dataclass, fields
 
 import pulumi
 from pulumi import dynamic
@@ -12,19 +12,32 @@ from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import engine
 
+
+@dataclass(frozen=True, kw_only=True)
+class SentinelMonitorArgs:
+    """The desired state of the Sentinel Pods.
+
+    Attributes:
+        set_name: Name of the StatefulSet, whose update strategy must be `OnDelete`.
+        credentials: `{"user", "secretName", "key"}` to authenticate to the Sentinels.
+        timeout_s: Seconds for which an update of the set may make no progress.
+        workload_revision: Any string that changes when the Pod template does.
+        paused: Whether the set is scaled to zero, in which case nothing is awaited.
+    """
+
+    owner: pulumi.Input[str]
+    namespace: pulumi.Input[str]
+    set_name: str
+    replicas: pulumi.Input[int]
+    port: pulumi.Input[int]
+    credentials: pulumi.Input[Mapping[str, pulumi.Input[str] | None] | None]
+    timeout_s: pulumi.Input[float]
+    workload_revision: pulumi.Input[str]
+    paused: pulumi.Input[bool]
+
+
 #: Inputs whose change requires an update.
-DECLARED_KEYS = (
-    "owner",
-    "namespace",
-    "set_name",
-    "replicas",
-    "port",
-    "credentials",
-    "timeout_s",
-    "workload_revision",
-    "paused",
-    *CONNECTION_KEYS,
-)
+DECLARED_KEYS = (*(field.name for field in fields(SentinelMonitorArgs)), *CONNECTION_KEYS)
 
 
 class SentinelMonitorProvider(Provider):
@@ -68,40 +81,6 @@ class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor")
     """
 
     def __init__(
-        self,
-        name: str,
-        *,
-        connection: Connection,
-        owner: pulumi.Input[str],
-        namespace: pulumi.Input[str],
-        set_name: str,
-        replicas: pulumi.Input[int],
-        port: pulumi.Input[int] = 26379,
-        credentials: pulumi.Input[Mapping[str, pulumi.Input[str] | None] | None] = None,
-        timeout_s: pulumi.Input[float] = 600,
-        workload_revision: pulumi.Input[str] = "",
-        paused: pulumi.Input[bool] = False,
-        opts: pulumi.ResourceOptions | None = None,
+        self, name: str, connection: Connection, args: SentinelMonitorArgs, opts: pulumi.ResourceOptions
     ) -> None:
-        """Declare the desired state of the Sentinel Pods.
-
-        Args:
-            set_name: Name of the StatefulSet, whose update strategy must be `OnDelete`.
-            credentials: `{"user", "secretName", "key"}` to authenticate to the Sentinels.
-            timeout_s: Seconds for which an update of the set may make no progress.
-            workload_revision: Any string that changes when the Pod template does.
-            paused: Whether the set is scaled to zero, in which case nothing is awaited.
-        """
-        props: dict[str, Any] = {
-            **connection.props(),
-            "owner": owner,
-            "namespace": namespace,
-            "set_name": set_name,
-            "replicas": replicas,
-            "port": port,
-            "credentials": credentials,
-            "timeout_s": timeout_s,
-            "workload_revision": workload_revision,
-            "paused": paused,
-        }
-        super().__init__(SentinelMonitorProvider(), name, props, with_secret_outputs(opts))
+        super().__init__(SentinelMonitorProvider(), name, connection.props() | vars(args), with_secret_outputs(opts))

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 import pulumi
 from pulumi import dynamic
@@ -81,6 +82,29 @@ def _planned_upgrade(props: Props) -> PendingUpgrade | None:
     return None
 
 
+@dataclass(frozen=True, kw_only=True)
+class UpgradeBackupArgs:
+    """The instance to back up, and its desired version.
+
+    Attributes:
+        image: The desired server image.
+        version: The version in its tag, or None. Every change of such an image counts as a change of version.
+        shards: The desired number of shards.
+        replicas: The desired number of replicas per shard.
+        paused: Whether the instance is to be paused.
+        timeout_s: Seconds for which the backup may make no progress.
+    """
+
+    namespace: pulumi.Input[str]
+    instance: str
+    image: pulumi.Input[str]
+    version: pulumi.Input[str | None]
+    shards: int
+    replicas: int
+    paused: pulumi.Input[bool]
+    timeout_s: pulumi.Input[float]
+
+
 class UpgradeBackup(dynamic.Resource, module="valkey", name="UpgradeBackup"):
     """The backup before a change of version. It depends on the backup CronJob, and the workloads depend on it.
 
@@ -89,39 +113,6 @@ class UpgradeBackup(dynamic.Resource, module="valkey", name="UpgradeBackup"):
     """
 
     def __init__(
-        self,
-        name: str,
-        *,
-        connection: Connection,
-        namespace: pulumi.Input[str],
-        instance: str,
-        image: pulumi.Input[str],
-        version: pulumi.Input[str | None],
-        shards: int,
-        replicas: int,
-        paused: pulumi.Input[bool],
-        timeout_s: pulumi.Input[float],
-        opts: pulumi.ResourceOptions | None = None,
+        self, name: str, connection: Connection, args: UpgradeBackupArgs, opts: pulumi.ResourceOptions
     ) -> None:
-        """Declare the backup.
-
-        Args:
-            image: The desired server image.
-            version: The version in its tag, or None. Every change of such an image counts as a change of version.
-            shards: The desired number of shards.
-            replicas: The desired number of replicas per shard.
-            paused: Whether the instance is to be paused.
-            timeout_s: Seconds for which the backup may make no progress.
-        """
-        props: dict[str, Any] = {
-            **connection.props(),
-            "namespace": namespace,
-            "instance": instance,
-            "image": image,
-            "version": version,
-            "shards": shards,
-            "replicas": replicas,
-            "paused": paused,
-            "timeout_s": timeout_s,
-        }
-        super().__init__(UpgradeBackupProvider(), name, props, with_secret_outputs(opts))
+        super().__init__(UpgradeBackupProvider(), name, connection.props() | vars(args), with_secret_outputs(opts))

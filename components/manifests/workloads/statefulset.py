@@ -5,11 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
-import pulumi_kubernetes as kubernetes
-from pulumi import Input, ResourceOptions
+from pulumi import Input
 
 from valkeyctl.kube.labels import DATA_VOLUME, RECLAIM_ANNOTATION
-from valkeyctl.providers import Preflight
 
 from ...args.deferred import Derive
 from ...args.instance import Persistence
@@ -20,7 +18,6 @@ from ..metadata import NO_WAIT, selector
 if TYPE_CHECKING:
     from pulumi_kubernetes.apps.v1 import StatefulSetSpecArgsDict
     from pulumi_kubernetes.core.v1 import PersistentVolumeClaimSpecArgsDict, PodTemplateSpecArgsDict
-    from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
     from pulumi_kubernetes.policy.v1 import PodDisruptionBudgetSpecArgsDict
 
 # ----------------------------------------------------------------------------------------------------------------------
@@ -41,26 +38,6 @@ def claim_annotations(persistence: Persistence) -> dict[str, str]:
     read it from this annotation.
     """
     return {**NO_WAIT, RECLAIM_ANNOTATION: persistence.reclaim_policy}
-
-
-def claim(
-    name: str,
-    metadata: ObjectMetaArgsDict,
-    persistence: Persistence,
-    derive: Derive,
-    *,
-    preflight: Preflight,
-    opts: ResourceOptions,
-) -> kubernetes.core.v1.PersistentVolumeClaim:
-    """Create a PVC. With the `Retain` policy, a destroy removes it from Pulumi's state but not from Kubernetes."""
-    # None instead of False, so that the PVC inherits `retain_on_delete` from the component.
-    retained = True if persistence.reclaim_policy == "Retain" else None
-    claim_opts = ResourceOptions(ignore_changes=IGNORED_CLAIM_CHANGES, retain_on_delete=retained)
-    spec = claim_spec(persistence, derive)
-    spec["resources"] = {"requests": {"storage": preflight.claim_size(name, derive(lambda: persistence.size))}}
-    return kubernetes.core.v1.PersistentVolumeClaim(
-        name, metadata=metadata, spec=spec, opts=ResourceOptions.merge(opts, claim_opts)
-    )
 
 
 def claim_spec(persistence: Persistence, derive: Derive) -> PersistentVolumeClaimSpecArgsDict:

@@ -10,7 +10,7 @@ from pydantic import ValidationError
 
 from components import Access, ClusterArgs, FailoverArgs, Networking, ReplicaArgs, SentinelArgs, ValkeySentinel
 from components import create_instance as create
-from components.base import Args
+from components.servers import Args
 from tests.unit.components.recording import Program, record
 
 TLS = {"certificate": {"secretName": "tls"}}

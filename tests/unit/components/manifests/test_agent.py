@@ -54,7 +54,7 @@ def test_agent_runs_bundle_on_stock_python_image() -> None:
 def test_new_bundle_changes_pod_template(monkeypatch: pytest.MonkeyPatch) -> None:
     before = template()
     assert before["metadata"]["annotations"]["valkeyctl/agent"] == agent_bundle().digest
-    monkeypatch.setattr("components.base.bundle_digest", lambda: Bundle(b"another", {}).digest)
+    monkeypatch.setattr("components.servers.bundle_digest", lambda: Bundle(b"another", {}).digest)
     assert template() != before
 
 

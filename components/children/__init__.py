@@ -1,0 +1,1 @@
+"""The child resources of the components, by topic. `manifests` builds their contents."""

@@ -1,0 +1,154 @@
+"""The context in which a component creates its children, and the kinds of children that several topics need."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import partial
+from typing import TYPE_CHECKING, Any, cast
+
+import pulumi
+import pulumi_kubernetes as kubernetes
+from pulumi import ResourceOptions
+
+from valkeyctl.kube.labels import system_secret_name
+from valkeyctl.providers import AgentCode, Password, Preflight, SystemPasswords
+from valkeyctl.providers.password import SecretLocation
+
+from ..args.access import Access
+from ..args.instance import Location, Persistence
+from ..inputs import Inputs
+from ..manifests import rbac
+from ..manifests.metadata import NO_WAIT, Identity
+from ..manifests.network.external_access import service_annotations
+from ..manifests.sentinel import SentinelIdentity
+from ..manifests.workloads import statefulset
+from ..provider import KubernetesAccess
+
+if TYPE_CHECKING:
+    from pulumi_kubernetes.core.v1 import ServiceSpecArgsDict
+    from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
+    from pulumi_kubernetes.networking.v1 import NetworkPolicySpecArgsDict
+    from pulumi_kubernetes.rbac.v1 import PolicyRuleArgsDict
+
+
+@dataclass(frozen=True)
+class Children:
+    """A factory for the children of one component. It adds each Kubernetes object to those that `preflight` checks."""
+
+    component: pulumi.Resource
+    inputs: Inputs[Location]
+    access: KubernetesAccess
+    identity: Identity | SentinelIdentity
+    preflight: Preflight
+
+    def options(self, *after: pulumi.Resource) -> ResourceOptions:
+        """Return the options of a dynamic resource that depends on `after`, by default on `Preflight`."""
+        return ResourceOptions(parent=self.component, depends_on=list(after or [self.preflight]))
+
+    def object_options(self, *after: pulumi.Resource, ignore_changes: list[str] | None = None) -> ResourceOptions:
+        """Return the options of a Kubernetes object that depends on `after`, by default on `Preflight`."""
+        return ResourceOptions(
+            parent=self.component,
+            depends_on=list(after or [self.preflight]),
+            provider=self.access.objects,
+            # Names are fixed, so `pulumi up --replace` would otherwise delete the object that it has just written.
+            delete_before_replace=True,
+            ignore_changes=ignore_changes,
+            transformations=[self._add_to_preflight],
+        )
+
+    def _add_to_preflight(self, args: pulumi.ResourceTransformationArgs) -> None:
+        _, api_version, kind = args.type_.split(":")
+        metadata = cast("Mapping[str, Any]", args.props["metadata"])
+        self.preflight.add_object(api_version.removeprefix("core/"), kind, metadata["name"])
+
+    def config_map(self, name: str, data: pulumi.Input[Mapping[str, str]]) -> pulumi.Resource:
+        """Create a ConfigMap."""
+        return kubernetes.core.v1.ConfigMap(
+            name, metadata=self.identity.metadata(name), data=data, opts=self.object_options()
+        )
+
+    def service(
+        self, name: str, spec: pulumi.Input[ServiceSpecArgsDict], access: Access | None = None
+    ) -> pulumi.Resource:
+        """Create a Service. One that clients use gets the annotations of `access`."""
+        if access is None:
+            metadata = self.identity.metadata(name, annotations=NO_WAIT)
+        else:
+            added = partial(service_annotations, access, name)
+            metadata = self.inputs.with_metadata(self.identity.metadata(name), "annotations", added)
+        return kubernetes.core.v1.Service(name, metadata=metadata, spec=spec, opts=self.object_options())
+
+    def network_policy(self, name: str, spec: pulumi.Input[NetworkPolicySpecArgsDict]) -> pulumi.Resource:
+        """Create a NetworkPolicy."""
+        return kubernetes.networking.v1.NetworkPolicy(
+            name, metadata=self.identity.metadata(name), spec=spec, opts=self.object_options()
+        )
+
+    def disruption_budget(self, name: str, pod_labels: Mapping[str, str]) -> pulumi.Resource:
+        """Create a PodDisruptionBudget."""
+        return kubernetes.policy.v1.PodDisruptionBudget(
+            name,
+            metadata=self.identity.metadata(name),
+            spec=statefulset.budget_spec(pod_labels),
+            opts=self.object_options(),
+        )
+
+    def role(
+        self, name: str, rules: pulumi.Input[Sequence[PolicyRuleArgsDict]], *, account: str
+    ) -> list[pulumi.Resource]:
+        """Create a Role, and bind it to the ServiceAccount `account`."""
+        metadata, opts = self.identity.metadata(name), self.object_options()
+        subjects = rbac.subjects(account, self.identity.namespace)
+        return [
+            kubernetes.rbac.v1.Role(name, metadata=metadata, rules=rules, opts=opts),
+            kubernetes.rbac.v1.RoleBinding(
+                name, metadata=metadata, role_ref=rbac.role_ref(name), subjects=subjects, opts=opts
+            ),
+        ]
+
+    def claim(self, name: str, metadata: ObjectMetaArgsDict, persistence: Persistence) -> pulumi.Resource:
+        """Create a PVC. With the `Retain` policy, a destroy removes it from Pulumi's state but not from Kubernetes."""
+        opts = self.object_options(ignore_changes=statefulset.IGNORED_CLAIM_CHANGES)
+        # Otherwise the PVC inherits the option from the component.
+        if persistence.reclaim_policy == "Retain":
+            opts.retain_on_delete = True
+        spec = statefulset.claim_spec(persistence, self.inputs.derive)
+        size = self.preflight.claim_size(name, self.inputs.derive(lambda: persistence.size))
+        spec["resources"] = {"requests": {"storage": size}}
+        return kubernetes.core.v1.PersistentVolumeClaim(name, metadata=metadata, spec=spec, opts=opts)
+
+    def code(self, name: str, file: str, digest: str) -> pulumi.Resource:
+        """Create the ConfigMap with the bundle `file`."""
+        self.preflight.add_object("v1", "ConfigMap", name)
+        return AgentCode(
+            name,
+            connection=self.access.connection,
+            namespace=self.identity.namespace,
+            file=file,
+            digest=digest,
+            owner=self.identity.owner,
+            labels=self.identity.labels(),
+            opts=self.options(),
+        )
+
+    def passwords(
+        self, target: str, client_secret: str | None, rotate: pulumi.Input[str | None]
+    ) -> list[pulumi.Resource]:
+        """Generate the passwords of the system users of `target`, and that of clients if `client_secret` is set."""
+        identity, system_secret = self.identity, system_secret_name(target)
+        location = SecretLocation(self.access.connection, identity.namespace, identity.owner, identity.labels())
+        for name in filter(None, (client_secret, system_secret)):
+            self.preflight.add_object("v1", "Secret", name)
+        clients = [Password(client_secret, location, self.options())] if client_secret else []
+        system = SystemPasswords(
+            system_secret,
+            location,
+            target=target,
+            sentinels=isinstance(identity, SentinelIdentity),
+            client_secret=client_secret,
+            rotate=rotate,
+            opts=self.options(self.preflight, *clients),
+        )
+        return [*clients, system]

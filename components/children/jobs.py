@@ -1,0 +1,85 @@
+"""The child resources for `backup` and `bootstrap`."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import pulumi
+import pulumi_kubernetes as kubernetes
+
+from valkeyctl.providers import UpgradeBackup
+from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, bundle_digest
+from valkeyctl.providers.upgrade_backup import UpgradeBackupArgs
+
+from ..config.versions import version_label
+from ..manifests import rbac
+from ..manifests.jobs.backup import backup_cron_job_spec, verify_cron_job_spec
+from ..manifests.jobs.bootstrap import bootstrap_cron_job_spec
+from ..manifests.network.policy import job_policy_spec
+from ..servers import Args, Servers
+from .context import Children
+
+
+def create_jobs(
+    children: Children, servers: Servers[Args], secrets: Sequence[pulumi.Resource]
+) -> list[pulumi.Resource]:
+    """Create the CronJobs and the objects that they share. `secrets` provide the Secrets that the Jobs mount."""
+    if not servers.jobs:
+        return []
+    args, names, identity = servers.args, servers.names, servers.identity
+    specs: dict[str, Any] = {}
+    if backup := args.backup:
+        specs[names.backup] = servers.derive(lambda: backup_cron_job_spec(identity, args, backup))
+        specs[names.verify] = servers.derive(lambda: verify_cron_job_spec(identity, args, backup))
+    if bootstrap := args.bootstrap_job:
+        specs[names.bootstrap] = servers.derive(lambda: bootstrap_cron_job_spec(identity, args, bootstrap))
+    shared = _create_shared_objects(children, servers)
+    opts = children.object_options(*shared, *secrets)
+    return shared + [
+        kubernetes.batch.v1.CronJob(name, metadata=identity.metadata(name), spec=spec, opts=opts)
+        for name, spec in specs.items()
+    ]
+
+
+def _create_shared_objects(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
+    name, policy, jobs = servers.names.backup, servers.args.networking.policy, servers.jobs
+    metadata = children.inputs.with_metadata(
+        servers.identity.metadata(name),
+        "annotations",
+        lambda: {key: value for job in jobs for key, value in (job.service_account_annotations or {}).items()},
+    )
+    rules = rbac.job_rules(servers.instance, servers.all_members, servers.workload_kind)
+    resources = [
+        children.code(name, JOB_BUNDLE_FILE, bundle_digest(JOB_BUNDLE_FILE)),
+        kubernetes.core.v1.ServiceAccount(
+            name, metadata=metadata, automount_service_account_token=False, opts=children.object_options()
+        ),
+        *children.role(name, rbac.policy_rules(rules), account=name),
+    ]
+    if policy.enabled:
+        spec = servers.derive(
+            lambda: job_policy_spec(servers.instance, policy, (port for job in jobs for port in job.egress_ports))
+        )
+        resources.append(children.network_policy(name, spec))
+    return resources
+
+
+def create_upgrade_backup(
+    children: Children, servers: Servers[Args], after: Sequence[pulumi.Resource]
+) -> list[pulumi.Resource]:
+    """Create the resource that takes a backup before a change of version, if the spec asks for one."""
+    args, derive = servers.args, servers.derive
+    if args.backup is None or not args.backup.before_upgrade:
+        return []
+    upgrade = UpgradeBackupArgs(
+        namespace=args.namespace,
+        instance=servers.instance,
+        image=derive(lambda: args.server_image),
+        version=derive(lambda: version_label(args.server_image)),
+        shards=servers.shards,
+        replicas=args.replicas,
+        paused=args.paused,
+        timeout_s=derive(lambda: args.timeout_s),
+    )
+    return [UpgradeBackup(servers.instance, children.access.connection, upgrade, children.options(*after))]

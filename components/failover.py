@@ -1,0 +1,234 @@
+"""The `ValkeyFailover` component: one primary with replicas, and failover by Sentinel."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import pulumi
+from pulumi import ResourceOptions
+
+from valkeyctl.dataplane.auth.acl import SENTINEL
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
+from valkeyctl.kube.labels import FAILOVER, monitored_name, sentinel_host, system_credentials
+from valkeyctl.providers.preflight import TopologyInputs
+
+from .args.deferred import lazy
+from .args.instance import Persistence
+from .args.pod import inherit_pod_settings
+from .args.replication import FailoverArgs
+from .args.sentinel import Sentinel, SentinelArgs, quorum_problems
+from .config.versions import is_official_release
+from .input_types import FailoverArgsDict
+from .inputs import Inputs
+from .manifests.network.tls import CertificateNames
+from .manifests.pod.scheduling import Labels, dry_run_placement
+from .manifests.sentinel import SECRETS_DIR, pod_template, sentinel_id, sentinel_labels
+from .manifests.workloads.statefulset import storage_of
+from .names import SentinelNames, sentinel_name_problem
+from .replication import GroupServers, ValkeyReplicationGroup
+from .sentinel import (
+    InstanceContext,
+    ValkeySentinel,
+    operator_credentials,
+    sentinel_certificate_names,
+    sentinel_pod_template,
+    sentinel_pods,
+)
+
+if TYPE_CHECKING:
+    from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
+
+_SENTINEL_VOLUME = "sentinel"
+#: Default size of a Sentinel's volume. Its state takes only a few kilobytes.
+STATE_SIZE = "64Mi"
+#: Minimum size of a set of Sentinels. The Pod template lists only these Sentinels, so that scaling the set replaces no
+#: server Pod. The agents read the full list from the desired state.
+MIN_SENTINELS = 3
+
+
+class ValkeyFailover(ValkeyReplicationGroup):
+    """One primary with `args.replicas` replicas, and failover by Sentinel.
+
+    The component creates its own Sentinels unless `args.sentinel.reference` names an existing set. Clients write
+    through the Service `<name>-rw` and read through `<name>-ro`. Sentinel-aware clients can instead query the
+    Sentinels' Service, `<name>-sentinel` for an own set, for the monitored name `<namespace>.<name>`.
+
+    An instance can change to `ValkeyReplica` in place. See `ValkeyReplicationGroup` and `ValkeyInstance` for the
+    outputs.
+    """
+
+    def __init__(
+        self, name: str, args: FailoverArgs | FailoverArgsDict | None = None, opts: ResourceOptions | None = None
+    ) -> None:
+        """Declare the replication group and its Sentinels.
+
+        Args:
+            name: Instance name, a DNS label of at most 43 characters, or 47 with referenced Sentinels. It prefixes the
+                Kubernetes object names.
+            args: The spec, which may contain Outputs. Defaults to `FailoverArgs()`: two replicas and three Sentinels.
+            opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
+
+        Raises:
+            pulumi.RunError: `name` or an argument is invalid, or the Kubernetes provider has an unsupported setting.
+        """
+        inputs = Inputs(f"instance {name}", FailoverArgs, args)
+        settings = inputs.spec.sentinel
+        if settings.reference is None and (problem := sentinel_name_problem(name)):
+            raise pulumi.RunError(f"instance {name}: {problem}")
+        inputs.check(partial(_refuse_invalid_quorum, name, settings))
+        self._failover = FailoverServers(name, inputs)
+        super().__init__(self._failover, opts)
+
+    @property
+    def summary(self) -> Mapping[str, pulumi.Output[Any]]:
+        """All outputs, keyed by their stack export names. They include the Secrets' names, never a password."""
+        secret_name = self._failover.inputs.output(lambda: self._failover.sentinel_names.set_name)
+        return {**super().summary, "sentinelSecretName": secret_name}
+
+    def _create_sentinels(self, certificate: Sequence[pulumi.Resource]) -> ValkeySentinel | None:
+        servers, args = self._failover, self._failover.args
+        if args.sentinel.reference is not None:
+            return None
+        context = InstanceContext(self._children, args.paused, servers.derive(lambda: args.timeout_s), certificate)
+        return ValkeySentinel(servers.instance, servers.sentinel_args(), ResourceOptions(parent=self), context=context)
+
+
+class FailoverServers(GroupServers[FailoverArgs]):
+    """The servers of a replication group that Sentinels monitor."""
+
+    architecture = FAILOVER
+
+    @property
+    def sentinel_names(self) -> SentinelNames:
+        """The names of the Sentinels' objects, whether the instance owns or references them."""
+        return SentinelNames(self.args.sentinel.owner_of(self.instance))
+
+    def topology_inputs(self) -> TopologyInputs:
+        """Return the inputs of a replication group, and those that describe its Sentinels."""
+        return replace(
+            super().topology_inputs(),
+            sentinels=self.derive(self._sentinel),
+            sentinel_storage=self.derive(self._sentinel_storage),
+            sentinel_start=self.derive(self._sentinel_start),
+        )
+
+    def desired_state(self) -> dict[str, Any]:
+        """Return the inputs of `PrimaryAssignment`."""
+        return {**super().desired_state(), "sentinel": self.derive(self._sentinel)}
+
+    def sentinel_args(self) -> SentinelArgs:
+        """Return the arguments of the instance's Sentinels. Image, storage and Pod settings default to the servers'."""
+        args, own = self.args, self.args.sentinel
+        inherited = SentinelArgs(
+            replicas=own.replicas,
+            image=lazy(lambda: own.image or args.server_image),
+            resources=lazy(lambda: own.resources),
+            persistence=self._sentinel_persistence(),
+            **inherit_pod_settings(own, args),
+            anonymous_discovery=lazy(lambda: own.anonymous_discovery),
+            rotate=lazy(lambda: args.auth.rotate),
+            networking=args.networking,
+            exporter=args.exporter,
+            monitoring=args.monitoring,
+            connection=args.connection,
+        )
+        # Validation would defer a namespace that is an Output, but the manifests use that Output directly.
+        return inherited.model_copy(update={"namespace": args.namespace})
+
+    def _sentinel(self) -> Mapping[str, Any]:
+        settings, name, namespace = self.args.sentinel, self.instance, self.args.namespace
+        members = range(settings.members)
+        return {
+            "name": _from_namespace(namespace, partial(monitored_name, name)),
+            "set": self.sentinel_names.set_name,
+            "namespace": None,
+            "hosts": [_from_namespace(namespace, partial(self._address, ordinal)) for ordinal in members],
+            "replicas": settings.members,
+            "quorum": settings.effective_quorum,
+            "any_quorum": settings.allow_small_quorum,
+            "down_after_ms": settings.down_after_ms,
+            "failover_timeout_ms": settings.failover_timeout_ms,
+            "parallel_syncs": settings.parallel_syncs,
+            "port": SENTINEL_PORT,
+            "ids": {
+                str(n): _from_namespace(namespace, partial(sentinel_id, f"{self.sentinel_names.set_name}-{n}"))
+                for n in members
+            },
+            "credentials": operator_credentials(self.sentinel_names, self._tls_secret),
+            "monitor_as": system_credentials(self.sentinel_names.set_name, SENTINEL),
+            "own": settings.reference is None,
+        }
+
+    def _address(self, ordinal: int, namespace: str) -> str:
+        host = sentinel_host(self.sentinel_names.name, namespace, ordinal, self.args.networking.cluster_domain)
+        return f"{host}:{SENTINEL_PORT}"
+
+    def _sentinel_storage(self) -> Mapping[str, Any] | bool | None:
+        return None if self.args.sentinel.reference else storage_of(self._sentinel_persistence()) or False
+
+    def _sentinel_start(self) -> Mapping[str, Any] | None:
+        image = self.args.sentinel.image
+        if image is None or is_official_release(image):
+            return None
+        args = self.sentinel_args()
+        template = pod_template(sentinel_pods(self.instance, args, owned=True))
+        return {"image": image, "placement": dry_run_placement(args.scheduling, template)}
+
+    def _sentinel_persistence(self) -> Persistence | None:
+        """Return `sentinel.persistence` if it is set, and otherwise the servers' persistence with a small size."""
+        own, data = self.args.sentinel, self.args.persistence
+        if "persistence" in own.model_fields_set or data is None:
+            return own.persistence
+        return data.model_copy(update={"size": STATE_SIZE})
+
+    def _pod_labels(self) -> list[Labels]:
+        added = self.sentinel_args().pod_labels or {}
+        return [*super()._pod_labels(), {**sentinel_labels(self.sentinel_names.name), **added}]
+
+    def _pod_templates(self) -> list[tuple[str, str, Mapping[str, Any]]]:
+        if self.args.sentinel.reference is not None:
+            return super()._pod_templates()
+        pods = sentinel_pods(self.instance, self.sentinel_args(), owned=True)
+        return [*super()._pod_templates(), sentinel_pod_template(pods)]
+
+    def _environment(self) -> Mapping[str, str]:
+        hosts = (self._address(ordinal, "$(POD_NAMESPACE)") for ordinal in range(MIN_SENTINELS))
+        return {
+            **super()._environment(),
+            "VALKEY_SENTINELS": ",".join(hosts),
+            "VALKEY_SENTINEL_NAME": monitored_name(self.instance, "$(POD_NAMESPACE)"),
+        }
+
+    def _volumes(self) -> Sequence[VolumeArgsDict]:
+        return [
+            *super()._volumes(),
+            {
+                "name": _SENTINEL_VOLUME,
+                "secret": {
+                    "secret_name": self.sentinel_names.system_secret,
+                    "default_mode": 0o440,
+                },
+            },
+        ]
+
+    def _agent_mounts(self) -> Sequence[VolumeMountArgsDict]:
+        return [*super()._agent_mounts(), {"name": _SENTINEL_VOLUME, "mount_path": SECRETS_DIR, "read_only": True}]
+
+    def _certificate_names(self) -> CertificateNames:
+        names, own = super()._certificate_names(), self.args.sentinel
+        if own.reference:
+            return names  # Referenced Sentinels have their own certificate, which their owner checks.
+        return names.extended_with(sentinel_certificate_names(self.sentinel_names, own.replicas))
+
+
+def _refuse_invalid_quorum(name: str, settings: Sentinel) -> None:
+    for violation in quorum_problems(settings):
+        raise pulumi.RunError(f"instance {name}: sentinel.quorum = {violation.value}: {violation.reason}")
+
+
+def _from_namespace(namespace: pulumi.Input[str], function: Callable[[str], str]) -> pulumi.Input[str]:
+    """Apply `function` to the namespace. A plain string gives a plain result, so that a preview can show it."""
+    return function(namespace) if isinstance(namespace, str) else pulumi.Output.from_input(namespace).apply(function)

@@ -1,0 +1,285 @@
+"""What follows from an instance's spec: its Pods, and the inputs of its dynamic resources. Creates no resource."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from hashlib import sha256
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+
+import pulumi
+
+from valkeyctl.agent.config.files import USERS
+from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.dataplane.model import CLIENT_PORT, Member
+from valkeyctl.kube.labels import (
+    CLUSTER_DOMAIN_VARIABLE,
+    PASSWORD_KEY,
+    WorkloadKind,
+    external_service_name,
+    system_credentials,
+)
+from valkeyctl.kube.records.serialization import encode
+from valkeyctl.providers.bundle.archive import bundle_digest
+from valkeyctl.providers.preflight import PreflightArgs, ServerInputs, TopologyInputs
+
+from .args.cluster import ClusterArgs
+from .args.instance import config_warnings, name_problems
+from .args.modules import bundle_warning
+from .args.replication import FailoverArgs, ReplicaArgs
+from .args.users import user_specs
+from .args.validation import SecretKey, render_path
+from .config.render import (
+    config_data,
+    configuration_warnings,
+    grace_period_s,
+    persists_data,
+    settings_input,
+    start_hash,
+    start_input,
+    start_script,
+    volume_warning,
+)
+from .config.versions import is_9_or_newer, version_label
+from .inputs import Inputs
+from .manifests.jobs.bootstrap import bootstrap_input
+from .manifests.metadata import Identity, selector, template_labels
+from .manifests.network import tls
+from .manifests.network.external_access import access_input
+from .manifests.pod.exporter import with_exporter
+from .manifests.pod.scheduling import Labels, colocation_warnings, dry_run_placement, selector_warnings
+from .manifests.pod.template import PodAgent, ServerPod, pod_template
+from .manifests.rbac import Rule
+from .manifests.workloads import statefulset
+from .names import Names, instance_name_problem
+
+if TYPE_CHECKING:
+    from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
+
+Args = ClusterArgs | ReplicaArgs | FailoverArgs
+ArgsT_co = TypeVar("ArgsT_co", bound=Args, covariant=True)
+
+
+def owner_of(name: str) -> str:
+    """Return the owner annotation of the objects of component `name`: `<organization>/<project>/<stack>/<name>`."""
+    return f"{pulumi.get_organization()}/{pulumi.get_project()}/{pulumi.get_stack()}/{name}"
+
+
+def revision_of(template: Any) -> str:
+    """Return a hash of a Pod template, as 16 hexadecimal digits."""
+    return sha256(json.dumps(template, sort_keys=True).encode()).hexdigest()[:16]
+
+
+def _refuse_invalid_names(name: str, args: Args) -> None:
+    for violation in name_problems(name, args):
+        raise pulumi.RunError(f"instance {name}: {render_path('', violation.path)}: {violation.reason}")
+
+
+class Servers(Generic[ArgsT_co]):
+    """The servers of one instance. Each topology has a subclass, next to its component.
+
+    A method that reads an argument which may be an Output must run inside `derive`. See `Inputs`.
+    """
+
+    architecture: ClassVar[str]
+
+    def __init__(self, name: str, inputs: Inputs[ArgsT_co], *, shards: int = 1) -> None:
+        """Validate the names. Raises pulumi.RunError if `name` or the name of the password Secret is invalid."""
+        if problem := instance_name_problem(name):
+            raise pulumi.RunError(f"invalid Valkey instance name {name!r}: {problem}")
+        self.args = args = inputs.spec
+        inputs.check(lambda: _refuse_invalid_names(name, args))
+        self.inputs = inputs
+        self.derive = inputs.derive
+        self.instance = name
+        self.shards = shards
+        self.names = Names(name)
+        self.identity = Identity(name, args.namespace, owner_of(name), None, architecture=self.architecture)
+        self.workload_kind = WorkloadKind(args.workload_type)
+        self.all_members = [member for shard in range(shards) for member in self.members(shard)]
+        #: The parts of the spec that run Jobs.
+        self.jobs = [settings for settings in (args.backup, args.bootstrap_job) if settings is not None]
+        self.password = args.auth.password_secret or SecretKey(name=self.names.secret, key=PASSWORD_KEY)
+        self.credentials = self.derive(lambda: tls.credentials_with_tls(system_credentials(name), self._tls_secret))
+        self.agent_digest = bundle_digest()
+        self.files = inputs.cached(lambda: {**config_data(args), USERS: json.dumps(encode(self.users), indent=1)})
+        #: The Pod template of the first shard. Those of the others differ only in the shard label.
+        self._template = inputs.cached(lambda: pod_template(self._pod(0)))
+        #: The hash of the Pod template. A new value makes `pulumi up` run a rolling update of outdated Pods.
+        self.revision = inputs.cached(lambda: revision_of(self._template()))
+
+    def members(self, shard: int) -> list[Member]:
+        """Return the members of a shard."""
+        return [Member(shard, ordinal) for ordinal in range(self.args.replicas + 1)]
+
+    @property
+    def users(self) -> tuple[UserSpec, ...]:
+        """The ACL users in the spec."""
+        return user_specs(self.instance, self.args.users)
+
+    @property
+    def _tls_secret(self) -> str | None:
+        return self.args.tls.secret_of(self.instance) if self.args.tls else None
+
+    def warnings(self) -> Iterator[str]:
+        """Yield the warnings about the spec. An empty string stands for none."""
+        args = self.args
+        yield from config_warnings(args)
+        yield bundle_warning(args.server_image, args.modules)
+        yield from configuration_warnings(args).values()
+        yield from selector_warnings(args.scheduling, self._pod_labels(), selector(self.instance))
+        yield from colocation_warnings(args.scheduling) if args.replicas else ()
+        yield volume_warning(args)
+
+    def budgets(self) -> dict[str, dict[str, str]]:
+        """Return the name and the selector of each PodDisruptionBudget."""
+        mode = self.args.budget_mode
+        if mode == "Shard" and self.args.cluster_mode:
+            return {self.names.workload(shard): selector(self.instance, shard) for shard in range(self.shards)}
+        return {} if mode == "Disabled" else {self.names.service: selector(self.instance)}
+
+    def rbac_rules(self) -> Sequence[Rule]:
+        """Return the RBAC rules of the agent."""
+        raise NotImplementedError
+
+    def topology_inputs(self) -> TopologyInputs:
+        """Return the inputs of `Preflight` that depend on the topology."""
+        raise NotImplementedError
+
+    def preflight_args(self) -> PreflightArgs:
+        """Return the inputs of `Preflight` that describe the Pods and their volumes."""
+        args, derive = self.args, self.derive
+        return PreflightArgs(
+            owner=self.identity.owner,
+            namespace=args.namespace,
+            instance=self.instance,
+            pod_templates=derive(self._pod_templates),
+            storage=derive(lambda: statefulset.storage_of(args.persistence)),
+            start=derive(lambda: start_input(args)),
+            dry_run_placement=derive(
+                lambda: dry_run_placement(args.scheduling, self._template()) if start_input(args) else None
+            ),
+            version=derive(lambda: version_label(args.server_image)),
+            tls=derive(self.tls_input),
+            cluster_domain=derive(lambda: args.networking.cluster_domain),
+        )
+
+    def server_inputs(self) -> ServerInputs:
+        """Return the inputs with which `Preflight` checks and prepares the running servers."""
+        args, derive = self.args, self.derive
+        return ServerInputs(
+            persistent=derive(lambda: persists_data(args)),
+            settings=derive(lambda: settings_input(args)["live"]),
+            users=derive(lambda: encode(self.users)),
+            replicas=args.replicas,
+            workload_revision=derive(self.revision),
+            allow_data_loss=derive(lambda: args.allow_data_loss),
+            credentials=self.credentials,
+            client_secret=derive(lambda: {"secretName": self.password.name, "key": self.password.key}),
+            paused=args.paused,
+            access=derive(lambda: access_input(args.networking.access, args.exposed_services)),
+        )
+
+    def desired_state(self) -> dict[str, Any]:
+        """Return the inputs of `SlotAssignment` or `PrimaryAssignment` (see `AssignmentInputs`)."""
+        args, derive = self.args, self.derive
+        return {
+            "owner": self.identity.owner,
+            "namespace": args.namespace,
+            "instance": self.instance,
+            "replicas": args.replicas,
+            "port": CLIENT_PORT,
+            "cluster_domain": derive(lambda: args.networking.cluster_domain),
+            "credentials": self.credentials,
+            "timeout_s": derive(lambda: args.timeout_s),
+            "allow_data_loss": derive(lambda: args.allow_data_loss),
+            "persistent": derive(lambda: persists_data(args)),
+            "heal": derive(lambda: args.agent.heal),
+            "settings": derive(lambda: settings_input(args)),
+            "modules": derive(lambda: [module.path for module in args.modules or ()] or None),
+            "warnings": derive(lambda: configuration_warnings(args) or None),
+            "users": derive(lambda: encode(self.users)),
+            "workload_revision": derive(self.revision),
+            "version": derive(lambda: version_label(args.server_image)),
+            "paused": args.paused,
+            "access": derive(lambda: access_input(args.networking.access, args.exposed_services)),
+            "bootstrap": derive(lambda: encode(bootstrap_input(self.instance, args))),
+        }
+
+    def tls_input(self) -> dict[str, Any] | None:
+        """Return the `tls` input of `Preflight` and `IssuedCertificate`."""
+        return tls.preflight_input(self.args.networking, self.instance, self._certificate_names())
+
+    def _certificate_names(self) -> tls.CertificateNames:
+        """Return the DNS names that the TLS certificate must cover (Pods) and should cover (Services)."""
+        names = self.names
+        shards, ordinals = range(self.shards), range(self.args.replicas + 1)
+        pods = [f"{names.workload(shard)}-{ordinal}.{names.headless}" for shard in shards for ordinal in ordinals]
+        domain = self.args.networking.access.domain
+        exposed = (external_service_name(self.instance, suffix) for suffix in self.args.exposed_services)
+        external = [f"{name}.{domain}" for name in exposed] if domain else []
+        return tls.CertificateNames(pods, [names.service], external)
+
+    def current_pod(self, shard: int) -> ServerPod:
+        """Return the inputs of a shard's Pod template, with the revision that identifies up-to-date Pods."""
+        return replace(self._pod(shard), revision=self.revision())
+
+    def _pod(self, shard: int) -> ServerPod:
+        """Return the inputs of a shard's Pod template."""
+        args = self.args
+        pod = ServerPod(
+            names=self.names,
+            identity=replace(self.identity, version=version_label(args.server_image)),
+            shard=shard,
+            image=args.server_image,
+            resources=args.resources,
+            password=self.password,
+            agent=PodAgent(
+                self.names,
+                args.agent,
+                self.password,
+                self.agent_digest,
+                self._environment(),
+                self._agent_mounts(),
+                announces_node_ports=args.cluster_mode and is_9_or_newer(args.server_image),
+                memory_limit=args.resources.limits.memory,
+            ),
+            config_hash=start_hash(self.files()),
+            persistent=args.persistence is not None,
+            grace_s=grace_period_s(args),
+            settings=args,
+            restart=args.restart,
+            volumes=self._volumes(),
+            mounts=self._mounts(),
+            cluster=args.cluster_mode,
+            environment=self._environment(),
+            script=start_script(args),
+        )
+        return with_exporter(pod, args.exporter, tls=args.tls is not None) if args.exporter.enabled else pod
+
+    def _pod_labels(self) -> list[Labels]:
+        """Return the labels of each of the instance's Pod templates."""
+        labels = template_labels(self._template())
+        return [labels | selector(self.instance, shard) for shard in range(self.shards)]
+
+    def _pod_templates(self) -> list[tuple[str, str, Mapping[str, Any]]]:
+        """Return the `pod_templates` input of `Preflight`."""
+        return [(self.names.workload(0), "", self._template())]
+
+    def _environment(self) -> Mapping[str, str]:
+        """Return the additional environment variables of the server and agent containers."""
+        domain = self.args.networking.cluster_domain
+        return (tls.ENVIRONMENT if self.args.tls else {}) | ({CLUSTER_DOMAIN_VARIABLE: domain} if domain else {})
+
+    def _volumes(self) -> Sequence[VolumeArgsDict]:
+        """Return the additional volumes of the Pods."""
+        return [tls.volume(self._tls_secret)] if self._tls_secret else []
+
+    def _mounts(self) -> Sequence[VolumeMountArgsDict]:
+        """Return the additional volume mounts of the server container."""
+        return [tls.MOUNT] if self.args.tls else []
+
+    def _agent_mounts(self) -> Sequence[VolumeMountArgsDict]:
+        """Return the additional volume mounts of the agent container."""
+        return self._mounts()
