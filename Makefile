@@ -49,9 +49,7 @@ golden: venv  ## regenerate the golden manifests in tests/golden
 	@$(PY) -m tests.golden
 
 docs: venv  ## regenerate the reference documentation
-	@$(PY) docs/reference/generate.py
-	@$(PY) docs/reference/schema.py
-	@$(PY) docs/reference/policies.py
+	@$(PY) -m tools.reference
 
 constraints: venv  ## resolve the dependencies into constraints.txt and requirements.txt
 	.venv/bin/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-annotate \

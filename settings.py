@@ -38,6 +38,7 @@ from components.args.validation import (
     unknown_key,
 )
 from components.args.validation import Path as KeyPath
+from components.config.versions import DEFAULT_VERSION
 from components.names import collisions, instance_name_problem, namespace_problem
 from valkeyctl.kube.api.kubeconfig import is_contents
 from valkeyctl.providers import Connection
@@ -69,17 +70,20 @@ class Kubernetes(Model):
         default=None,
         description="Kubeconfig context. Set it so that switching contexts cannot redirect `pulumi up` to another "
         "cluster. Defaults to the current context.",
+        examples=["prod-cluster"],
     )
     namespace: Annotated[str, AfterValidator(_namespace)] = Field(
         default="valkey",
         description="Namespace of all instances in the stack. If it does not exist, it is created with the "
         "`restricted` Pod Security Standard, and `pulumi destroy` removes it unless it contains objects that must be "
         "kept.",
+        examples=["valkey"],
     )
     kubeconfig: Annotated[str, AfterValidator(_non_empty)] | None = Field(
         default=None,
         description="Path to a kubeconfig, or its contents as a secret (`pulumi config set --secret --path`). "
         "Defaults to `$KUBECONFIG`, then `~/.kube/config`, then the ServiceAccount of the Pod in which Pulumi runs.",
+        examples=["~/.kube/config"],
     )
     transport: Literal["portForward", "direct"] = Field(
         default="portForward",
@@ -111,17 +115,24 @@ def _validate_defaults(defaults: dict[str, Any]) -> dict[str, Any]:
 class StackConfig(Model):
     """All keys in the `valkey` namespace of the stack config."""
 
-    kubernetes: Kubernetes = Field(default=Kubernetes(), description="Kubernetes cluster and namespace to deploy to.")
+    kubernetes: Kubernetes = Field(
+        default=Kubernetes(),
+        description="Kubernetes cluster and namespace to deploy to.",
+        examples=[{"context": "prod-cluster", "namespace": "valkey"}],
+    )
     defaults: Annotated[dict[str, Any], AfterValidator(_validate_defaults)] = Field(
         default={},
         description="Default values for all instances: any instance key except `slots`, `primaries`, `primary` and "
         "`switchover`. A key is ignored for instances whose topology does not support it, provided that another "
         "instance uses it. Maps are merged key by key, and `null` in an instance removes a default.",
+        examples=[{"version": DEFAULT_VERSION, "replicas": 2}],
     )
     instances: Annotated[
         dict[Annotated[str, AfterValidator(_instance_name)], Instance],
         AfterValidator(_validate_instances),
-    ] = Field(description="Map from instance name to instance spec.")
+    ] = Field(
+        description="Map from instance name to instance spec.", examples=[{"sessions": {"shards": 3, "replicas": 1}}]
+    )
 
 
 @dataclass(frozen=True)

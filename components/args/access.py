@@ -61,6 +61,7 @@ class Hostnames(Model):
         description="DNS domain for outside clients, in which `<service>.<domain>` must resolve to the address of each "
         "exposed Service. The Services get the ExternalDNS annotation for that name. If omitted, members announce the "
         "DNS names of their Pods.",
+        examples=["valkey.example.com"],
     )
 
 
@@ -76,24 +77,30 @@ class Access(Model):
         default={},
         description="Annotations of the exposed Services, or with `ClusterIP` of the Services that clients use. "
         f"`{SERVICE_PLACEHOLDER}` in a value is replaced with the name of the Service.",
+        examples=[{"networking.gke.io/load-balancer-type": "Internal"}],
     )
     ports: Mapping[str, Annotated[int, AfterValidator(_port)]] = Field(
         default={},
         description="Fixed node ports, by the Service's name without the instance prefix: `rw`, `ro`, `s0-1` or "
         "`sentinel-2`. Kubernetes chooses the others. A load balancer always listens on 6379, or 26379 for a Sentinel.",
+        examples=[{"s0-0": 30079}],
     )
     hostnames: Annotated[Hostnames, BeforeValidator(_hostnames)] = Field(
         default=Hostnames(enabled=False),
         description="With `true`, cluster nodes announce the DNS names of their Pods instead of IP addresses, so that "
         "an idle client survives a rollout. TLS implies that. `{domain: …}` sets the names for outside clients.",
+        examples=[True],
     )
     ip_families: Sequence[Literal["IPv4", "IPv6"]] = Field(
         default=(),
         description="IP families of the exposed Services. Defaults to the Kubernetes cluster's primary family. Only a "
         "`cluster` can use another one, or both. Kubernetes does not allow changing the first one.",
+        examples=[["IPv4"]],
     )
     source_ranges: Sequence[Annotated[str, AfterValidator(_cidr)]] = Field(
-        default=(), description="CIDR blocks from which the load balancers accept clients. Defaults to any address."
+        default=(),
+        description="CIDR blocks from which the load balancers accept clients. Defaults to any address.",
+        examples=[["10.0.0.0/8"]],
     )
     sentinels: Plain[bool] = Field(
         default=False,

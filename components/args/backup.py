@@ -151,35 +151,46 @@ _Word = Annotated[str, AfterValidator(_word)]
 class S3Credentials(Model):
     """A reference to an access key in a Kubernetes Secret."""
 
-    name: ObjectName = Field(description="Name of a Secret in the instance's namespace.")
+    name: ObjectName = Field(
+        description="Name of a Secret in the instance's namespace.", examples=["backup-credentials"]
+    )
     access_key_id_key: SecretKeyName = Field(
-        default="AWS_ACCESS_KEY_ID", description="Key of the access key ID in the Secret."
+        default="AWS_ACCESS_KEY_ID", description="Key of the access key ID in the Secret.", examples=["accessKey"]
     )
     secret_access_key_key: SecretKeyName = Field(
-        default="AWS_SECRET_ACCESS_KEY", description="Key of the secret access key in the Secret."
+        default="AWS_SECRET_ACCESS_KEY",
+        description="Key of the secret access key in the Secret.",
+        examples=["secretKey"],
     )
 
 
 class CaSecret(Model):
     """A reference to a PEM bundle of CA certificates in a Kubernetes Secret."""
 
-    name: ObjectName = Field(description="Name of a Secret in the instance's namespace.")
-    key: SecretKeyName = Field(default="ca.crt", description="Key of the bundle in the Secret.")
+    name: ObjectName = Field(description="Name of a Secret in the instance's namespace.", examples=["s3-ca"])
+    key: SecretKeyName = Field(default="ca.crt", description="Key of the bundle in the Secret.", examples=["ca.crt"])
 
 
 class S3(Model):
     """A path in an S3-compatible bucket."""
 
-    bucket: Annotated[str, AfterValidator(_bucket)] = Field(description="Name of the bucket, which must exist.")
-    path: StoragePath | None = Field(default=None, description=f"Prefix in the bucket. {_DEFAULT_PATH}")
-    endpoint: Annotated[str, AfterValidator(_endpoint)] | None = Field(
-        default=None, description="URL of the S3 API. Omit it for Amazon S3."
+    bucket: Annotated[str, AfterValidator(_bucket)] = Field(
+        description="Name of the bucket, which must exist.", examples=["backups"]
     )
-    region: _Word | None = Field(default=None, description="Region of the bucket, if the server needs one.")
+    path: StoragePath | None = Field(
+        default=None, description=f"Prefix in the bucket. {_DEFAULT_PATH}", examples=["prod/sessions"]
+    )
+    endpoint: Annotated[str, AfterValidator(_endpoint)] | None = Field(
+        default=None, description="URL of the S3 API. Omit it for Amazon S3.", examples=["https://s3.example.com"]
+    )
+    region: _Word | None = Field(
+        default=None, description="Region of the bucket, if the server needs one.", examples=["eu-west-1"]
+    )
     provider: _Word | None = Field(
         default=None,
         description="[rclone's name](https://rclone.org/s3/#s3-provider) for the kind of server, such as `Minio`, "
         "`Ceph`, `Cloudflare` or `GCS`. Defaults to `Other` with an `endpoint`, and otherwise to `AWS`.",
+        examples=["Minio"],
     )
     credentials_secret: S3Credentials | None = Field(
         default=None,
@@ -208,9 +219,12 @@ class Pvc(Model):
     """A directory on a PersistentVolumeClaim."""
 
     claim_name: ObjectName = Field(
-        description="Name of an existing PVC in the instance's namespace. The instance never deletes it."
+        description="Name of an existing PVC in the instance's namespace. The instance never deletes it.",
+        examples=["backups"],
     )
-    path: StoragePath | None = Field(default=None, description=f"Directory on the volume. {_DEFAULT_PATH}")
+    path: StoragePath | None = Field(
+        default=None, description=f"Directory on the volume. {_DEFAULT_PATH}", examples=["prod/sessions"]
+    )
 
 
 class Destination(Model):
@@ -219,7 +233,11 @@ class Destination(Model):
     #: Whether `s3` and `pvc` may both be omitted.
     is_optional: ClassVar[bool] = False
 
-    s3: S3 | None = Field(default=None, description="An S3-compatible bucket. Mutually exclusive with `pvc`.")
+    s3: S3 | None = Field(
+        default=None,
+        description="An S3-compatible bucket. Mutually exclusive with `pvc`.",
+        examples=[{"bucket": "backups", "credentialsSecret": {"name": "backup-credentials"}}],
+    )
     pvc: Pvc | None = Field(default=None, description="A PersistentVolumeClaim. Mutually exclusive with `s3`.")
 
     @model_validator(mode="after")
@@ -256,7 +274,9 @@ class JobResources(Resources):
     container: ClassVar[str] = "a Job"
     min_memory: ClassVar[str] = "192Mi"
 
-    limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
+    limits: Amounts = Field(
+        default=Amounts(), description="Resource limits of the container.", examples=[{"memory": "256Mi"}]
+    )
 
 
 class JobSettings(Model):
@@ -266,16 +286,19 @@ class JobSettings(Model):
         default=JobResources(requests=Amounts(cpu="100m", memory="192Mi"), limits=Amounts(memory="384Mi")),
         description="CPU and memory of the Job, which does not need more memory for a larger dataset. A value "
         "replaces the whole default.",
+        examples=[{"requests": {"cpu": "500m", "memory": "256Mi"}, "limits": {"memory": "256Mi"}}],
     )
     rclone_image: Annotated[str, AfterValidator(_rclone_image)] = Field(
         default=RCLONE_IMAGE,
         description="Image with `cp` and a static `/usr/local/bin/rclone`, with a tag or digest. It is used only for "
         "a bucket.",
+        examples=[f"registry.example.com/{RCLONE_IMAGE}"],
     )
     service_account_annotations: Annotated[Mapping[str, str], PlainValidator(_annotations)] | None = Field(
         default=None,
         description="Annotations of the Jobs' ServiceAccount `<instance>-backup`, such as the role of a workload "
         "identity.",
+        examples=[{"eks.amazonaws.com/role-arn": "arn:aws:iam::123456789012:role/backup"}],
     )
 
     @property
@@ -288,29 +311,35 @@ class Retention(Model):
     """The limits beyond which backups are deleted."""
 
     count: Annotated[int, between(1, MAX_BACKUPS, f"must be 1 to {MAX_BACKUPS}")] | None = Field(
-        default=None, description="Number of backups to keep, including those taken on demand."
+        default=None, description="Number of backups to keep, including those taken on demand.", examples=[14]
     )
     max_age_days: Annotated[int, between(1, MAX_AGE_DAYS, f"must be 1 to {MAX_AGE_DAYS} days")] | None = Field(
-        default=None, description="Days for which a backup is kept."
+        default=None, description="Days for which a backup is kept.", examples=[30]
     )
 
 
 class Backup(JobSettings):
     """Backups of an instance: an RDB file of each shard, and a manifest."""
 
-    destination: Destination = Field(description="Where the backups are stored.")
+    destination: Destination = Field(
+        description="Where the backups are stored.", examples=[{"s3": {"bucket": "backups"}}]
+    )
     schedule: Annotated[str, AfterValidator(_schedule)] | None = Field(
         default=None,
         description='Cron schedule, such as `"0 3 * * *"`. If omitted, backups are taken only on demand.',
+        examples=["0 3 * * *"],
     )
-    time_zone: Annotated[str, AfterValidator(_time_zone)] = Field(default=_UTC, description="Time zone of `schedule`.")
+    time_zone: Annotated[str, AfterValidator(_time_zone)] = Field(
+        default=_UTC, description="Time zone of `schedule`.", examples=["Europe/Berlin"]
+    )
     retention: Retention = Field(
         default=Retention(count=7),
         description="Limits that are applied after each successful backup. A value replaces the whole default, so "
         "`{}` keeps all backups.",
+        examples=[{"count": 14, "maxAgeDays": 30}],
     )
     timeout_s: Annotated[int, between(*TIMEOUT_RANGE_S, "must be 60 to 86400 seconds")] = Field(
-        default=3600, description="Time limit in seconds for one backup, including its retries."
+        default=3600, description="Time limit in seconds for one backup, including its retries.", examples=[7200]
     )
     before_upgrade: Plain[bool] = Field(
         default=True,

@@ -63,7 +63,9 @@ class BootstrapBackup(Destination):
     is_optional: ClassVar[bool] = True
 
     name: Annotated[str, AfterValidator(_backup_name)] = Field(
-        default=LATEST, description=f"Name of the backup, as `valkeyctl backup list` shows it, or `{LATEST}`."
+        default=LATEST,
+        description=f"Name of the backup, as `valkeyctl backup list` shows it, or `{LATEST}`.",
+        examples=["20261130-030000-4f9c"],
     )
 
 
@@ -72,11 +74,13 @@ class BootstrapRdb(Destination):
 
     file: Annotated[str, AfterValidator(_file)] = Field(
         description="Name of the uncompressed RDB file, relative to `path`. Here, `path` defaults to the root of the "
-        "bucket or volume."
+        "bucket or volume.",
+        examples=["exports/dump.rdb"],
     )
     sha256: Annotated[str, AfterValidator(_sha256)] | None = Field(
         default=None,
         description="Expected SHA-256 checksum of the file. It is checked before the first key is written.",
+        examples=["0" * 64],
     )
 
 
@@ -84,30 +88,41 @@ class SourceTls(Model):
     """TLS settings for the connections to a source."""
 
     ca_secret: CaSecret | None = Field(
-        default=None, description="Secret with the CA bundle that verifies the source. Defaults to the public CAs."
+        default=None,
+        description="Secret with the CA bundle that verifies the source. Defaults to the public CAs.",
+        examples=[{"name": "legacy-ca"}],
     )
     certificate_secret: ObjectName | None = Field(
         default=None,
         description=f"Name of a Secret with `{CERT_FILE}` and `{KEY_FILE}`, if the source requires a client "
         "certificate.",
+        examples=["legacy-client"],
     )
     server_name: Host | None = Field(
-        default=None, description="Name that the source's certificate must cover. Defaults to `host`."
+        default=None,
+        description="Name that the source's certificate must cover. Defaults to `host`.",
+        examples=["redis.example.com"],
     )
 
 
 class Source(Model):
     """A running Redis or Valkey server or cluster. It is never modified."""
 
-    host: Host = Field(description="DNS name or IP address of the primary, or of any node of a cluster.")
+    host: Host = Field(
+        description="DNS name or IP address of the primary, or of any node of a cluster.", examples=["redis.legacy.svc"]
+    )
     port: Annotated[int, between(1, 65535, "must be a port, 1 to 65535")] = Field(
-        default=CLIENT_PORT, description="Client port of the source."
+        default=CLIENT_PORT, description="Client port of the source.", examples=[6380]
     )
     username: Annotated[str, AfterValidator(_username)] | None = Field(
-        default=None, description="ACL user on the source. Defaults to `default`. Requires `passwordSecret`."
+        default=None,
+        description="ACL user on the source. Defaults to `default`. Requires `passwordSecret`.",
+        examples=["migration"],
     )
     password_secret: SecretKey | None = Field(
-        default=None, description="Secret with the password, in the namespace of the new instance."
+        default=None,
+        description="Secret with the password, in the namespace of the new instance.",
+        examples=[{"name": "legacy-redis", "key": "redis-password"}],
     )
     tls: SourceTls | None = Field(default=None, description="Connects with TLS. Write `{}` for the defaults.")
     follow: Plain[bool] = Field(
@@ -127,16 +142,25 @@ class Bootstrap(JobSettings):
     """The origin of a new instance's data, and the settings of the Job that copies it."""
 
     backup: BootstrapBackup | None = Field(
-        default=None, description="Restores a backup of any topology and number of shards."
+        default=None,
+        description="Restores a backup of any topology and number of shards.",
+        examples=[{"name": "latest", "s3": {"bucket": "backups", "path": "prod/sessions"}}],
     )
-    rdb: BootstrapRdb | None = Field(default=None, description="Restores one RDB file from Redis or Valkey.")
+    rdb: BootstrapRdb | None = Field(
+        default=None,
+        description="Restores one RDB file from Redis or Valkey.",
+        examples=[{"file": "dump.rdb", "pvc": {"claimName": "imports"}}],
+    )
     source: Plain[Source | None] = Field(
-        default=None, description="Copies a running Redis or Valkey, standalone or cluster."
+        default=None,
+        description="Copies a running Redis or Valkey, standalone or cluster.",
+        examples=[{"host": "redis.legacy.svc", "passwordSecret": {"name": "legacy-redis"}}],
     )
     scratch_resources: Resources | None = Field(
         default=None,
         description="CPU and memory of the temporary server that loads the RDB files, one at a time. Defaults to the "
         "instance's `resources`. Set it if a file is too large for one server, as when restoring into more shards.",
+        examples=[{"requests": {"memory": "8Gi"}, "limits": {"memory": "8Gi"}}],
     )
 
     @model_validator(mode="after")

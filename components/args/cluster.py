@@ -86,6 +86,7 @@ class Takeover(Model):
     after_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
         description="Seconds for which the missing members must be unreachable before a takeover, 10 to 86400. "
         "Members that came back empty count as permanently lost and cause no delay.",
+        examples=[60],
     )
 
 
@@ -97,6 +98,7 @@ class Rollout(Model):
         description=f"Maximum number of shards to update at a time, from 1 to {MAX_SHARDS}. Defaults to a quarter of "
         "`shards`, rounded down, and at least 1. Within a shard, Pods are replaced one by one: first the replicas, "
         "each in sync before the next, and then the primary after a switchover.",
+        examples=[2],
     )
 
 
@@ -106,6 +108,7 @@ class Migration(Model):
     max_parallel: Annotated[int, between(1, MAX_SHARDS, f"must be 1 to {MAX_SHARDS}")] = Field(
         default=_MIGRATION_DEFAULTS.max_parallel,
         description="Maximum number of source shards that migrate slots at a time.",
+        examples=[4],
     )
     method: Literal["auto", "atomic", "keys"] = Field(
         default=_MIGRATION_DEFAULTS.method,
@@ -116,6 +119,7 @@ class Migration(Model):
         default=_MIGRATION_DEFAULTS.pipeline,
         description="Maximum number of keys per batch with the `keys` method, 1 to 10000. Batches of large keys are "
         "smaller.",
+        examples=[200],
     )
 
 
@@ -125,18 +129,21 @@ class ClusterSettings(InstanceSettings):
     cluster_mode: ClassVar[bool] = True
 
     shards: Plain[Annotated[int, between(1, MAX_SHARDS, f"a cluster has 3 to {MAX_SHARDS} shards")]] = Field(
-        default=3, description=f"Number of shards, 3 to {MAX_SHARDS}. A failover requires a majority of the primaries."
+        default=3,
+        description=f"Number of shards, 3 to {MAX_SHARDS}. A failover requires a majority of the primaries.",
+        examples=[6],
     )
     allow_few_shards: bool = Field(
         default=False, description="Allows 1 or 2 shards, for development. Such a cluster cannot elect a new primary."
     )
     replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"a shard has 0 to {MAX_REPLICAS} replicas")]] = Field(
-        default=1, description=f"Number of replicas per primary, 0 to {MAX_REPLICAS}."
+        default=1, description=f"Number of replicas per primary, 0 to {MAX_REPLICAS}.", examples=[2]
     )
     slots: Annotated[Mapping[int, str], PlainValidator(_slots)] | None = Field(
         default=None,
         description='Explicit map from shard to slots, such as `{"0": 0-5460, "1": 5461-10922, "2": 10923-16383}`. '
         "Every slot from 0 to 16383 must appear once. If omitted, slots are balanced evenly with the fewest moves.",
+        examples=[{"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}],
     )
     migration: Migration = Field(
         default=Migration(), description="Settings for the slot migration that follows a change of `shards` or `slots`."
@@ -146,6 +153,7 @@ class ClusterSettings(InstanceSettings):
         default={},
         description='Map from shard to the ordinal of its primary, such as `{"0": 1}` for the Pod `<instance>-s0-1`. '
         "`pulumi up` switches over to that member after it is in sync. A failover can move the role between runs.",
+        examples=[{"0": 1}],
     )
     prefer_ordinal_zero: bool = Field(
         default=False,

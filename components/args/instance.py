@@ -140,7 +140,9 @@ class AgentResources(Resources):
     container: ClassVar[str] = "an agent"
     min_memory: ClassVar[str] = MIN_AGENT_MEMORY
 
-    limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
+    limits: Amounts = Field(
+        default=Amounts(), description="Resource limits of the container.", examples=[{"memory": "256Mi"}]
+    )
 
 
 class Agent(Model):
@@ -150,11 +152,13 @@ class Agent(Model):
         default=AGENT_IMAGE,
         description="Image with Python 3.11 or later as `python` on its PATH, with a tag or digest. The agent's code "
         "is mounted from a ConfigMap.",
+        examples=["python:3.13-slim"],
     )
     resources: AgentResources = Field(
         default=AgentResources(requests=Amounts(cpu="10m", memory="64Mi"), limits=Amounts(memory="256Mi")),
         description="CPU and memory of each agent. A value replaces the whole default. The default request covers an "
         "idle agent, and the default limit covers one that repairs a cluster of the largest size.",
+        examples=[{"requests": {"cpu": "10m", "memory": "64Mi"}, "limits": {"memory": "256Mi"}}],
     )
     heal: bool = Field(
         default=True,
@@ -178,7 +182,9 @@ class ExporterResources(Resources):
     container: ClassVar[str] = "an exporter"
     min_memory: ClassVar[str] = "16Mi"
 
-    limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
+    limits: Amounts = Field(
+        default=Amounts(), description="Resource limits of the container.", examples=[{"memory": "64Mi"}]
+    )
 
 
 class Exporter(Model):
@@ -188,19 +194,25 @@ class Exporter(Model):
         default=True, description="Whether each server Pod and Sentinel Pod runs the exporter."
     )
     image: Annotated[str, AfterValidator(_exporter_image)] = Field(
-        default=EXPORTER_IMAGE, description="Image of redis_exporter, with a tag or digest."
+        default=EXPORTER_IMAGE,
+        description="Image of redis_exporter, with a tag or digest.",
+        examples=[f"registry.example.com/{EXPORTER_IMAGE}"],
     )
     args: Annotated[Sequence[str], list_of("[-ping-on-connect]"), AfterValidator(_exporter_args)] = Field(
-        default=(), description="Command-line flags of the exporter. They override the built-in settings."
+        default=(),
+        description="Command-line flags of the exporter. They override the built-in settings.",
+        examples=[["-ping-on-connect"]],
     )
     resources: ExporterResources = Field(
         default=ExporterResources(requests=Amounts(cpu="10m", memory="24Mi"), limits=Amounts(memory="64Mi")),
         description="CPU and memory of each exporter. A value replaces the whole default.",
+        examples=[{"requests": {"cpu": "10m", "memory": "24Mi"}, "limits": {"memory": "64Mi"}}],
     )
     security_context: KubernetesObject = Field(
         default={},
         description="Security context of the container. It is merged into the default, which meets the `restricted` "
         "Pod Security Standard.",
+        examples=[{"runAsUser": 59000}],
     )
 
 
@@ -209,11 +221,13 @@ class Persistence(Model):
 
     size: VolumeSize = Field(
         description="Size of each Pod's volume. It can be increased in place, but not reduced. A PVC that was "
-        "expanded by hand or by an autoscaler keeps its larger size."
+        "expanded by hand or by an autoscaler keeps its larger size.",
+        examples=["10Gi"],
     )
     storage_class_name: ObjectName | None = Field(
         default=None,
         description="StorageClass of the volumes. Defaults to the cluster's default class. Immutable.",
+        examples=["fast"],
     )
     reclaim_policy: Plain[Literal["Retain", "Delete"]] = Field(
         default="Retain",
@@ -229,12 +243,14 @@ class Auth(Model):
         default=None,
         description="Existing Secret that contains the password. If omitted, a password is generated and stored in "
         "the Secret `<instance>-auth`.",
+        examples=[{"name": "sessions-password", "key": "password"}],
     )
     rotate: ShortString | None = Field(
         default=None,
         description="Any string. A new value makes `pulumi up` replace all generated passwords without a restart: "
         "those of the system users, that of `default` unless `passwordSecret` is set, and those of the instance's "
         "own Sentinels. The previous passwords stay valid for two more minutes.",
+        examples=["2026-11-30"],
     )
 
 
@@ -247,17 +263,21 @@ class InstanceSettings(PodSettings):
     can_follow: ClassVar[bool] = False
 
     image: Image | None = Field(
-        default=None, description="Server image, with a tag or digest. Mutually exclusive with `version`."
+        default=None,
+        description="Server image, with a tag or digest. Mutually exclusive with `version`.",
+        examples=["registry.example.com/valkey/valkey:9.1.2"],
     )
     version: Version | None = Field(
         default=None,
         description='Minor version (`"9.1"`) or release (`"9.1.2"`), in quotes. If both `image` and `version` are '
         f'omitted, defaults to `"{DEFAULT_VERSION}"` (`{image_of(DEFAULT_VERSION)}`).',
+        examples=[DEFAULT_VERSION],
     )
     config: Annotated[Mapping[str, ConfigValue], PlainValidator(_config)] = Field(
         default={},
         description="Map of `valkey.conf` settings. A value is a string, a number, a boolean (for `yes` and `no`), "
         "or a list of strings for a setting with several entries. See *Server settings*.",
+        examples=[{"maxmemory-policy": "allkeys-lru"}],
     )
     workload_type: Plain[Literal["StatefulSet", "Deployment"]] = Field(
         default="StatefulSet",
@@ -269,6 +289,7 @@ class InstanceSettings(PodSettings):
         default=None,
         description="Modules that every server loads at startup, in this order. Their settings, such as "
         "`search.reader-threads`, go under `config`. A change to either replaces the Pods.",
+        examples=[[{"path": "/usr/lib/valkey/libjson.so"}]],
     )
     persistence: Plain[Persistence | None] = Field(
         default=None,
@@ -278,38 +299,52 @@ class InstanceSettings(PodSettings):
         default=Resources(requests=Amounts(cpu="100m", memory="256Mi"), limits=Amounts(memory="256Mi")),
         description="CPU and memory of each server. A value replaces the whole default: with only `requests`, there "
         "is no limit.",
+        examples=[{"requests": {"cpu": "500m", "memory": "1Gi"}, "limits": {"memory": "1Gi"}}],
     )
-    auth: Auth = Field(default=Auth(), description="Client authentication.")
+    auth: Auth = Field(
+        default=Auth(),
+        description="Client authentication.",
+        examples=[{"passwordSecret": {"name": "sessions-password"}}],
+    )
     users: Users = Field(
         default=(),
         description="ACL users, in addition to `default`. Changes are applied without a restart.",
+        examples=[[{"name": "app", "commands": {"allow": ["@read"]}, "keys": {"readOnly": ["app:*"]}}]],
     )
     networking: Networking = Field(default=Networking(), description="Network settings of the servers and Sentinels.")
-    agent: Agent = Field(default=Agent(), description="Settings of the agent sidecar in each server Pod.")
+    agent: Agent = Field(
+        default=Agent(), description="Settings of the agent sidecar in each server Pod.", examples=[{"log": "json"}]
+    )
     exporter: Exporter = Field(
         default=Exporter(), description="Settings of the metrics exporter in the server Pods and Sentinel Pods."
     )
     monitoring: Monitoring = Field(
-        default=Monitoring(), description="Objects for the Prometheus Operator and Grafana. All are off by default."
+        default=Monitoring(),
+        description="Objects for the Prometheus Operator and Grafana. All are off by default.",
+        examples=[{"podMonitor": True, "prometheusRule": True}],
     )
     backup: Plain[Backup | None] = Field(
         default=None,
         description="Scheduled and on-demand backups to a bucket or a PVC. Adding or changing it replaces no Pod.",
+        examples=[{"schedule": "0 3 * * *", "destination": {"s3": {"bucket": "backups"}}}],
     )
     bootstrap: Plain[Bootstrap | None] = Field(
         default=None,
         description="Fills a new instance once, before it is reported Ready: from a backup, an RDB file or a running "
         "server. An instance that has data is refused. Afterward, keeping or removing the key changes nothing.",
+        examples=[{"backup": {"name": "latest", "s3": {"bucket": "backups", "path": "prod/sessions"}}}],
     )
     timeout_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
         default=600,
         description="Seconds for which `pulumi up` waits for the instance without progress. The timer restarts "
         "whenever a Pod is replaced or starts, data is loaded or synchronized, or a slot migrates, so the total time "
         "is not limited. The same holds for `bootstrap`.",
+        examples=[900],
     )
     restart: ShortString | None = Field(
         default=None,
         description="Arbitrary string, such as a date. Changing it replaces all Pods in a rolling update.",
+        examples=["2026-11-30"],
     )
     paused: Plain[bool] = Field(
         default=False,

@@ -39,10 +39,13 @@ class Module(Model):
     """A Valkey module, loaded with the `loadmodule` directive."""
 
     path: Annotated[str, AfterValidator(_path)] = Field(
-        description="Absolute path of the shared library, in the server image or on a volume of the server container."
+        description="Absolute path of the shared library, in the server image or on a volume of the server container.",
+        examples=["/usr/lib/valkey/libjson.so"],
     )
     args: Annotated[Sequence[Annotated[str, PlainValidator(_argument)]], list_of("[size, 10]")] | None = Field(
-        default=None, description="Arguments of the module. They are stored in a ConfigMap, so they must not be secret."
+        default=None,
+        description="Arguments of the module. They are stored in a ConfigMap, so they must not be secret.",
+        examples=[["--reader-threads", 4]],
     )
 
 

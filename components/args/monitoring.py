@@ -63,6 +63,7 @@ class SentinelMonitoring(Model):
     labels: Annotated[Mapping[str, str], PlainValidator(_labels)] = Field(
         default={},
         description="Additional labels of the monitoring objects, such as those that your Prometheus selects them by.",
+        examples=[{"release": "kube-prometheus-stack"}],
     )
 
 
@@ -81,12 +82,14 @@ class Monitoring(SentinelMonitoring):
     alert_labels: Annotated[Mapping[str, str], PlainValidator(_alert_labels)] = Field(
         default={},
         description="Additional labels of every alert, for routing in Alertmanager. `severity` replaces the default.",
+        examples=[{"team": "payments"}],
     )
     disabled_alerts: Annotated[
         Sequence[Annotated[str, AfterValidator(_alert_name)]], list_of("[ValkeyEvictingKeys]")
-    ] = Field(default=(), description="Names of the alerts to omit.")
+    ] = Field(default=(), description="Names of the alerts to omit.", examples=[["ValkeyEvictingKeys"]])
     runbook_url: Annotated[str, AfterValidator(_runbook_url)] = Field(
         default="docs/runbook.md",
         description="URL at which you publish `docs/runbook.md`. Each alert's `runbook_url` is this value and the "
         "anchor of its section.",
+        examples=["https://git.example.com/platform/valkey/blob/main/docs/runbook.md"],
     )

@@ -28,9 +28,17 @@ def _dns_name(value: str) -> str:
 class IssuerReference(Model):
     """A reference to a cert-manager issuer."""
 
-    name: ObjectName = Field(description="Name of the issuer. An `Issuer` must be in the instance's namespace.")
-    kind: str = Field(default="Issuer", description="`Issuer`, `ClusterIssuer`, or the kind of an external issuer.")
-    group: ObjectName = Field(default="cert-manager.io", description="API group of the issuer.")
+    name: ObjectName = Field(
+        description="Name of the issuer. An `Issuer` must be in the instance's namespace.", examples=["internal-ca"]
+    )
+    kind: str = Field(
+        default="Issuer",
+        description="`Issuer`, `ClusterIssuer`, or the kind of an external issuer.",
+        examples=["ClusterIssuer"],
+    )
+    group: ObjectName = Field(
+        default="cert-manager.io", description="API group of the issuer.", examples=["cert-manager.io"]
+    )
 
     @model_validator(mode="after")
     def _validate(self) -> Self:
@@ -48,15 +56,21 @@ class Certificate(Model):
         description=f"Name of a Secret in the instance's namespace with `{CERT_FILE}`, `{KEY_FILE}` and `{CA_FILE}`. "
         "The certificate must allow server and client authentication, and cover the DNS names of the Pods and "
         "Services. Running servers reload a renewed certificate. Mutually exclusive with `issuerRef`.",
+        examples=["sessions-tls"],
     )
     issuer_ref: Plain[IssuerReference | None] = Field(
         default=None,
         description="Creates a cert-manager Certificate from this issuer with all DNS names of the instance, and "
         f"waits for its Secret, `<instance>-cert`. The issuer must provide `{CA_FILE}`. Can be changed only while the "
         "instance is paused.",
+        examples=[{"name": "internal-ca", "kind": "ClusterIssuer"}],
     )
     dns_names: Annotated[Sequence[Annotated[str, AfterValidator(_dns_name)]], list_of("[cache.example.com]")] | None = (
-        Field(default=None, description="Additional DNS names for the certificate that `issuerRef` requests.")
+        Field(
+            default=None,
+            description="Additional DNS names for the certificate that `issuerRef` requests.",
+            examples=[["sessions.example.com"]],
+        )
     )
 
     @model_validator(mode="after")
@@ -97,11 +111,19 @@ class NetworkPolicyPeer(Model):
     """A Kubernetes NetworkPolicyPeer. The values are passed through, and the API server validates them."""
 
     pod_selector: Mapping[str, Any] | None = Field(
-        default=None, description="Label selector for Pods, in the instance's namespace unless there is another."
+        default=None,
+        description="Label selector for Pods, in the instance's namespace unless there is another.",
+        examples=[{"matchLabels": {"app": "web"}}],
     )
-    namespace_selector: Mapping[str, Any] | None = Field(default=None, description="Label selector for namespaces.")
+    namespace_selector: Mapping[str, Any] | None = Field(
+        default=None,
+        description="Label selector for namespaces.",
+        examples=[{"matchLabels": {"kubernetes.io/metadata.name": "shop"}}],
+    )
     ip_block: Mapping[str, Any] | None = Field(
-        default=None, description="Range of IP addresses: `cidr`, and optionally `except`. Excludes the selectors."
+        default=None,
+        description="Range of IP addresses: `cidr`, and optionally `except`. Excludes the selectors.",
+        examples=[{"cidr": "10.0.0.0/16"}],
     )
 
     @model_validator(mode="after")
@@ -125,9 +147,10 @@ class ApiServerEgress(Model):
         default=None,
         description="NetworkPolicy peers that match the addresses of `kubectl -n default get endpointslice "
         "kubernetes`. Defaults to any address, because those of a managed control plane change.",
+        examples=[[{"ipBlock": {"cidr": "10.0.0.0/28"}}]],
     )
     ports: Annotated[Sequence[Annotated[int, AfterValidator(_port)]], list_of("[6443]"), Field(min_length=1)] | None = (
-        Field(default=None, description="TCP ports of that EndpointSlice. Defaults to 443 and 6443.")
+        Field(default=None, description="TCP ports of that EndpointSlice. Defaults to 443 and 6443.", examples=[[8443]])
     )
 
 
@@ -143,11 +166,13 @@ class NetworkPolicy(Model):
         default=None,
         description="NetworkPolicy peers that may connect to ports 6379 and 26379. If omitted, any source may. An "
         "empty list allows none. Members and Sentinels can always connect to each other.",
+        examples=[[{"podSelector": {"matchLabels": {"app": "web"}}}]],
     )
     scrapers: Peers | None = Field(
         default=None,
         description="NetworkPolicy peers that may connect to the metrics ports, 9121 and 9380. If omitted, any source "
         "may. An empty list allows none.",
+        examples=[[{"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}]],
     )
     egress: Plain[bool] = Field(
         default=False,
@@ -155,7 +180,9 @@ class NetworkPolicy(Model):
         "egress. Required in a namespace that denies egress by default.",
     )
     api_server: ApiServerEgress | None = Field(
-        default=None, description="Narrows or corrects the egress rule for the API server. Requires `egress`."
+        default=None,
+        description="Narrows or corrects the egress rule for the API server. Requires `egress`.",
+        examples=[{"ports": [8443]}],
     )
 
     @model_validator(mode="after")
@@ -193,12 +220,17 @@ class Networking(Model):
         description="Makes servers and Sentinels accept only TLS. If omitted, traffic is not encrypted. Can be added "
         "or removed only while the instance is paused.",
     )
-    policy: NetworkPolicy = Field(default=NetworkPolicy(), description="Settings of the NetworkPolicies.")
+    policy: NetworkPolicy = Field(
+        default=NetworkPolicy(),
+        description="Settings of the NetworkPolicies.",
+        examples=[{"clients": [{"podSelector": {"matchLabels": {"app": "web"}}}], "egress": True}],
+    )
     cluster_domain: Annotated[str, AfterValidator(_cluster_domain)] | None = Field(
         default=None,
         description="DNS domain of the Kubernetes cluster, usually `cluster.local`. Makes the host names that servers "
         "and Sentinels announce, and those in the outputs, fully qualified. If omitted, they end in `.svc` and depend "
         "on the client's DNS search path. Can be changed only while the instance is paused.",
+        examples=["cluster.local"],
     )
     access: Access = Field(
         default=Access(), description="Access from outside Kubernetes, and the addresses that clients are given."

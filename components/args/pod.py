@@ -127,7 +127,7 @@ _NamedObjects = Annotated[Sequence[KubernetesObject], BeforeValidator(_list_of_n
 class ImagePullSecret(Model):
     """A reference to a Secret with registry credentials."""
 
-    name: ObjectName = Field(description="Name of a Secret in the Pods' namespace.")
+    name: ObjectName = Field(description="Name of a Secret in the Pods' namespace.", examples=["registry"])
 
 
 class PodDisruptionBudget(Model):
@@ -148,33 +148,42 @@ class PodSettings(Model):
         default=Scheduling(),
         description="Placement of the Pods on Kubernetes nodes. By default, they prefer different nodes and zones. See "
         "*scheduling*.",
+        examples=[{"node": {"spread": {"shard": {"mode": "Required"}}}}],
     )
     image_pull_secrets: Annotated[Sequence[ImagePullSecret], BeforeValidator(_list_of_named)] | None = Field(
         default=None,
         description="Image pull Secrets in the Pods' namespace, such as `[{name: registry}]`. They apply to all "
         "images.",
+        examples=[[{"name": "registry"}]],
     )
     containers: _NamedObjects | None = Field(
         default=None,
         description="Kubernetes containers. One with the name of a built-in container is merged into it as a strategic "
         "merge patch. Any other is added as a sidecar, by default with the restricted security context.",
+        examples=[[{"name": "log-shipper", "image": "fluent/fluent-bit:4.0"}]],
     )
     init_containers: _NamedObjects | None = Field(
         default=None,
         description="Kubernetes init containers, merged like `containers`. Added ones start before the built-in ones.",
+        examples=[[{"name": "setup", "image": "busybox:1.37", "command": ["true"]}]],
     )
-    volumes: _NamedObjects | None = Field(default=None, description="Kubernetes volumes to add to the Pods.")
+    volumes: _NamedObjects | None = Field(
+        default=None,
+        description="Kubernetes volumes to add to the Pods.",
+        examples=[[{"name": "scratch", "emptyDir": {}}]],
+    )
     pod_labels: Annotated[Mapping[str, str], PlainValidator(_labels)] | None = Field(
-        default=None, description="Labels to add to the Pods."
+        default=None, description="Labels to add to the Pods.", examples=[{"team": "payments"}]
     )
     pod_annotations: Annotated[Mapping[str, str], PlainValidator(_annotations)] | None = Field(
-        default=None, description="Annotations to add to the Pods."
+        default=None, description="Annotations to add to the Pods.", examples=[{"example.com/owner": "payments"}]
     )
     pod_security_context: Annotated[KubernetesObject, AfterValidator(_pod_security_context)] | None = Field(
         default=None,
         description="Kubernetes Pod security context, merged over the default, in which `runAsUser`, `runAsGroup` and "
         "`fsGroup` are 999. Any UID other than 0 works. Set all three to `null` if the platform assigns them, as "
         "OpenShift does.",
+        examples=[{"runAsUser": 10001, "runAsGroup": 10001, "fsGroup": 10001}],
     )
     pod_disruption_budget: PodDisruptionBudget | None = Field(
         default=None, description="Limit on voluntary evictions. Defaults to `{mode: Cluster}`."
@@ -185,6 +194,7 @@ class PodSettings(Model):
         "otherwise to 60 plus 15 per GiB of the memory limit above 1Gi, at most 600. The default also grows with a "
         "`cluster-manual-failover-timeout` above 10 s. A value that is too short for a switchover is honored, with the "
         "condition `ConfigurationWarning`. For Sentinels, defaults to 10.",
+        examples=[90],
     )
 
     @property

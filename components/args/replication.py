@@ -108,6 +108,7 @@ class AutomaticFailover(Model):
         default=10,
         description="Seconds for which a primary may accept writes without renewing its Lease, 5 to 60. After the "
         "primary is lost, writes resume after this duration plus about two seconds.",
+        examples=[15],
     )
 
 
@@ -115,10 +116,11 @@ class Switchover(Model):
     """A request for one switchover, that is, a planned change of the primary."""
 
     to: Annotated[int | str, PlainValidator(_switchover_target)] = Field(
-        default="any", description="Ordinal of the new primary, or `any` for any in-sync replica."
+        default="any", description="Ordinal of the new primary, or `any` for any in-sync replica.", examples=[1]
     )
     token: ShortString = Field(
-        description="Arbitrary string, such as a date. `pulumi up` performs one switchover for each new value."
+        description="Arbitrary string, such as a date. `pulumi up` performs one switchover for each new value.",
+        examples=["2026-11-30"],
     )
 
 
@@ -129,19 +131,24 @@ class ReplicationGroupSettings(InstanceSettings):
         default=None,
         description="Ordinal of the desired primary. `pulumi up` switches over to that member after it is in sync. A "
         "failover can move the role between runs.",
+        examples=[1],
     )
     switchover: Annotated[Switchover | None, BeforeValidator(_switchover)] = Field(
-        default=None, description="Requests one switchover for each new `token`. Mutually exclusive with `primary`."
+        default=None,
+        description="Requests one switchover for each new `token`. Mutually exclusive with `primary`.",
+        examples=[{"to": "any", "token": "2026-11-30"}],
     )
     min_replicas_to_write: Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")] | None = Field(
         default=None,
         description="Number of connected replicas that the primary requires to accept writes. Defaults to 1 with "
         "`automaticFailover` and two or more replicas, and to 0 otherwise.",
+        examples=[1],
     )
     min_replicas_max_lag_s: Annotated[int, between(1, 3600, "must be 1 to 3600 seconds")] | None = Field(
         default=None,
         description="Maximum seconds since a replica's last acknowledgment for it to count as connected. Defaults to "
         "10, or with `automaticFailover` to at most half the Lease duration.",
+        examples=[5],
     )
 
     @property
@@ -156,12 +163,13 @@ class ReplicaSettings(ReplicationGroupSettings):
     can_follow: ClassVar[bool] = True
 
     replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")]] = Field(
-        default=1, description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}."
+        default=1, description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}.", examples=[2]
     )
     automatic_failover: Annotated[AutomaticFailover, BeforeValidator(_automatic)] = Field(
         default=AutomaticFailover(),
         description="Automatic failover through a Kubernetes Lease. The Lease holder is the primary, and stops "
         "accepting writes before the Lease expires. With `false`, the next `pulumi up` promotes the best replica.",
+        examples=[{"leaseDurationSeconds": 15}],
     )
 
     @model_validator(mode="after")
@@ -186,8 +194,13 @@ class FailoverSettings(ReplicationGroupSettings):
         default=2,
         description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}. Failover requires at least "
         "one.",
+        examples=[2],
     )
-    sentinel: Sentinel = Field(default=Sentinel(), description="Sentinels that monitor the instance.")
+    sentinel: Sentinel = Field(
+        default=Sentinel(),
+        description="Sentinels that monitor the instance.",
+        examples=[{"replicas": 5, "downAfterMilliseconds": 2000}],
+    )
 
     @model_validator(mode="after")
     def _validate(self) -> Self:

@@ -59,8 +59,10 @@ VolumeSize = Annotated[str, PlainValidator(_volume)]
 class Amounts(Model):
     """CPU and memory quantities, used as requests or limits."""
 
-    cpu: Cpu | None = Field(default=None, description="CPU quantity, such as `100m`, `0.5` or `2`.")
-    memory: Memory | None = Field(default=None, description="Memory quantity, such as `128Mi` or `1Gi`.")
+    cpu: Cpu | None = Field(default=None, description="CPU quantity, such as `100m`, `0.5` or `2`.", examples=["500m"])
+    memory: Memory | None = Field(
+        default=None, description="Memory quantity, such as `128Mi` or `1Gi`.", examples=["1Gi"]
+    )
 
 
 class Resources(Model):
@@ -69,11 +71,16 @@ class Resources(Model):
     container: ClassVar[str] = "a server"
     min_memory: ClassVar[str] = MIN_SERVER_MEMORY
 
-    requests: Amounts = Field(default=Amounts(), description="Resources that the scheduler reserves for the container.")
+    requests: Amounts = Field(
+        default=Amounts(),
+        description="Resources that the scheduler reserves for the container.",
+        examples=[{"cpu": "500m", "memory": "1Gi"}],
+    )
     limits: Amounts = Field(
         default=Amounts(),
         description="Resource limits of the container. The default `maxmemory` is derived from the memory limit. If "
         "neither is set, memory use is unbounded and the preview warns.",
+        examples=[{"memory": "1Gi"}],
     )
 
     @model_validator(mode="after")

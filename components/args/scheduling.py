@@ -54,20 +54,22 @@ class Toleration(Model):
     key: Annotated[str, AfterValidator(_taint_key)] | None = Field(
         default=None,
         description="Taint key. If omitted, the toleration matches all taints and requires `operator: Exists`.",
+        examples=["dedicated"],
     )
     operator: Literal["Equal", "Exists"] = Field(
         default="Equal", description="`Equal` matches taints with the given `value`; `Exists` matches any value."
     )
     value: Annotated[str, PlainValidator(_label_value)] | None = Field(
-        default=None, description="Taint value, for `operator: Equal`."
+        default=None, description="Taint value, for `operator: Equal`.", examples=["valkey"]
     )
     effect: Literal["NoSchedule", "PreferNoSchedule", "NoExecute"] | None = Field(
-        default=None, description="Taint effect. If omitted, all effects match."
+        default=None, description="Taint effect. If omitted, all effects match.", examples=["NoSchedule"]
     )
     toleration_s: int | None = Field(
         default=None,
         description="Seconds for which a Pod stays on a node after it gets a `NoExecute` taint. If omitted, the Pod "
         "stays indefinitely.",
+        examples=[300],
     )
 
     @model_validator(mode="after")
@@ -130,19 +132,27 @@ class Spread(Model):
         default=None,
         description="Puts the members of a shard on different nodes, or balances them across zones. A replication "
         "group and a set of Sentinels each count as one shard.",
+        examples=[{"mode": "Preferred"}],
     )
     primaries: SpreadRule | None = Field(
         default=None,
         description="Balances ordinal 0 of each shard, its initial primary. Every `pulumi up` also ends with the "
         "fewest switchovers that balance the current primaries. Has an effect only in a `cluster`.",
+        examples=[{"mode": "Preferred"}],
     )
-    pods: SpreadRule | None = Field(default=None, description="Balances all server Pods, regardless of their shard.")
+    pods: SpreadRule | None = Field(
+        default=None,
+        description="Balances all server Pods, regardless of their shard.",
+        examples=[{"mode": "Preferred"}],
+    )
 
 
 class NodeScheduling(Model):
     """Placement across Kubernetes nodes."""
 
-    spread: Spread = Field(default=Spread(), description="Spread across nodes. See *spread*.")
+    spread: Spread = Field(
+        default=Spread(), description="Spread across nodes. See *spread*.", examples=[{"shard": {"mode": "Required"}}]
+    )
 
 
 def _zones(zones: Sequence[str]) -> Sequence[str]:
@@ -154,7 +164,7 @@ class ZonePinning(Model):
 
     zones: Annotated[
         Sequence[Annotated[str, PlainValidator(_label_value)]], list_of("[zone-a, zone-b]"), AfterValidator(_zones)
-    ] = Field(description=f"Allowed values of the node label `{ZONE_LABEL}`.")
+    ] = Field(description=f"Allowed values of the node label `{ZONE_LABEL}`.", examples=[["eu-west-1a", "eu-west-1b"]])
 
 
 class ZoneScheduling(Model):
@@ -173,15 +183,30 @@ class Scheduling(Model):
     node_selector: Annotated[Mapping[str, str], PlainValidator(_node_selector)] | None = Field(
         default=None,
         description="Labels that a node must have to run the Pods, such as `{disk: ssd}`.",
+        examples=[{"disk": "ssd"}],
     )
     tolerations: Annotated[Sequence[Toleration], list_of("[{key: dedicated, value: valkey}]")] | None = Field(
-        default=None, description="Tolerations of the Pods. See *tolerations*."
+        default=None,
+        description="Tolerations of the Pods. See *tolerations*.",
+        examples=[[{"key": "dedicated", "value": "valkey", "effect": "NoSchedule"}]],
     )
     priority_class_name: ObjectName | None = Field(
-        default=None, description="PriorityClass of the Pods. Defaults to the cluster's default class."
+        default=None,
+        description="PriorityClass of the Pods. Defaults to the cluster's default class.",
+        examples=["databases"],
     )
     affinity: KubernetesObject | None = Field(
-        default=None, description="Affinity, as in a Pod spec. The terms from `node` and `zone` are added to it."
+        default=None,
+        description="Affinity, as in a Pod spec. The terms from `node` and `zone` are added to it.",
+        examples=[
+            {
+                "nodeAffinity": {
+                    "requiredDuringSchedulingIgnoredDuringExecution": {
+                        "nodeSelectorTerms": [{"matchExpressions": [{"key": "spot", "operator": "DoesNotExist"}]}]
+                    }
+                }
+            }
+        ],
     )
     topology_spread_constraints: (
         Annotated[
@@ -193,6 +218,16 @@ class Scheduling(Model):
         default=None,
         description="Topology spread constraints, copied unchanged into the Pod spec. Each needs a `labelSelector`. "
         "Use them for topology keys that `node` and `zone` do not cover.",
+        examples=[
+            [
+                {
+                    "maxSkew": 1,
+                    "topologyKey": "example.com/rack",
+                    "whenUnsatisfiable": "ScheduleAnyway",
+                    "labelSelector": {"matchLabels": {"app.kubernetes.io/instance": "sessions"}},
+                }
+            ]
+        ],
     )
     node: NodeScheduling | None = Field(default=None, description=f"Placement across nodes (`{HOST_LABEL}`).")
     zone: ZoneScheduling | None = Field(default=None, description=f"Placement across zones (`{ZONE_LABEL}`).")

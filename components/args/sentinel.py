@@ -86,7 +86,9 @@ class SentinelResources(Resources):
     container: ClassVar[str] = "a Sentinel"
     min_memory: ClassVar[str] = "16Mi"
 
-    limits: Amounts = Field(default=Amounts(), description="Resource limits of the container.")
+    limits: Amounts = Field(
+        default=Amounts(), description="Resource limits of the container.", examples=[{"memory": "64Mi"}]
+    )
 
 
 class SentinelSettings(PodSettings):
@@ -95,20 +97,25 @@ class SentinelSettings(PodSettings):
     replicas: Plain[Annotated[int, AfterValidator(_sentinel_count)]] = Field(
         default=3,
         description=f"Number of Sentinels, an odd number from 3 to {MAX_SENTINELS}. A failover requires a majority.",
+        examples=[5],
     )
     image: Image | None = Field(
-        default=None, description="Sentinel image, with a tag or digest. Defaults to the server image."
+        default=None,
+        description="Sentinel image, with a tag or digest. Defaults to the server image.",
+        examples=["registry.example.com/valkey/valkey:9.1.2"],
     )
     resources: SentinelResources = Field(
         default=SentinelResources(requests=Amounts(cpu="20m", memory="32Mi"), limits=Amounts(memory="64Mi")),
         description="CPU and memory of each Sentinel, and separately of its name resolution sidecar. A value "
         "replaces the whole default.",
+        examples=[{"requests": {"cpu": "20m", "memory": "32Mi"}, "limits": {"memory": "64Mi"}}],
     )
     persistence: Plain[Persistence | None] = Field(
         default=None,
         description="Volume on which each Sentinel stores its votes. Defaults to a small volume if the instance has "
         "`persistence`. With `null`, a replaced Sentinel keeps its ID and relearns the remaining state from its "
         "peers. Immutable.",
+        examples=[{"size": "64Mi"}],
     )
     anonymous_discovery: bool = Field(
         default=False,
@@ -122,10 +129,10 @@ class SentinelReference(Model):
     """A reference to an existing set of Sentinels in the same namespace."""
 
     name: Annotated[str, AfterValidator(_set_name)] = Field(
-        description="Name of the instance or `ValkeySentinel` component that owns the Sentinels."
+        description="Name of the instance or `ValkeySentinel` component that owns the Sentinels.", examples=["shared"]
     )
     replicas: Annotated[int, AfterValidator(_sentinel_count)] = Field(
-        default=3, description="Number of Sentinels in the referenced set."
+        default=3, description="Number of Sentinels in the referenced set.", examples=[5]
     )
 
 
@@ -136,6 +143,7 @@ class Sentinel(SentinelSettings):
         default=None,
         description="Number of Sentinels that must agree that the primary is down. Defaults to a majority. The "
         "failover itself always requires the votes of a majority.",
+        examples=[2],
     )
     allow_small_quorum: bool = Field(
         default=False,
@@ -145,15 +153,18 @@ class Sentinel(SentinelSettings):
     down_after_ms: Annotated[int, between(500, 600_000, "must be 500 to 600000 milliseconds")] = Field(
         default=_DEFAULTS.down_after_ms,
         description="Milliseconds for which a server must be unresponsive before a Sentinel marks it as down.",
+        examples=[2000],
     )
     failover_timeout_ms: Annotated[int, between(1000, 3_600_000, "must be 1000 to 3600000 milliseconds")] = Field(
         default=_DEFAULTS.failover_timeout_ms,
         description="Time limit in milliseconds for each phase of a failover. A failed attempt is retried after "
         "twice this time.",
+        examples=[30000],
     )
     parallel_syncs: Annotated[int, between(1, 5, "must be 1 to 5")] = Field(
         default=_DEFAULTS.parallel_syncs,
         description="Number of replicas that are reconfigured to follow a new primary at a time.",
+        examples=[2],
     )
     reference: Plain[SentinelReference | None] = Field(
         default=None,

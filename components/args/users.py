@@ -35,37 +35,54 @@ class UserPasswords(Model):
     """A reference to a user's passwords in a Kubernetes Secret."""
 
     name: ObjectName | None = Field(
-        default=None, description="Name of a Secret in the instance's namespace. Defaults to `<instance>-users`."
+        default=None,
+        description="Name of a Secret in the instance's namespace. Defaults to `<instance>-users`.",
+        examples=["app-passwords"],
     )
     keys: Annotated[Sequence[SecretKeyName], list_of("[current, previous]")] = Field(
         default=(),
         description="Keys in the Secret, of which at least one must exist. Defaults to the user's name. Each value is "
         "a valid password, or `#` followed by the SHA-256 hash of one in hexadecimal.",
+        examples=[["current", "previous"]],
     )
 
 
 class UserCommands(Model):
     """The commands that a user may run."""
 
-    allow: CommandList = Field(default=(), description="Commands, subcommands and categories to allow.")
+    allow: CommandList = Field(
+        default=(),
+        description="Commands, subcommands and categories to allow.",
+        examples=[["@read", "set", "client|setname"]],
+    )
     deny: CommandList = Field(
-        default=(), description="Commands, subcommands and categories to deny. Takes precedence over `allow`."
+        default=(),
+        description="Commands, subcommands and categories to deny. Takes precedence over `allow`.",
+        examples=[["@dangerous"]],
     )
 
 
 class UserKeys(Model):
     """The keys that a user may access, as glob patterns."""
 
-    read_write: PatternList = Field(default=(), description="Patterns of keys that the user may read and write.")
-    read_only: PatternList = Field(default=(), description="Patterns of keys that the user may read.")
-    write_only: PatternList = Field(default=(), description="Patterns of keys that the user may write.")
+    read_write: PatternList = Field(
+        default=(), description="Patterns of keys that the user may read and write.", examples=[["app:*"]]
+    )
+    read_only: PatternList = Field(
+        default=(), description="Patterns of keys that the user may read.", examples=[["shared:*"]]
+    )
+    write_only: PatternList = Field(
+        default=(), description="Patterns of keys that the user may write.", examples=[["audit:*"]]
+    )
 
 
 class UserChannels(Model):
     """The Pub/Sub channels that a user may access."""
 
     patterns: PatternList = Field(
-        default=(), description="Glob patterns of channels on which the user may publish and subscribe."
+        default=(),
+        description="Glob patterns of channels on which the user may publish and subscribe.",
+        examples=[["notifications:*"]],
     )
 
 
@@ -74,7 +91,8 @@ class User(Model):
 
     name: Annotated[str, _checked(name_problem)] = Field(
         description="User name. Names that start with `_` are reserved. An entry for `default` changes the built-in "
-        "user: `commands.allow`, `keys` and `channels` each replace that part of its permissions."
+        "user: `commands.allow`, `keys` and `channels` each replace that part of its permissions.",
+        examples=["app"],
     )
     enabled: bool = Field(
         default=True, description="Whether the user can authenticate. Disabling a user closes its connections."
@@ -83,18 +101,24 @@ class User(Model):
         default=None,
         description="Secret with the user's passwords. Changes to the Secret take effect without `pulumi up`. "
         "Defaults to the key with the user's name in the Secret `<instance>-users`. For `default`, use `auth`.",
+        examples=[{"name": "app-passwords", "keys": ["current", "previous"]}],
     )
     nopass: bool = Field(default=False, description="Lets anyone authenticate as this user, with any password.")
     resetpass: bool = Field(
         default=False, description="Gives the user no password, so that no client can authenticate as it."
     )
-    commands: UserCommands = Field(default=UserCommands(), description="Commands that the user may run.")
+    commands: UserCommands = Field(
+        default=UserCommands(),
+        description="Commands that the user may run.",
+        examples=[{"allow": ["@all"], "deny": ["@dangerous"]}],
+    )
     keys: UserKeys | None = Field(default=None, description="Keys that the user may access.")
     channels: UserChannels | None = Field(default=None, description="Pub/Sub channels that the user may access.")
     permissions: Annotated[str, _checked(lambda value: rules_problem(value.split()))] = Field(
         default="",
         description="Additional [ACL rules](https://valkey.io/topics/acl/), which are applied last. They may include "
         "selectors, but no passwords.",
+        examples=["(+get ~shared:*)"],
     )
 
     @model_validator(mode="after")

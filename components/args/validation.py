@@ -314,13 +314,21 @@ def list_of(example: str) -> BeforeValidator:
     return BeforeValidator(check)
 
 
+@dataclass(frozen=True)
+class IntegerRange:
+    """A validator that fails with `reason` unless `lowest <= value <= highest`. The JSON schema uses its bounds."""
+
+    lowest: int
+    highest: int
+    reason: str
+
+    def __call__(self, value: int) -> int:
+        return value if self.lowest <= value <= self.highest else fail(self.reason)
+
+
 def between(lowest: int, highest: int, reason: str) -> AfterValidator:
-    """Return a pydantic validator that fails with `reason` unless `lowest <= value <= highest`."""
-
-    def check(value: int) -> int:
-        return value if lowest <= value <= highest else fail(reason)
-
-    return AfterValidator(check)
+    """Return the annotation of an integer in an `IntegerRange`."""
+    return AfterValidator(IntegerRange(lowest, highest, reason))
 
 
 def _object_name(value: str) -> str:
@@ -343,8 +351,10 @@ SecretKeyName = Annotated[str, AfterValidator(_secret_key)]
 class SecretKey(Model):
     """A reference to a key in a Kubernetes Secret."""
 
-    name: ObjectName = Field(description="Name of a Secret in the instance's namespace.")
-    key: SecretKeyName = Field(default="password", description="Key in the Secret.")
+    name: ObjectName = Field(
+        description="Name of a Secret in the instance's namespace.", examples=["sessions-password"]
+    )
+    key: SecretKeyName = Field(default="password", description="Key in the Secret.", examples=["password"])
 
 
 def _kubernetes_object(value: object) -> dict[str, Any]:

@@ -27,7 +27,7 @@ from components import (
 from components.args.deferred import UnresolvedError, is_plain
 from tests.golden.render import settings_of, spec_names
 from tests.unit.components.recording import Program, record
-from tools import generate_input_types
+from tools.reference import type_stub
 from valkeyctl.operations.props import is_unknown
 
 Wrap = Callable[[Any], Any]
@@ -160,7 +160,7 @@ def test_unknown_values_remove_and_replace_no_resource(name: str) -> None:
 
 
 def test_type_stub_is_up_to_date() -> None:
-    assert generate_input_types.STUB.read_text() == generate_input_types.render()
+    assert type_stub.STUB.read_text() == type_stub.render()
 
 
 # --- Forms of arguments ----------------------------------------------------------------------------------------------

@@ -1,36 +1,26 @@
 """Tests that the reference documentation matches the models and the RBAC rules."""
 
-import importlib.util
 import json
 import re
 from pathlib import Path
-from types import ModuleType
 
 import yaml
 
 from components.manifests.rbac import replication_rules, rules
 from settings import parse
+from tools.reference import stack_config
 
 REFERENCE = Path(__file__).parents[3] / "docs" / "reference"
 
 
-def generator() -> ModuleType:
-    spec = importlib.util.spec_from_file_location("generate", REFERENCE / "generate.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(module)
-    return module
-
-
 def test_reference_page_is_up_to_date() -> None:
     text = (REFERENCE / "stack-config.md").read_text()
-    assert generator().page(text) == text
+    assert stack_config.page(text) == text
 
 
 def test_reference_page_has_every_generated_section() -> None:
     text = (REFERENCE / "stack-config.md").read_text()
-    assert sorted(re.findall(r"<!-- begin ([a-z-]+) -->", text)) == sorted(generator().PARTS)
+    assert sorted(re.findall(r"<!-- begin ([\w-]+) -->", text)) == sorted(stack_config.PARTS)
 
 
 def test_reference_example_is_valid() -> None:

@@ -1,13 +1,11 @@
 """Tests that the stack config's JSON schema is up to date, complete, and consistent with the program."""
 
-import importlib.util
 import json
 import re
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from types import ModuleType
 from typing import Any
 
 import jsonschema
@@ -18,6 +16,8 @@ from components.args.defaults import INSTANCE_MODELS, NOT_IN_DEFAULTS, keys_of
 from components.config.versions import SETTINGS
 from settings import parse
 from tests.unit.settings.bad_configs import BAD
+from tools.reference.schema import rendered
+from tools.reference.setting_meanings import MEANINGS, SETTING_EXAMPLES
 
 CHECKOUT = Path(__file__).parents[3]
 REFERENCE = CHECKOUT / "docs" / "reference"
@@ -68,19 +68,6 @@ REQUIRED += ("path", "bucket", "claimName", "file", "host")
 OPTIONAL = ("/$defs/UserPasswords.name", "/$defs/BootstrapBackup.name", "/$defs/Pvc.path", "/$defs/S3.path")
 
 
-def generator() -> ModuleType:
-    spec = importlib.util.spec_from_file_location("schema", REFERENCE / "schema.py")
-    assert spec is not None
-    assert spec.loader is not None
-    module = importlib.util.module_from_spec(spec)
-    before = list(sys.path)
-    try:
-        spec.loader.exec_module(module)
-    finally:
-        sys.path[:] = before
-    return module
-
-
 def valid(instance: Any) -> bool:
     return VALIDATOR.is_valid({"config": {"valkey:instances": {"sessions": instance}}})
 
@@ -109,7 +96,7 @@ USER_KEYS = [path for path in KEYS if "/" in path]
 
 
 def test_schema_file_is_up_to_date() -> None:
-    assert generator().rendered() == (REFERENCE / "stack-config.schema.json").read_text()
+    assert rendered() == (REFERENCE / "stack-config.schema.json").read_text()
 
 
 def test_schema_is_valid_json_schema() -> None:
@@ -141,9 +128,8 @@ def test_examples_and_defaults_are_valid(path: str) -> None:
 
 def test_every_server_setting_has_description_and_valid_example() -> None:
     settings = SCHEMA["$defs"]["ServerSettings"]["properties"]
-    module = generator()
-    assert {name for name, meaning in module.MEANINGS.items() if meaning} == set(settings)
-    assert set(module.SETTING_EXAMPLES) <= set(settings)
+    assert {name for name, meaning in MEANINGS.items() if meaning} == set(settings)
+    assert set(SETTING_EXAMPLES) <= set(settings)
     for name, definition in settings.items():
         assert definition["examples"][0] not in ("", [], None), name
         version = next(version for version in SETTINGS if name in SETTINGS[version])

@@ -1,14 +1,11 @@
 """Generator of the tables in docs/reference/stack-config.md, from the models that parse the stack config.
 
-Run `python docs/reference/generate.py` after changing a model; a test fails if the page is out of date. Only the text
-between `<!-- begin NAME -->` and `<!-- end -->` markers is generated. The rest of the page is written by hand.
-The same command regenerates the type stub of the components' arguments.
+Only the text between `<!-- begin NAME -->` and `<!-- end -->` markers is generated. The rest is written by hand.
 """
 
 from __future__ import annotations
 
 import re
-import sys
 import types
 import typing
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -17,59 +14,36 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-PAGE = Path(__file__).parent / "stack-config.md"
-sys.path.insert(0, str(Path(__file__).parents[2]))
+from pydantic import BaseModel
+from pydantic.fields import FieldInfo
+from pydantic_core import PydanticUndefined
 
-from pydantic import BaseModel  # noqa: E402
-from pydantic.fields import FieldInfo  # noqa: E402
-from pydantic_core import PydanticUndefined  # noqa: E402
-
-from components.args.access import Access, Hostnames  # noqa: E402
-from components.args.backup import S3, Backup, CaSecret, Destination, Pvc, Retention, S3Credentials  # noqa: E402
-from components.args.bootstrap import Bootstrap, BootstrapBackup, BootstrapRdb, Source, SourceTls  # noqa: E402
-from components.args.cluster import ClusterArgs, Migration, Rollout, Takeover  # noqa: E402
-from components.args.defaults import INSTANCE_MODELS  # noqa: E402
-from components.args.deferred import PLAIN, nested_model  # noqa: E402
-from components.args.instance import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE  # noqa: E402
-from components.args.instance import Agent, Auth, Exporter, InstanceSettings, Location, Persistence  # noqa: E402
-from components.args.modules import Module  # noqa: E402
-from components.args.monitoring import Monitoring  # noqa: E402
-from components.args.networking import (  # noqa: E402
-    ApiServerEgress,
-    Certificate,
-    IssuerReference,
-    Networking,
-    NetworkPolicy,
-    NetworkPolicyPeer,
-    Tls,
-)
-from components.args.pod import PodDisruptionBudget, PodSettings  # noqa: E402
-from components.args.replication import AutomaticFailover, FailoverArgs, ReplicaArgs, Switchover  # noqa: E402
-from components.args.resources import Amounts, Resources  # noqa: E402
-from components.args.scheduling import (  # noqa: E402
-    Scheduling,
-    Spread,
-    SpreadRule,
-    Toleration,
-    ZonePinning,
-    ZoneScheduling,
-)
-from components.args.sentinel import Sentinel, SentinelArgs, SentinelReference  # noqa: E402
-from components.args.users import User, UserChannels, UserCommands, UserKeys, UserPasswords  # noqa: E402
-from components.args.validation import SecretKey  # noqa: E402
-from components.config.render import NODE_TIMEOUT_MS, base_file, live_file  # noqa: E402
-from components.config.validate import (  # noqa: E402
+from components.args.access import Hostnames
+from components.args.cluster import ClusterArgs
+from components.args.defaults import INSTANCE_MODELS
+from components.args.deferred import PLAIN, nested_model
+from components.args.instance import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE
+from components.args.instance import InstanceSettings, Location
+from components.args.pod import PodSettings
+from components.args.replication import AutomaticFailover, FailoverArgs, ReplicaArgs
+from components.args.resources import Resources
+from components.args.sentinel import SentinelArgs
+from components.config.render import NODE_TIMEOUT_MS, base_file, live_file
+from components.config.validate import (
     LEGACY_NAMES,
     reserved_directives,
     reserved_for_replication,
     reserved_reason,
 )
-from components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of  # noqa: E402
-from settings import Kubernetes  # noqa: E402
-from tools import generate_input_types  # noqa: E402
-from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT  # noqa: E402
+from components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of
+from settings import Kubernetes
+from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT
 
-_MARKED = re.compile(r"(<!-- begin ([a-z-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+from .schema import models_in
+
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "stack-config.md"
+
+_MARKED = re.compile(r"(<!-- begin ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 #: Defaults that the tables omit: an empty map, list or string.
 _EMPTY = ("{}", "()", "")
 
@@ -277,61 +251,22 @@ def versions() -> Iterator[str]:
     return table([("`version`", "Image", "Number of settings"), *rows])
 
 
+def _nested_models(*models: type[BaseModel]) -> Iterator[type[BaseModel]]:
+    for field in (field for model in models for field in model.model_fields.values()):
+        for nested in models_in(field.annotation):
+            yield from (nested, *_nested_models(nested))
+
+
+#: Endings of the names of models that another table covers.
+_WITHOUT_TABLE = ("Resources", "ImagePullSecret", "NodeScheduling")
+_NESTED = [model for model in _nested_models(*INSTANCE_MODELS.values()) if not model.__name__.endswith(_WITHOUT_TABLE)]
+#: The name in a marker → the function that yields the section's lines.
 PARTS: dict[str, Callable[[], Iterator[str]]] = {
-    "kubernetes": partial(keys, Kubernetes),
+    **{model.__name__: partial(keys, model) for model in (Kubernetes, Resources, *_NESTED)},
     "instance": common,
     "cluster": partial(own_keys, "cluster"),
     "failover": partial(own_keys, "failover"),
     "replica": partial(own_keys, "replica"),
-    "sentinel": partial(keys, Sentinel),
-    "sentinel-reference": partial(keys, SentinelReference),
-    "automatic-failover": partial(keys, AutomaticFailover),
-    "switchover": partial(keys, Switchover),
-    "persistence": partial(keys, Persistence),
-    "resources": partial(keys, Resources),
-    "amounts": partial(keys, Amounts),
-    "auth": partial(keys, Auth),
-    "user": partial(keys, User),
-    "user-passwords": partial(keys, UserPasswords),
-    "user-commands": partial(keys, UserCommands),
-    "user-keys": partial(keys, UserKeys),
-    "user-channels": partial(keys, UserChannels),
-    "secret": partial(keys, SecretKey),
-    "access": partial(keys, Access),
-    "hostnames": partial(keys, Hostnames),
-    "networking": partial(keys, Networking),
-    "tls": partial(keys, Tls),
-    "certificate": partial(keys, Certificate),
-    "issuer": partial(keys, IssuerReference),
-    "network-policy": partial(keys, NetworkPolicy),
-    "network-policy-peer": partial(keys, NetworkPolicyPeer),
-    "api-server": partial(keys, ApiServerEgress),
-    "agent": partial(keys, Agent),
-    "exporter": partial(keys, Exporter),
-    "monitoring": partial(keys, Monitoring),
-    "backup": partial(keys, Backup),
-    "retention": partial(keys, Retention),
-    "destination": partial(keys, Destination),
-    "bucket": partial(keys, S3),
-    "bucket-credentials": partial(keys, S3Credentials),
-    "ca-secret": partial(keys, CaSecret),
-    "pvc": partial(keys, Pvc),
-    "bootstrap": partial(keys, Bootstrap),
-    "bootstrap-backup": partial(keys, BootstrapBackup),
-    "bootstrap-rdb": partial(keys, BootstrapRdb),
-    "source": partial(keys, Source),
-    "source-tls": partial(keys, SourceTls),
-    "migration": partial(keys, Migration),
-    "rollout": partial(keys, Rollout),
-    "takeover": partial(keys, Takeover),
-    "scheduling": partial(keys, Scheduling),
-    "zone": partial(keys, ZoneScheduling),
-    "pinning": partial(keys, ZonePinning),
-    "spread": partial(keys, Spread),
-    "spread-rule": partial(keys, SpreadRule),
-    "toleration": partial(keys, Toleration),
-    "budget": partial(keys, PodDisruptionBudget),
-    "module": partial(keys, Module),
     "defaults": defaults,
     "owned": owned,
     "owned-without-cluster": owned_without_cluster,
@@ -341,8 +276,3 @@ PARTS: dict[str, Callable[[], Iterator[str]]] = {
     "arguments": arguments,
     "plain-arguments": plain_arguments,
 }
-
-
-if __name__ == "__main__":
-    PAGE.write_text(page(PAGE.read_text()))
-    generate_input_types.write()

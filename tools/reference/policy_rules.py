@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import json
 import re
-import sys
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
+from policies.model import COMMON, Parameter, Rule
+from policies.rules import RULES
+
 CHECKOUT = Path(__file__).parents[2]
 PAGE = CHECKOUT / "policies" / "README.md"
-sys.path.insert(0, str(CHECKOUT))
-
-from policies.model import COMMON, Parameter, Rule  # noqa: E402
-from policies.rules import RULES  # noqa: E402
 
 ENVIRONMENTS = ("dev", "staging", "prod")
 
@@ -50,7 +48,3 @@ def _parameters(parameters: Mapping[str, Parameter]) -> Iterator[str]:
 
 def _kind(rule: Rule) -> str:
     return "Resource rule" if rule.check else "Stack rule"
-
-
-if __name__ == "__main__":
-    PAGE.write_text(page(PAGE.read_text()))

@@ -48,11 +48,6 @@ def render() -> str:
     return text
 
 
-def write() -> None:
-    """Regenerate the stub."""
-    STUB.write_text(render())
-
-
 def _module(model: type[BaseModel]) -> str:
     return model.__module__.rpartition(".")[2]
 
@@ -102,7 +97,3 @@ def _type(annotation: Any) -> str:
     if issubclass(annotation, BaseModel):
         return f"{_module(annotation)}.{annotation.__name__} | {annotation.__name__}Dict"
     return "None" if annotation is type(None) else annotation.__name__
-
-
-if __name__ == "__main__":
-    write()
