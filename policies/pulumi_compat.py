@@ -20,6 +20,7 @@ from typing import Any, cast
 import grpc
 import pulumi_policy.policy
 from google.protobuf import json_format, struct_pb2
+from pulumi.runtime import get_config_env, get_config_secret_keys_env
 from pulumi_policy import (
     Policy,
     PolicyPack,
@@ -44,7 +45,6 @@ class IncompatibleSdkError(Exception):
 
 
 try:
-    from pulumi.runtime.config import get_config_env, get_config_secret_keys_env
     from pulumi.runtime.proto import analyzer_pb2
     from pulumi_policy.deserialize import SPECIAL_SECRET_SIG, SPECIAL_SIG_KEY, deserialize_properties
     from pulumi_policy.proxy import UNKNOWN_STRING_VALUE, UnknownValueError, unknown_checking_proxy
@@ -83,6 +83,10 @@ def _servicer_problems() -> Iterator[str]:
     # Replacing the class takes effect only if PolicyPack resolves it by name when it starts the server.
     if _SERVICER not in PolicyPack.__init__.__code__.co_names:
         yield f"PolicyPack does not use {_SERVICER}"
+    # If policies were selected in another way, one half of a `ResourceAndStackPolicy` would be skipped silently.
+    for name, kind in (("Analyze", "ResourceValidationPolicy"), ("AnalyzeStack", "StackValidationPolicy")):
+        if hasattr(servicer, name) and not {"isinstance", kind} <= set(getattr(servicer, name).__code__.co_names):
+            yield f"{_SERVICER}.{name} does not select policies by their class"
 
 
 def _protocol_problems() -> Iterator[str]:

@@ -1,4 +1,4 @@
-# `make test` on every change, and each part of `make test-full` once a week.
+# `make test` on every change. Once a week, each part of `make test-full`, and a check of the newest Pulumi SDKs.
 # The local cluster needs root, because it creates network namespaces and cgroups.
 name: test
 
@@ -41,6 +41,21 @@ jobs:
       - uses: actions/upload-artifact@v4
         if: failure()
         with: {name: results, path: tests/.results, include-hidden-files: true}
+
+  # The other jobs use the versions in constraints.txt, but pyproject.toml lets users install newer ones.
+  newest-sdk:
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
+        with: {python-version: "3.13"}
+      - run: make venv
+      - run: >-
+          .venv/bin/uv pip install --python .venv/bin/python --requirements pyproject.toml --extra policy
+          --upgrade-package pulumi --upgrade-package pulumi-kubernetes --upgrade-package pulumi-policy
+      - run: .venv/bin/python -m pytest -n auto tests/unit/{components,policies,providers,settings}
 
   list-parts:
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'

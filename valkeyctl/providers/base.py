@@ -60,7 +60,7 @@ def with_secret_outputs(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceO
 # Pulumi behavior that shapes it: a provider is pickled by reference to its class, so it has no state and its import
 # path is permanent. `check` receives the old inputs; `diff`, `update` and `delete` receive the old outputs. Numbers
 # arrive as floats. Methods run concurrently. Subclasses see a value that is unknown during a preview as
-# `pulumi_compat.UNKNOWN`.
+# `operations.props.UNKNOWN`.
 
 Props = dict[str, Any]
 

@@ -7,9 +7,7 @@ The public API leaves these gaps (verified with SDK 3.272, CLI 3.26x to 3.276 an
     log lines attached to a resource     engine address in argv, the Engine gRPC stub     warning
     more than four concurrent requests   the server's thread pool                         warning
     errors without a traceback           the name `traceback` in the server's module      warning
-    marker for unknown values            `pulumi.runtime.rpc.UNKNOWN`                     error
     state of an Output, and a new one    its `future` and related methods, constructor    error
-    all keys of the stack config         `pulumi.runtime.config`                          error
     inputs of a provider resource        its attributes, the `getResource` invoke         error
 
 "The server" is `python -m pulumi.dynamic`, the process in which Pulumi runs dynamic providers. Its internals are
@@ -25,6 +23,7 @@ import functools
 import importlib
 import importlib.metadata
 import inspect
+import math
 import os
 import re
 import socket
@@ -42,7 +41,9 @@ import grpc
 import pulumi
 
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.props import UNKNOWN
 
 #: The versions that the table above was verified with. Error messages recommend them.
 VERIFIED_VERSIONS = {"pulumi": "3.272.0", "pulumi-kubernetes": "4.34.2"}
@@ -85,18 +86,7 @@ def _installed_version(package: str) -> str:
         return "unknown"
 
 
-def _internal(module: str, name: str, *, needed_to: str) -> Any:
-    """Return `name` from an internal module of the SDK. Raises PulumiCompatError if either is missing."""
-    try:
-        return getattr(importlib.import_module(module), name)
-    except (ImportError, AttributeError) as error:
-        raise PulumiCompatError(f"cannot {needed_to}", f"the Pulumi SDK has no {module}.{name}") from error
-
-
 # --- Properties of dynamic resources ---------------------------------------------------------------------------------
-
-#: The string that stands for a value that is not known during a preview.
-UNKNOWN: str = _internal("pulumi.runtime.rpc", "UNKNOWN", needed_to="recognize unknown values in a preview")
 
 
 def plain_props(props: Mapping[str, Any]) -> dict[str, Any]:
@@ -120,14 +110,9 @@ def _mark_unknowns(value: Any) -> Any:
 def read_stack_config() -> tuple[dict[str, str], frozenset[str]]:
     """Return the whole stack config as `namespace:key` -> text, and the keys that hold secrets.
 
-    `pulumi.Config` cannot list keys, so it cannot detect a misspelled one. Raises PulumiCompatError.
+    `pulumi.Config` cannot list keys, so it cannot detect a misspelled one. `pulumi.runtime` exports these functions.
     """
-    explicit, from_environment, is_secret = (
-        _internal("pulumi.runtime.config", name, needed_to="read the stack config")
-        for name in ("CONFIG", "get_config_env", "is_config_secret")
-    )
-    values = {**from_environment(), **explicit.get()}
-    return values, frozenset(key for key in values if is_secret(key))
+    return pulumi.runtime.get_config_env(), frozenset(pulumi.runtime.get_config_secret_keys_env())
 
 
 class OutputState(NamedTuple):
@@ -139,8 +124,31 @@ class OutputState(NamedTuple):
     resources: frozenset[pulumi.Resource] = frozenset()
 
 
+#: The undocumented methods of `Output` that this module calls, with the parameters that it passes.
+_OUTPUT_METHODS = {
+    "__init__": ["resources", "future", "is_known", "is_secret"],
+    "future": ["with_unknowns"],
+    "is_known": [],
+    "is_secret": [],
+    "resources": [],
+}
+
+
+@functools.cache
+def _check_output_class() -> None:
+    """Raise PulumiCompatError if `Output` has changed. An instance would take a missing method for a property."""
+    for name, parameters in _OUTPUT_METHODS.items():
+        method = getattr(pulumi.Output, name, None)
+        if not callable(method) or list(inspect.signature(method).parameters)[1 : len(parameters) + 1] != parameters:
+            raise PulumiCompatError(
+                "cannot determine whether a value is known or secret",
+                f"the Pulumi SDK has no Output.{name}({', '.join(parameters)})",
+            )
+
+
 async def state_of(value: pulumi.Output[Any] | Awaitable[Any]) -> OutputState:
     """Wait for an Output or an awaitable. `apply` would not reveal its secretness and its dependencies."""
+    _check_output_class()
     output = value if isinstance(value, pulumi.Output) else pulumi.Output.from_input(value)
     known, resources = await output.is_known(), frozenset(await output.resources())
     return OutputState(await output.future() if known else None, known, await output.is_secret(), resources)
@@ -148,6 +156,7 @@ async def state_of(value: pulumi.Output[Any] | Awaitable[Any]) -> OutputState:
 
 def output_of(state: Awaitable[OutputState]) -> pulumi.Output[Any]:
     """Return an Output with exactly this state. `apply` cannot remove dependencies."""
+    _check_output_class()
     result = asyncio.ensure_future(state)
 
     def read(part: Callable[[OutputState], Any]) -> asyncio.Future[Any]:
@@ -169,9 +178,9 @@ class ProviderInputs:
 
     def __init__(self, provider: pulumi.ProviderResource) -> None:
         """Start reading the provider's state from the engine. Raises PulumiCompatError."""
+        _check_output_class()
         self._provider = provider
-        invoke = _internal("pulumi.runtime", "invoke_async", needed_to="read the inputs of the Kubernetes provider")
-        self._state = asyncio.ensure_future(self._read_state(invoke))
+        self._state = asyncio.ensure_future(self._read_state())
 
     def from_attribute(self, name: str) -> pulumi.Output[Any]:
         """Return an input with a one-word name, or None if the program omitted it. A secret stays secret.
@@ -201,8 +210,10 @@ class ProviderInputs:
         value = asyncio.ensure_future(read())
         return pulumi.Output(self._provider.urn.resources(), value, _is_known(value))
 
-    async def _read_state(self, invoke: Any) -> Mapping[str, Any]:
-        result = await invoke("pulumi:pulumi:getResource", {"urn": await self._provider.urn.future()})
+    async def _read_state(self) -> Mapping[str, Any]:
+        result = await pulumi.runtime.invoke_async(
+            "pulumi:pulumi:getResource", {"urn": await self._provider.urn.future()}
+        )
         if "state" not in (result or {}):
             raise PulumiCompatError(
                 "cannot read the inputs of the Kubernetes provider", "pulumi:pulumi:getResource returned no state"
@@ -319,11 +330,8 @@ class PulumiEngine(Engine):
 
     def exit_when_orphaned(self) -> None:
         """Block until the CLI has exited and the running requests have stopped, then exit the process."""
-        while self.alive():
-            time.sleep(_WATCH_INTERVAL_S)
-        deadline = time.monotonic() + _ORPHAN_GRACE_S
-        while self._running_requests and time.monotonic() < deadline:
-            time.sleep(_WATCH_INTERVAL_S / 5)
+        Poll("the Pulumi CLI to exit", math.inf, _WATCH_INTERVAL_S).until(lambda: not self.alive())
+        Poll("requests to stop", _ORPHAN_GRACE_S, _WATCH_INTERVAL_S / 5).until(lambda: not self._running_requests)
         # The server's main thread waits forever, and sys.exit would end only this thread.
         os._exit(0)
 
@@ -338,16 +346,20 @@ class _LogClient:
     """The engine's `Log` RPC."""
 
     def __init__(self, address: str) -> None:
-        needed_to = "show progress, or stop when the Pulumi CLI is killed"
-        stub = _internal("pulumi.runtime.proto.engine_pb2_grpc", "EngineStub", needed_to=needed_to)
-        self._request = _internal("pulumi.runtime.proto.engine_pb2", "LogRequest", needed_to=needed_to)
-        self._stub = stub(grpc.insecure_channel(address))
+        try:
+            proto = importlib.import_module("pulumi.runtime.proto")
+            self._request, self._log = proto.LogRequest, proto.EngineStub(grpc.insecure_channel(address)).Log
+            self._request(severity="INFO", message="", urn="", ephemeral=False)  # Raises for an unknown field.
+        except (ImportError, AttributeError, ValueError) as error:
+            raise PulumiCompatError(
+                "cannot show progress, or stop when the Pulumi CLI is killed", f"the `Log` RPC has changed: {error}"
+            ) from error
 
     def send(self, message: str, severity: str, *, ephemeral: bool) -> None:
         request = self._request(severity=severity, message=message, urn=_URN.get(), ephemeral=ephemeral)
         # A lost log line must not abort the operation.
         with contextlib.suppress(grpc.RpcError):
-            self._stub.Log(request, timeout=_CALL_TIMEOUT_S)
+            self._log(request, timeout=_CALL_TIMEOUT_S)
 
 
 def _accepts_connections(address: str) -> bool:

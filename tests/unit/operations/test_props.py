@@ -7,7 +7,6 @@ from pulumi.runtime import rpc
 
 from valkeyctl.dataplane.model import Migration
 from valkeyctl.operations.props import changed, instance_ref_of, is_unknown, parse_inputs
-from valkeyctl.providers import pulumi_compat
 
 PROPS: dict[str, Any] = {
     "namespace": "valkey",
@@ -84,4 +83,4 @@ def test_unknown_is_found_at_any_depth() -> None:
 
 
 def test_unknown_marker_matches_pulumi_sdk() -> None:
-    assert is_unknown(pulumi_compat.UNKNOWN)
+    assert is_unknown(rpc.UNKNOWN)

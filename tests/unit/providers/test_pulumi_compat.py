@@ -12,6 +12,7 @@ from concurrent import futures
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
+from unittest import mock
 
 import grpc
 import pulumi
@@ -30,7 +31,6 @@ from valkeyctl.providers.pulumi_compat import (
     PulumiCompatError,
     PulumiEngine,
     parse_engine_address,
-    read_stack_config,
 )
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -185,11 +185,30 @@ def test_a_missing_engine_address_logs_a_warning_to_standard_error() -> None:
         assert b"no engine address" in process.communicate()[1]
 
 
-def test_missing_config_internals_are_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr("pulumi.runtime.config.CONFIG")
+@pytest.mark.parametrize(
+    ("method", "changed"),
+    [("is_known", None), ("future", lambda _: None), ("__init__", lambda _, _data: None)],
+)
+def test_a_changed_output_class_is_reported(monkeypatch: pytest.MonkeyPatch, method: str, changed: object) -> None:
+    monkeypatch.setattr(pulumi.Output, method, changed)
+    pulumi_compat._check_output_class.cache_clear()
+    with pytest.raises(PulumiCompatError, match=f"Output.{method}") as raised:
+        pulumi_compat.output_of(mock.Mock())
+    assert_what_cause_fix(str(raised.value), "known or secret")
+
+
+@pytest.mark.parametrize(("name", "changed"), [("EngineStub", lambda _: object()), ("LogRequest", empty_pb2.Empty)])
+def test_a_changed_log_rpc_is_reported(monkeypatch: pytest.MonkeyPatch, name: str, changed: object) -> None:
+    monkeypatch.setattr(f"pulumi.runtime.proto.{name}", changed)
     with pytest.raises(PulumiCompatError) as raised:
-        read_stack_config()
-    assert_what_cause_fix(str(raised.value), "stack config")
+        PulumiEngine("127.0.0.1:9")
+    assert_what_cause_fix(str(raised.value), "progress")
+
+
+def test_missing_provider_state_is_not_treated_as_omitted_input(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pulumi.runtime.invoke_async", mock.AsyncMock(return_value={}))
+    with pytest.raises(PulumiCompatError, match="getResource"):
+        record(lambda: {"value": ProviderInputs(kubernetes.Provider("mine")).from_engine("deleteUnreachable")})
 
 
 def test_missing_provider_attribute_is_not_treated_as_omitted_input() -> None:
