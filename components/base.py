@@ -8,6 +8,8 @@ from typing import Any
 import pulumi
 from pulumi import ResourceOptions
 
+from valkeyctl.dataplane.view import Condition
+from valkeyctl.kube.records.serialization import decode
 from valkeyctl.providers import Preflight, PrerequisiteGuard, PrimaryAssignment, SlotAssignment
 
 from .children.agent import create_agent_resources
@@ -24,6 +26,10 @@ def component_type(architecture: str) -> str:
     return f"valkey:index:{architecture.title()}"
 
 
+def _unhealthy(conditions: list[dict[str, str]] | None) -> list[dict[str, str]]:
+    return [condition for condition in conditions or () if not decode(Condition, condition).is_healthy]
+
+
 class ValkeyInstance(pulumi.ComponentResource):
     """Base class of `ValkeyCluster`, `ValkeyReplica` and `ValkeyFailover`.
 
@@ -33,7 +39,7 @@ class ValkeyInstance(pulumi.ComponentResource):
     Attributes:
         namespace: Namespace of the instance.
         phase: Overall state, such as `Ready`, `Degraded` or `Paused`.
-        conditions: Health conditions, with reasons.
+        conditions: The conditions that need attention, with reasons. Empty for a healthy instance.
         endpoints: Addresses for clients: `host`, `port`, a `uri` without the password, and topology-specific keys.
         secret_name: Name of the Secret that contains the password.
         secret_key: Key of the password in that Secret.
@@ -118,7 +124,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         """Set the outputs that all topologies share, from the spec and the resource that reconciles the servers."""
         self.namespace = self._servers.inputs.output(lambda: self._servers.args.namespace)
         self.phase = assignment.phase
-        self.conditions = assignment.conditions
+        self.conditions = assignment.conditions.apply(_unhealthy)
         self.endpoints = assignment.endpoints
         self.secret_name = self._servers.inputs.output(lambda: self._servers.password.name)
         self.secret_key = self._servers.inputs.output(lambda: self._servers.password.key)

@@ -35,7 +35,7 @@ from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pl
 from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.dataplane.view import Condition, Phase, Status
+from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, DesiredStateError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of
@@ -69,7 +69,7 @@ from valkeyctl.kube.pods.orphans import mark_orphans
 from valkeyctl.kube.pods.placement import read_nodes, zones_of
 from valkeyctl.kube.pods.state import PodState, mark_lost_nodes, read_pod_states
 from valkeyctl.kube.pods.workloads import list_workloads, requested_members
-from valkeyctl.kube.records.desired_state import CONFIGURATION_WARNING, DesiredState, GroupMembers, read_desired_state
+from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers, read_desired_state
 from valkeyctl.kube.records.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
@@ -213,12 +213,7 @@ class Overview:
 
 def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
     """Return the conditions that are unhealthy or unknown."""
-    bad_when_true = {"PodsOutdated", CONFIGURATION_WARNING}
-    return [
-        condition
-        for condition in conditions
-        if condition.status is Status.UNKNOWN or (condition.status is Status.TRUE) == (condition.type in bad_when_true)
-    ]
+    return [condition for condition in conditions if not condition.is_healthy]
 
 
 def overview(api: Api, found: FoundInstance, transport: str) -> Overview:

@@ -324,6 +324,9 @@ class Status(StrEnum):
     UNKNOWN = "Unknown"
 
 
+CONFIGURATION_WARNING = "ConfigurationWarning"
+
+
 @dataclass(frozen=True)
 class Condition:
     """A Kubernetes-style condition. `reason` is one CamelCase word; `message` is for display and empty when True."""
@@ -332,6 +335,11 @@ class Condition:
     status: Status
     reason: str
     message: str = ""
+
+    @property
+    def is_healthy(self) -> bool:
+        """Whether the status is known and needs no attention."""
+        return self.status is (Status.FALSE if self.type in ("PodsOutdated", CONFIGURATION_WARNING) else Status.TRUE)
 
 
 class HasConditions:

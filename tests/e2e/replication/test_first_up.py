@@ -28,7 +28,10 @@ def test_up_returns_when_group_is_ready(group: ReplicationGroup) -> None:
         # If ordinal 0 takes longer, the update picks another member that responds.
         assert observed.primary.pod == group.pod(0)
     assert output["serverVersion"] == observed.primary.version
-    conditions = {condition["type"]: condition["status"] for condition in output["conditions"]}
+    assert output["conditions"] == []
+    status = group.kube.get("configmaps", group.namespace, f"{group.name}-status")
+    assert status is not None
+    conditions = {condition["type"]: condition["status"] for condition in json.loads(status["data"]["conditions"])}
     assert conditions["Ready"] == conditions["OnePrimary"] == conditions["ReplicasInSync"] == "True"
     assert output["endpoints"]["uri"] == f"valkey://{group.rw}.{group.namespace}.svc:6379"
     assert output["endpoints"]["replicas"] == f"valkey://{group.ro}.{group.namespace}.svc:6379"

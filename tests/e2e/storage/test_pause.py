@@ -47,7 +47,7 @@ def assert_paused(stack: Stack, kube: Kube) -> None:
     assert uids_of(kube, "pods", namespace) == {}
     outputs = stack.outputs()[INSTANCE]
     assert outputs["phase"] == "Paused"
-    assert [(item["type"], item["status"]) for item in outputs["conditions"]] == [("Paused", "True")]
+    assert outputs["conditions"] == []
     assert phase(kube, namespace) == "Paused"
     # `valkeyctl` raises on a nonzero exit code.
     (preview,) = json.loads(stack.valkeyctl("status", "-n", namespace, "--exit-code", "--json"))

@@ -544,3 +544,13 @@ def test_explicit_connection_overrides_provider() -> None:
     assert {stack[label].inputs["context"] for label in DYNAMIC_RESOURCES} == {"inside"}
     assert {stack[label].inputs["transport"] for label in DYNAMIC_RESOURCES} == {"direct"}
     assert stack[stack["Service sessions"].provider].inputs["context"] == "outside"
+
+
+def test_outputs_list_only_the_conditions_that_need_attention(monkeypatch: pytest.MonkeyPatch) -> None:
+    def conditions(**statuses: str) -> list[dict[str, str]]:
+        return [{"type": kind, "status": status, "reason": "Reason"} for kind, status in statuses.items()]
+
+    unhealthy = conditions(ConfigurationWarning="True", ReplicasInSync="False", SlotsCovered="Unknown")
+    outputs = {"conditions": [*conditions(Ready="True", PodsOutdated="False"), *unhealthy]}
+    monkeypatch.setattr("tests.unit.components.recording.Engine.new_resource", lambda *_: ("id", outputs))
+    assert record(lambda: dict(ValkeyCluster("sessions").summary)).outputs["conditions"] == unhealthy

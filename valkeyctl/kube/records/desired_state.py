@@ -32,7 +32,7 @@ from valkeyctl.dataplane.model import (
 )
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
-from valkeyctl.dataplane.view import Condition, Status
+from valkeyctl.dataplane.view import CONFIGURATION_WARNING, Condition, Status
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of
 from valkeyctl.kube.labels import (
@@ -54,7 +54,6 @@ if TYPE_CHECKING:
 SecretReference = Mapping[str, str | None]
 #: Field metadata: the provider computes the value, so it is not an input of the dynamic resource.
 COMPUTED: Mapping[str, bool] = {"computed": True}
-CONFIGURATION_WARNING = "ConfigurationWarning"
 
 
 @dataclass(frozen=True, kw_only=True)
