@@ -87,8 +87,6 @@ class Inputs(Generic[ArgsT_co]):
         namespace = self.derive(lambda: spec.namespace) if ("namespace",) in self._deferred else None
         self.spec = spec if namespace is None else spec.model_copy(update={"namespace": namespace})
 
-    # --- Values that depend on the arguments -------------------------------------------------------------------------
-
     def derive(self, function: Callable[[], T]) -> pulumi.Input[T]:
         """Return the result of `function`, which may read any argument, as the input of a child resource.
 
@@ -134,8 +132,6 @@ class Inputs(Generic[ArgsT_co]):
 
         self.check(log)
 
-    # --- Resource options --------------------------------------------------------------------------------------------
-
     def component_options(self, opts: ResourceOptions | None) -> ResourceOptions | None:
         """Return the component's options, extended so that an unknown namespace replaces none of its children."""
         if ("namespace",) not in self._deferred:
@@ -165,8 +161,6 @@ class Inputs(Generic[ArgsT_co]):
                 report_to,
             )
         return OutputState([], resources=frozenset(resolution.resources))
-
-    # --- Resolution and validation -----------------------------------------------------------------------------------
 
     def _refuse_structural_outputs(self, spec: BaseModel) -> None:
         refused = (path for path in self._deferred if is_plain(type(_at(spec, path[:-1])).model_fields[path[-1]]))
@@ -242,9 +236,6 @@ def _keep_namespace(args: ResourceTransformationArgs) -> ResourceTransformationR
     opts = ResourceOptions.merge(args.opts, ResourceOptions(ignore_changes=[path]))
     return ResourceTransformationResult(args.props, opts)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Traversal of models and values.
 
 _FieldPath = tuple[str, ...]
 

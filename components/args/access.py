@@ -22,9 +22,6 @@ _MAX_DOMAIN_LENGTH = 253 - 64
 _RESERVED_ANNOTATIONS = ("valkeyctl/", "pulumi.com/")
 _PATH = ("networking", "access")
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Field validators and models.
-
 
 def _domain(value: str) -> str:
     if object_name_problem(value) or len(value) > _MAX_DOMAIN_LENGTH:
@@ -152,10 +149,6 @@ def _annotation_problems(annotations: Mapping[str, str]) -> Iterator[Problem]:
             yield Problem(("annotations", key), value, "is reserved for the component")
         elif label_key_problem(key):
             yield Problem(("annotations", key), value, "the key must be a qualified name, such as example.com/team")
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Rules that depend on the topology. Each yields problems with paths from the root of the instance's spec.
 
 
 def port_problems(access: Access, services: Sequence[str]) -> Iterator[Problem]:

@@ -28,9 +28,8 @@ _IDENTITY_PORTS = (_HTTP_PORT, _HTTPS_PORT)
 _PATH_SEGMENT = re.compile(r"(?!\.\.?$)[\w.=@+-]+", re.ASCII)
 _DEFAULT_PATH = 'Defaults to `<namespace>/<instance>`; `""` is the root. Give each instance a path of its own.'
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Schedules. Source: https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/#schedule-syntax.
 
+# Source: https://kubernetes.io/docs/concepts/workloads/controllers/cron-jobs/#schedule-syntax.
 _MACROS = {
     "@yearly": "0 0 1 1 *",
     "@annually": "0 0 1 1 *",
@@ -108,10 +107,6 @@ def _time_zone(value: str) -> str:
     if not re.fullmatch(r"[A-Za-z][\w+-]*(/[\w+-]+)*", value, re.ASCII) or value.lower() == "local":
         fail("must be a name from the tz database, such as Europe/Berlin")
     return value
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Storage locations.
 
 
 def _bucket(value: str) -> str:
@@ -252,10 +247,6 @@ class Destination(Model):
     def ports(self) -> set[int]:
         """The TCP ports that a Job connects to for this location."""
         return self.s3.ports if self.s3 else set()
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Jobs.
 
 
 def _rclone_image(value: str) -> str:

@@ -32,9 +32,6 @@ _MIGRATION_DEFAULTS = MigrationDefaults()
 #: The first version with atomic slot migration.
 _ATOMIC_MIGRATION_SINCE = (9, 0)
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Field validators and models.
-
 
 def _slots(value: object) -> dict[int, str]:
     if not isinstance(value, Mapping):
@@ -189,10 +186,6 @@ class ClusterSettings(InstanceSettings):
 
 class ClusterArgs(ClusterSettings, Location):
     """Arguments of `ValkeyCluster`: the spec of a cluster, its namespace and the connection."""
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Rules that involve several keys.
 
 
 def _problems(args: ClusterSettings) -> Iterator[Problem]:

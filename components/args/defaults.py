@@ -9,16 +9,14 @@ from pydantic import Field, PlainValidator, ValidationError
 
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 
-from ..config.validate import LEGACY_NAMES, reserved_reason
+from ..config.reserved import reserved_reason
+from ..config.validate import LEGACY_NAMES
 from ..config.versions import SETTINGS
 from .cluster import ClusterArgs, ClusterSettings
 from .instance import MOVED_KEYS
 from .replication import FailoverArgs, FailoverSettings, ReplicaArgs, ReplicaSettings
 from .sentinel import SENTINEL_POD_KEYS
 from .validation import Model, Path, Problem, did_you_mean, fail, raise_problems, reraise_with, unknown_key
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Merging of `valkey:defaults` with an instance's own keys.
 
 #: Mutually exclusive keys. An instance that sets one does not inherit the default of the other.
 _ALTERNATIVE_KEYS = {"version": "image", "image": "version"}
@@ -53,9 +51,6 @@ def _matching_depth(path: Path, value: object) -> int:
         value = cast("Mapping[Any, Any]", value)[part]
     return len(path)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The stack config model of each topology, and the defaults that apply to it.
 
 _ARCHITECTURE_DESCRIPTION = (
     "Topology. `cluster`: several shards, each with a primary. `failover`: one primary, with Sentinel failover. "

@@ -1,4 +1,8 @@
-"""Spec keys that all topologies share, and their validation."""
+"""Spec keys that all topologies share, and their validation.
+
+The same frozen models serve the stack config (camelCase keys) and programs (`ClusterArgs(shards=3)`). They reject
+unknown keys, wrong types and out-of-range values.
+"""
 
 from __future__ import annotations
 
@@ -13,11 +17,8 @@ from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT
 from valkeyctl.providers import Connection
 
 from ..config import validate
-from ..config.validate import (
-    MIN_AGENT_MEMORY,
-    ConfigValue,
-    to_strings,
-)
+from ..config.reserved import OBSOLETE_DIRECTIVES
+from ..config.validate import MIN_AGENT_MEMORY, ConfigValue, to_strings
 from ..config.versions import (
     DEFAULT_VERSION,
     image_of,
@@ -54,9 +55,6 @@ from .validation import (
     size_bytes,
 )
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Keys that have moved.
-
 #: Key that users may write at the top level of an instance → its place in the spec.
 MOVED_KEYS: Mapping[str, str] = {
     **{key: f"scheduling.{key}" for key in SCHEDULING_KEYS},
@@ -67,12 +65,6 @@ MOVED_KEYS: Mapping[str, str] = {
     "tls": "networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`",
 }
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Field validators and models.
-#
-# The same frozen models serve the stack config (camelCase keys) and programs (`ClusterArgs(shards=3)`). They reject
-# unknown keys, wrong types and out-of-range values.
 
 #: A stock Python image; the agent bundle contains all dependencies. The tag omits the patch version to receive fixes.
 AGENT_IMAGE = "python:3.13-slim"
@@ -233,6 +225,7 @@ class Persistence(Model):
         default="Retain",
         description="Whether `pulumi destroy` keeps the PVCs and their namespace. The value from the last `pulumi "
         "up` applies.",
+        examples=["Retain"],
     )
 
 
@@ -414,9 +407,6 @@ class Location(Model):
     )
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Rules that involve several keys.
-
 #: Allowed range of `cluster-node-timeout`. Below it, busy nodes are marked as failed. Above it, a failure goes
 #: undetected for minutes.
 NODE_TIMEOUT_MS = (1000, 120_000)
@@ -461,7 +451,7 @@ def config_warnings(args: InstanceSettings) -> Iterator[str]:
         )
     known = settings_of(args.server_image)
     for name in args.config:
-        if name in validate.OBSOLETE_DIRECTIVES and name not in known:
+        if name in OBSOLETE_DIRECTIVES and name not in known:
             yield f"config.{name} has no effect, because this version of Valkey ignores it. Delete it"
     if args.cluster_mode and "databases" in args.config:
         yield "config.databases has no effect in a cluster. Delete it, or set cluster-databases (Valkey 9.0+)"

@@ -15,9 +15,6 @@ from .access import Access
 from .deferred import Plain
 from .validation import Model, ObjectName, Problem, fail, list_of, raise_problems
 
-# ----------------------------------------------------------------------------------------------------------------------
-# TLS.
-
 
 def _dns_name(value: str) -> str:
     if object_name_problem(value.removeprefix("*.")):
@@ -101,10 +98,6 @@ class Tls(Model):
     def secret_of(self, owner: str) -> str:
         """Return the name of the Secret with the certificate of the instance or set of Sentinels named `owner`."""
         return certificate_name(owner) if self.certificate.issuer_ref else str(self.certificate.secret_name)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The NetworkPolicy.
 
 
 class NetworkPolicyPeer(Model):
@@ -195,9 +188,6 @@ class NetworkPolicy(Model):
             raise_problems([Problem(("apiServer",), self.api_server, "requires egress: true")])
         return self
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The `networking` key.
 
 #: Leaves room for the longest Pod name, Service name and namespace within the 253 characters of a DNS name.
 MAX_CLUSTER_DOMAIN = 63

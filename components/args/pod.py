@@ -27,9 +27,6 @@ from .deferred import Plain, lazy
 from .scheduling import Scheduling, sentinel_scheduling
 from .validation import KubernetesObject, Model, ObjectName, Problem, fail, raise_problems
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Validators.
-
 #: Labels that identify an instance's Pods, or that their controller sets.
 _RESERVED_LABELS = (
     NAME_LABEL,
@@ -120,10 +117,6 @@ def _grace_period(seconds: int) -> int:
 _NamedObjects = Annotated[Sequence[KubernetesObject], BeforeValidator(_list_of_named)]
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Models.
-
-
 class ImagePullSecret(Model):
     """A reference to a Secret with registry credentials."""
 
@@ -138,6 +131,7 @@ class PodDisruptionBudget(Model):
         description="`Cluster` allows one eviction at a time in the whole instance. `Shard` allows one in each shard, "
         "which drains a large cluster faster; without shards it equals `Cluster`. `Disabled` deletes the budget. "
         "A rollout updates `rollout.maxParallelShards` shards at a time in every mode.",
+        examples=["Shard"],
     )
 
 

@@ -19,9 +19,6 @@ from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems
 from .validation import Model, Problem, between, fail, raise_problems
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Rules that involve several keys.
-
 
 def _problems(args: ReplicationSettings) -> Iterator[Problem]:
     """Yield the cross-key problems of a replication group's spec, each with the path of the key to change."""
@@ -61,10 +58,6 @@ def _sentinel_scheduling_problems(args: FailoverSettings) -> Iterator[Problem]:
     for problem in scheduling_problems(sentinel_scheduling(args.sentinel.scheduling, args.scheduling)):
         reason = f"{problem.reason}. Sentinels inherit the keys of the instance's scheduling that they do not set"
         yield Problem(("sentinel", "scheduling", *problem.path), problem.value, reason)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Field validators and models.
 
 
 def _ordinal(value: object) -> int:
@@ -231,9 +224,6 @@ class FailoverArgs(FailoverSettings, Location):
 ReplicationSettings = ReplicaSettings | FailoverSettings
 """The spec of a replication group of either topology."""
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# `sentinel.reference`, by which several instances share one set of Sentinels.
 
 _InstanceT = TypeVar("_InstanceT", bound=InstanceSettings)
 

@@ -74,7 +74,7 @@ class Resources(Model):
     requests: Amounts = Field(
         default=Amounts(),
         description="Resources that the scheduler reserves for the container.",
-        examples=[{"cpu": "500m", "memory": "1Gi"}],
+        examples=[{"cpu": "100m", "memory": "64Mi"}],
     )
     limits: Amounts = Field(
         default=Amounts(),

@@ -12,9 +12,6 @@ from valkeyctl.kube.labels import HOST_LABEL, ZONE_LABEL
 from ..names import label_key_problem, label_value_problem
 from .validation import KubernetesObject, Model, ObjectName, Path, Problem, fail, list_of, raise_problems, render_path
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Fields that are passed through to the Pod spec.
-
 
 def _value_problem(value: object) -> str:
     if isinstance(value, bool | int | float):
@@ -106,9 +103,6 @@ def _with_selector(constraint: Mapping[str, Any]) -> Mapping[str, Any]:
         )
     return constraint
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Spread across Kubernetes nodes and zones.
 
 Mode = Literal["Disabled", "Preferred", "Required"]
 #: Enabled mode → `whenUnsatisfiable` of the topology spread constraint that implements it.
@@ -306,9 +300,6 @@ def scheduling_problems(args: Scheduling) -> Iterator[Problem]:
         reason = "is not in zone.pinning.zones, so no node could run the Pods; remove it"
         yield Problem(("nodeSelector", ZONE_LABEL), selected_zone, reason)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Inheritance by Sentinels.
 
 _PREFER_SHARD = Spread(shard=SpreadRule(mode="Preferred"))
 

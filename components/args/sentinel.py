@@ -20,9 +20,6 @@ from .resources import Amounts, Resources
 from .scheduling import SCHEDULING_KEYS
 from .validation import Model, Problem, between, fail, raise_problems, yaml_key
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Validation rules.
-
 MIN_SENTINELS = 3
 #: The fields that configure the Sentinel Pods, by Python name and (below) by stack config key.
 _POD_FIELDS = ("replicas", "image", "resources", "persistence", "anonymous_discovery", *PodSettings.model_fields)
@@ -69,9 +66,6 @@ def _image_problems(args: SentinelArgs) -> Iterator[Problem]:
     if args.image is not None and args.version is not None:
         yield Problem(("version",), args.version, "image and version are mutually exclusive; remove one")
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Models.
 
 _DEFAULTS = Parameters()
 

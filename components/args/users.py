@@ -179,9 +179,6 @@ def aof_replay_problems(users: Sequence[User]) -> Iterator[Problem]:
             yield Problem(("users", index), user, reason)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Translation into ACL rules.
-
 _INCLUDE_PUBLISH = ("publish", "@pubsub", "@fast", "@all")
 _RESTRICT_PUBLISH = (*(f"-{name}" for name in _INCLUDE_PUBLISH), "nocommands", "resetchannels", "clearselectors")
 

@@ -20,9 +20,6 @@ from valkeyctl.operations.memory.quantity import quantity
 from ..names import object_name_problem
 from .deferred import DeferrableModel
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Collection of problems as pydantic errors, and their formatting for users.
-
 Path = tuple[str | int, ...]
 
 #: Keys whose values are never printed, so that a misplaced password does not end up in a log.
@@ -237,9 +234,6 @@ def _normalize(word: str) -> str:
     return re.sub(r"[-_\s]", "", word).lower()
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Exact parsing of Kubernetes quantities and Valkey memory values.
-
 _MEMORY = re.compile(r"(\d+)(b|kb?|mb?|gb?)?", re.IGNORECASE | re.ASCII)
 _MEMORY_UNITS = {"b": 1, "k": 10**3, "kb": 2**10, "m": 10**6, "mb": 2**20, "g": 10**9, "gb": 2**30}
 #: Minimum size of memory or a volume. A smaller value means that the unit is missing.
@@ -275,9 +269,6 @@ def memory_bytes(text: str) -> int:
         raise ValueError("is too large for a Valkey memory value")
     return value
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The base model.
 
 #: Keys that follow the Sentinel documentation, although the name then has no unit.
 _KEY_OVERRIDES = {"failover_timeout_ms": "failoverTimeout"}

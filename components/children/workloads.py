@@ -52,6 +52,7 @@ def _create_statefulset(servers: Servers[Args], shard: int, opts: ResourceOption
 
 
 def _create_claims(children: Children, servers: Servers[Args], shard: int) -> list[pulumi.Resource]:
+    """Create a PVC for each Pod, under the name that the StatefulSet controller expects."""
     persistence = servers.args.persistence
     if persistence is None:
         return []

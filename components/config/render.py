@@ -20,13 +20,8 @@ from ..args.modules import is_module_setting
 from ..args.replication import ReplicaSettings, ReplicationSettings
 from ..args.validation import memory_bytes, size_bytes
 from ..manifests.network import tls
-from .validate import (
-    ALIASES,
-    canonical,
-    is_applied,
-    reserved_reason,
-    value_problem,
-)
+from .reserved import reserved_reason
+from .validate import ALIASES, canonical, is_applied, value_problem
 from .versions import (
     defaults_of,
     image_of,

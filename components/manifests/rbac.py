@@ -23,11 +23,8 @@ from valkeyctl.kube.records.desired_state import SourceConfig
 if TYPE_CHECKING:
     from pulumi_kubernetes.rbac.v1 import PolicyRuleArgsDict, RoleRefArgsDict, SubjectArgsDict
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The agent's permissions, which are limited to named objects of its own instance.
-#
-# The rules are plain data, so that a test can compare them with the requests that the agent makes.
 
+#: Plain data, so that a test can compare the rules with the requests that the agent makes.
 Rule = Mapping[str, Sequence[str]]
 
 
@@ -102,9 +99,6 @@ def _rule(group: str, resource: str, verbs: str, *names: str) -> Rule:
     rule: dict[str, Sequence[str]] = {"apiGroups": [group], "resources": [resource], "verbs": verbs.split()}
     return {**rule, "resourceNames": list(names)} if names else rule
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Inputs of the Role and the RoleBinding.
 
 RBAC = "rbac.authorization.k8s.io"
 

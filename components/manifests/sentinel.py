@@ -62,8 +62,6 @@ if TYPE_CHECKING:
     )
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The ConfigMap: configuration files and scripts, shared by all Pods of the set.
 
 CONFIG, USERS = "sentinel.conf", "sentinel-users.conf"
 START = "sentinel.sh"
@@ -128,9 +126,6 @@ def sentinel_id(pod: str, namespace: str) -> str:
     """Return the stable ID of the Sentinel in a Pod, as 40 hexadecimal digits. It must match `sentinel.sh`."""
     return sha1(f"{namespace}/{pod}".encode(), usedforsecurity=False).hexdigest()
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The workload. Its Pods meet the `restricted` Pod Security Standard, with read-only root file systems.
 
 SECRETS_DIR = "/etc/valkey-sentinel"
 #: Default termination grace period in seconds. It is short because a Sentinel saves its state on every change.
@@ -220,6 +215,8 @@ def workload_spec(
 
 def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
     """Return the Pod template, in API format. Raises pulumi.RunError for an unsafe customization.
+
+    It meets the `restricted` Pod Security Standard, with read-only root file systems.
 
     It must be deterministic, because any change marks the Pods as outdated.
     """

@@ -23,7 +23,8 @@ from components.args.deferred import nested_model
 from components.args.pod import PodSettings
 from components.args.validation import IntegerRange
 from components.config.render import CLUSTER_DEFAULTS, SLOT_MIGRATION_DEFAULTS
-from components.config.validate import LEGACY_NAMES, OBSOLETE_DIRECTIVES, fixed_values, reserved_reason
+from components.config.reserved import OBSOLETE_DIRECTIVES, fixed_values, reserved_reason
+from components.config.validate import LEGACY_NAMES
 from components.config.versions import DEFAULTS, SETTINGS, START_ONLY
 from settings import Kubernetes, StackConfig
 

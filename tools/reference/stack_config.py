@@ -29,12 +29,8 @@ from components.args.replication import AutomaticFailover, FailoverArgs, Replica
 from components.args.resources import Resources
 from components.args.sentinel import SentinelArgs
 from components.config.render import NODE_TIMEOUT_MS, base_file, live_file
-from components.config.validate import (
-    LEGACY_NAMES,
-    reserved_directives,
-    reserved_for_replication,
-    reserved_reason,
-)
+from components.config.reserved import reserved_directives, reserved_for_replication, reserved_reason
+from components.config.validate import LEGACY_NAMES
 from components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of
 from settings import Kubernetes
 from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT

@@ -183,10 +183,6 @@ def _revision(props: Props) -> str:
     return str(props.get("workload_revision") or "")
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Clusters.
-
-
 class SlotAssignmentProvider(AssignmentProvider):
     """The provider of SlotAssignment."""
 
@@ -270,10 +266,6 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
             "server_version": None,
         }
         super().__init__(SlotAssignmentProvider(), name, props, with_secret_outputs(opts))
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Replication groups.
 
 
 class PrimaryAssignmentProvider(AssignmentProvider):

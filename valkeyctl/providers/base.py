@@ -18,9 +18,6 @@ from valkeyctl.providers.pulumi_compat import (
 )
 from valkeyctl.providers.replace_guard import KnownConnections, KnownUrns
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The connection to Kubernetes.
-
 #: Properties of every dynamic resource that are secret in Pulumi's state. A kubeconfig contains keys and tokens.
 SECRET_OUTPUTS = ["kubeconfig"]
 
@@ -54,28 +51,24 @@ def with_secret_outputs(opts: pulumi.ResourceOptions | None) -> pulumi.ResourceO
     return pulumi.ResourceOptions.merge(own, opts) if opts is not None else own
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Base class of all dynamic providers.
-#
-# Pulumi behavior that shapes it: a provider is pickled by reference to its class, so it has no state and its import
-# path is permanent. `check` receives the old inputs; `diff`, `update` and `delete` receive the old outputs. Numbers
-# arrive as floats. Methods run concurrently. Subclasses see a value that is unknown during a preview as
-# `operations.props.UNKNOWN`.
-
 Props = dict[str, Any]
 
 connections, urns = KnownConnections(), KnownUrns()
 
 
 class Provider(dynamic.ResourceProvider):
-    """Base provider. Subclasses implement the hooks below, which have the semantics of Pulumi's methods."""
+    """Base provider. Subclasses implement the hooks below, which have the semantics of Pulumi's methods.
+
+    Pulumi behavior that shapes it: a provider is pickled by reference to its class, so it has no state and its import
+    path is permanent. `check` receives the old inputs; `diff`, `update` and `delete` receive the old outputs. Numbers
+    arrive as floats. Methods run concurrently. Subclasses see a value that is unknown during a preview as
+    `operations.props.UNKNOWN`.
+    """
 
     # The pickle holds only a class name, so making it secret would only add noise to every diff.
     serialize_as_secret_always: bool = False
     #: Whether an instance has exactly one such resource. If so, it must not exist under two URNs.
     one_per_instance: bool = False
-
-    # --- Implemented by subclasses -----------------------------------------------------------------------------------
 
     def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Validate the inputs and return those to use. Also runs in a preview. A ValkeyctlError fails the check."""
@@ -99,8 +92,6 @@ class Provider(dynamic.ResourceProvider):
 
     def on_delete(self, props: Props) -> None:
         """Delete the resource. Must succeed if it is already gone."""
-
-    # --- Called by Pulumi --------------------------------------------------------------------------------------------
 
     def configure(self, req: dynamic.ConfigureRequest) -> None:  # noqa: ARG002
         """Set up and check the provider process. Pulumi calls this before any other method, and only in that process.

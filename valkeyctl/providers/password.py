@@ -21,9 +21,6 @@ if TYPE_CHECKING:
 
 _UPDATE_KEYS = ("keys", "owner", "labels", "client_secret", "rotate", *CONNECTION_KEYS)
 
-# ----------------------------------------------------------------------------------------------------------------------
-# A Secret with the password for applications.
-
 
 class PasswordProvider(Provider):
     """The provider of Password. Pulumi pickles it by reference, so its import path must not change."""
@@ -144,10 +141,6 @@ class Password(dynamic.Resource, module="valkey", name="Password"):
     def __init__(self, name: str, location: SecretLocation, opts: pulumi.ResourceOptions) -> None:
         props = {**location.props(), "secret_name": name, "keys": [PASSWORD_KEY]}
         super().__init__(PasswordProvider(), name, props, with_secret_outputs(opts))
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# A Secret with the passwords of the system users, which also rotates the password for applications.
 
 
 class SystemPasswordsProvider(PasswordProvider):

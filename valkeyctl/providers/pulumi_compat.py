@@ -86,9 +86,6 @@ def _installed_version(package: str) -> str:
         return "unknown"
 
 
-# --- Properties of dynamic resources ---------------------------------------------------------------------------------
-
-
 def plain_props(props: Mapping[str, Any]) -> dict[str, Any]:
     """Return `props` without the pickled provider, which the server adds back, and with unknown values as `UNKNOWN`."""
     return {key: _mark_unknowns(value) for key, value in props.items() if key != "__provider"}
@@ -102,9 +99,6 @@ def _mark_unknowns(value: Any) -> Any:
     if isinstance(value, list):
         return [_mark_unknowns(item) for item in value]
     return value
-
-
-# --- The program's process -------------------------------------------------------------------------------------------
 
 
 def read_stack_config() -> tuple[dict[str, str], frozenset[str]]:
@@ -223,9 +217,6 @@ class ProviderInputs:
 
 async def _is_known(value: asyncio.Future[Any]) -> bool:
     return not pulumi.contains_unknowns(await value)
-
-
-# --- The engine, as seen from the provider's process -----------------------------------------------------------------
 
 
 class PulumiEngine(Engine):
@@ -384,9 +375,6 @@ def engine() -> PulumiEngine:
 def requested_urn() -> str:
     """Return the URN of the resource whose request this thread serves, or "" if it cannot be determined."""
     return _URN.get()
-
-
-# --- Start-up and self-check of the provider's process ---------------------------------------------------------------
 
 
 @functools.cache

@@ -11,19 +11,17 @@ from valkeyctl.kube.api.errors import ApiError
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import CONNECTION_KEYS, InstanceRef, Props, instance_ref_of, is_unknown
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Connections (context, kubeconfig and transport) that the current Pulumi run declares.
-#
-# A delete receives the outputs of the previous run, whose credentials may have expired. One provider process serves the
-# whole run, so it can substitute a current connection.
-
 UNAUTHORIZED = 401
 
 ConnectionKey = tuple[Any, ...]
 
 
 class KnownConnections:
-    """The connections that the program has declared in this run, in order."""
+    """The connections that the program has declared in this run, in order.
+
+    A delete receives the outputs of the previous run, whose credentials may have expired. One provider process serves
+    the whole run, so it can substitute a current connection.
+    """
 
     def __init__(self) -> None:
         self._declared: dict[ConnectionKey, None] = {}
@@ -84,14 +82,6 @@ def _location(connection: ConnectionKey) -> InstanceRef:
     return instance_ref_of(dict(zip(CONNECTION_KEYS, connection, strict=True)))
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Guard against deleting Kubernetes objects that the current Pulumi run still declares (ADR 0007).
-#
-# Our resources have fixed object names, and a create adopts existing objects. Pulumi can therefore create a resource
-# and then delete its predecessor, which names the same objects: under two URNs when a component moves to another
-# parent, and under one URN with `pulumi up --replace` or `pulumi state taint`. A delete request does not include what
-# the program declares, so the provider process records the `read` and `check` requests that it has served.
-
 #: Provider class, API server address and object names: what a resource manages, whatever its URN.
 _Identity = tuple[str, ...]
 #: The first of these properties names a resource in its namespace. The order matters: an instance also has a Secret.
@@ -99,7 +89,13 @@ _NAME_KEYS = ("instance", "set_name", "config_map", "secret_name")
 
 
 class KnownUrns:
-    """The URNs under which this provider process has seen each resource read and declared."""
+    """The URNs under which this provider process has seen each resource read and declared.
+
+    Our resources have fixed object names, and a create adopts existing objects. Pulumi can therefore create a resource
+    and then delete its predecessor, which names the same objects: under two URNs when a component moves to another
+    parent, and under one URN with `pulumi up --replace` or `pulumi state taint`. A delete request does not include what
+    the program declares, so the provider process records the `read` and `check` requests that it has served.
+    """
 
     def __init__(self) -> None:
         self._read: dict[_Identity, str] = {}
@@ -192,10 +188,6 @@ def _identity(kind: str, urn: str, props: Props) -> _Identity:
     if not urn or is_unknown([*connection, *names]) or not (server := server_of(connection)):
         return ()
     return (kind, server, *names)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Guards against a connection or Kubernetes provider that now points to another Kubernetes cluster.
 
 
 def refuse_replaced_provider(olds: Props, news: Props) -> None:

@@ -148,13 +148,12 @@ def job_spec(pod: JobPod, *, timeout_s: int | None = None, retries: int = 2) -> 
     }
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The Pod template. Volume names start with `job-`, because the user's volumes may join them.
-
-
 @dataclass(frozen=True)
 class _Part:
-    """The additions of one feature to the Job's container (`env` and `mounts`) and to the Pod."""
+    """The additions of one feature to the Job's container (`env` and `mounts`) and to the Pod.
+
+    Volume names start with `job-`, because the user's volumes may join them.
+    """
 
     env: Sequence[Mapping[str, Any]] = ()
     mounts: Sequence[Mapping[str, Any]] = ()

@@ -90,9 +90,6 @@ def customize(
     )
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The merge.
-
 #: Fields whose keys are data, such as label names, and not field names.
 _FREE_FORM = frozenset({"labels", "annotations", "matchLabels", "nodeSelector", "requests", "limits"})
 #: Words that are upper case in the field names of a Pod, as in `downwardAPI`.
@@ -167,9 +164,6 @@ def _items(container: Object, field: str) -> Iterator[tuple[int, Object]]:
     value = container.get(field)
     return enumerate(cast("list[Object]", value) if _is_list_of_maps(value) else [])
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Settings that would break the instance.
 
 #: The scripts and the agent read their paths and ports from optional variables with these prefixes.
 _RESERVED_ENV_PREFIXES = ("VALKEY_", "AGENT_")

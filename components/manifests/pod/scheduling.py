@@ -170,9 +170,6 @@ def _appended(parent: Any, key: str, item: Object) -> Any:
     return fields | {key: [*_list(fields.get(key)), item]}
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Preview warnings.
-
 #: Labels that Pods get after their template is rendered. An expression on one of them is assumed to match.
 _RUNTIME_LABELS = (ORDINAL_LABEL, ROLE_LABEL, "statefulset.kubernetes.io/pod-name", "controller-revision-hash")
 

@@ -47,8 +47,6 @@ if TYPE_CHECKING:
         VolumeMountArgsDict,
     )
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Building blocks that server Pods and Sentinel Pods share.
 
 #: Mount paths, which are the same in every container.
 CONFIG_DIR = "/etc/valkey"
@@ -114,9 +112,6 @@ def _amounts(amounts: Amounts) -> dict[str, str]:
     pairs = (("cpu", amounts.cpu), ("memory", amounts.memory))
     return {name: amount for name, amount in pairs if amount is not None}
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The agent sidecar: a stock Python image that runs the agent bundle from a ConfigMap.
 
 AGENT_METRICS_PORT_NAME = "agent-metrics"
 BUNDLE_DIR = "/opt/agent"
@@ -245,10 +240,6 @@ def token_volume(name: str) -> VolumeArgsDict:
     }
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The server Pod template. It meets the `restricted` Pod Security Standard, with read-only root file systems.
-
-
 @dataclass(frozen=True)
 class ServerPod:
     """The inputs of the Pod template of one shard.
@@ -297,6 +288,8 @@ class ServerPod:
 
 def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
     """Return the Pod template of a shard, in API format. Raises pulumi.RunError for an unsafe customization.
+
+    It meets the `restricted` Pod Security Standard, with read-only root file systems.
 
     It must be deterministic, because any change marks the Pods as outdated.
     """

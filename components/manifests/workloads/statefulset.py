@@ -20,8 +20,6 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import PersistentVolumeClaimSpecArgsDict, PodTemplateSpecArgsDict
     from pulumi_kubernetes.policy.v1 import PodDisruptionBudgetSpecArgsDict
 
-# ----------------------------------------------------------------------------------------------------------------------
-# PVCs. Pulumi creates one for each Pod, under the name that the StatefulSet controller expects.
 
 IGNORED_CLAIM_CHANGES = [
     # Immutable fields. On a change, Pulumi would replace the PVC and lose its data.
@@ -59,9 +57,6 @@ def storage_of(persistence: Persistence | None) -> dict[str, Any] | None:
     return {"size": size, "bytes": size_bytes(size), "storageClassName": persistence.storage_class_name}
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# StatefulSet.
-
 #: A change to these fields would make Pulumi replace the StatefulSet and all its Pods at once. The claim template
 #: changes when volumes grow, although only the PVCs need to. The history limit may have been edited with kubectl.
 IGNORED_CHANGES = ["spec.volumeClaimTemplates", "spec.revisionHistoryLimit"]
@@ -95,10 +90,6 @@ def statefulset_spec(
     if claim is not None:
         spec["volume_claim_templates"] = [{"metadata": {"name": DATA_VOLUME}, "spec": claim}]
     return spec
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# PodDisruptionBudget.
 
 
 def budget_spec(labels: Mapping[str, str]) -> PodDisruptionBudgetSpecArgsDict:

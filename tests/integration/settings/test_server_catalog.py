@@ -10,16 +10,14 @@ import valkey
 
 from components import ClusterArgs, ReplicaArgs
 from components.config.render import base_file, live_file, settings_input
-from components.config.validate import (
-    ALIASES,
+from components.config.reserved import (
     OBSOLETE_DIRECTIVES,
     UNLISTED_DIRECTIVES,
-    canonical,
     fixed_values,
     reserved_directives,
     reserved_reason,
-    value_problem,
 )
+from components.config.validate import ALIASES, canonical, value_problem
 from components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
 from tests.dataplane.servers import VERSIONS, binary
 from tools.generate_catalog import TARGET, VersionCatalog, probe, render, running

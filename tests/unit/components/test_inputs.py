@@ -105,9 +105,6 @@ def messages(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return logged
 
 
-# --- Every key -------------------------------------------------------------------------------------------------------
-
-
 @cache
 def with_plain_values(name: str) -> Program:
     return deploy(SPECS[name], lambda: SPECS[name])
@@ -163,9 +160,6 @@ def test_type_stub_is_up_to_date() -> None:
     assert type_stub.STUB.read_text() == type_stub.render()
 
 
-# --- Forms of arguments ----------------------------------------------------------------------------------------------
-
-
 def test_outputs_are_accepted_in_models_lists_maps_and_coroutines() -> None:
     async def label() -> str:
         return "payments"
@@ -207,9 +201,6 @@ def test_reading_an_output_from_a_model_is_refused() -> None:
         record(run)
 
 
-# --- Dependencies, secrets and unknown values ------------------------------------------------------------------------
-
-
 def test_children_depend_on_the_resource_behind_an_output_but_no_property_does() -> None:
     """With a property dependency, replacing the Secret would delete the StatefulSet first."""
 
@@ -249,9 +240,6 @@ def test_warnings_are_logged_once_the_value_is_known(messages: list[str]) -> Non
     replica(lambda: {"image": pulumi.Output.secret("valkey/valkey-bundle:9.1.2")})
     (message,) = messages
     assert "the modules of [secret] are not loaded" in message
-
-
-# --- Errors ----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

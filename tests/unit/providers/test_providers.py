@@ -71,8 +71,6 @@ def test_provider_is_pickled_by_import_path(provider: type[Provider]) -> None:
     assert vars(provider()) == {}
 
 
-# --- Preflight --------------------------------------------------------------------------------------------------------
-
 OBJECTS = [
     {"apiVersion": "v1", "kind": "Secret", "name": "sessions-auth"},
     {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "sessions-s0"},
@@ -431,9 +429,6 @@ def test_new_kubeconfig_updates_preflight_in_place(fake: FakeApi) -> None:
     assert PreflightProvider().diff("id", olds, olds).changes is False
 
 
-# --- Configuration changes -------------------------------------------------------------------------------------------
-
-
 @pytest.mark.parametrize("provider", [SlotAssignmentProvider, PrimaryAssignmentProvider])
 def test_preview_lists_settings_that_are_applied_live(
     fake: FakeApi, capsys: pytest.CaptureFixture[str], provider: type[Provider]
@@ -445,9 +440,6 @@ def test_preview_lists_settings_that_are_applied_live(
     olds, news = (provider().check({}, with_policy(policy)).inputs for policy in ("noeviction", "allkeys-lru"))
     assert provider().diff("valkey/sessions", olds, news).changes is True
     assert capsys.readouterr().err.splitlines() == ["to do: apply live: maxmemory-policy 'allkeys-lru'"]
-
-
-# --- Namespace and Password ------------------------------------------------------------------------------------------
 
 
 def test_namespace_and_password_are_created_and_deleted(fake: FakeApi) -> None:
@@ -547,8 +539,6 @@ def test_read_drops_resource_only_on_not_found(fake: FakeApi, provider: type[Pro
     assert kept.outs is not None
     assert kept.outs["namespace"] == "valkey"
 
-
-# --- SlotAssignment ---------------------------------------------------------------------------------------------------
 
 INPUTS: dict[str, Any] = {"shards": 3.0, "replicas": 1.0, "timeout_s": 5.0, "workload_revision": "a"}
 

@@ -119,9 +119,6 @@ def assert_what_cause_fix(message: str, what: str) -> None:
     assert "pulumi==" in fix
 
 
-# --- Deletes and the self-check --------------------------------------------------------------------------------------
-
-
 def test_a_delete_without_a_urn_is_refused(fake_engine: FakeEngine, tmp_path: Path) -> None:
     data = tmp_path / "data"
     data.touch()
@@ -221,9 +218,6 @@ def test_missing_provider_attribute_is_not_treated_as_omitted_input() -> None:
         record(program)
 
 
-# --- Logging and errors ----------------------------------------------------------------------------------------------
-
-
 @pytest.mark.parametrize(
     ("arguments", "address"),
     [
@@ -286,9 +280,6 @@ def test_a_repeated_waiting_line_is_shown_once(capsys: pytest.CaptureFixture[str
     assert capsys.readouterr().err.splitlines() == ["Pod starting", "Pod ready", "Pod starting"]
 
 
-# --- Lifetime and concurrency of the process -------------------------------------------------------------------------
-
-
 @pytest.mark.parametrize("flags", [(), DEBUG_FLAGS])
 def test_an_idle_provider_exits_with_its_engine(fake_engine: FakeEngine, flags: tuple[str, ...]) -> None:
     with provider_process(*flags, fake_engine.address) as (process, stub):
@@ -333,8 +324,6 @@ def test_importing_the_providers_does_not_import_the_kubernetes_client() -> None
     done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
     assert "kubernetes" not in json.loads(done.stdout)
 
-
-# --- No other module uses Pulumi's internals -------------------------------------------------------------------------
 
 #: Submodules of the SDK, other than `pulumi.dynamic`; private names; and the means of reaching into the server.
 INTERNAL_NAME = re.compile(

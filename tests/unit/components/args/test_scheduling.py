@@ -81,8 +81,6 @@ def test_dry_run_pod_gets_same_placement() -> None:
     assert default.keys() == {"securityContext"}
 
 
-# --- Spread and affinity ----------------------------------------------------------------------------------------------
-
 HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
@@ -213,8 +211,6 @@ def test_current_primaries_are_spread_across_enabled_axes(node: str, zone: str, 
     assert scheduling.primary_axes == axes
 
 
-# --- Conflicts --------------------------------------------------------------------------------------------------------
-
 AS_CONSTRAINTS = {"node": ("primaries", "pods"), "zone": ("shard", "primaries", "pods")}
 
 
@@ -269,9 +265,6 @@ def test_sentinel_constraint_conflicts_with_inherited_spread() -> None:
     own = {"scheduling": {"topologySpreadConstraints": [hard(ZONE, SENTINELS)]}}
     with pytest.raises(ValidationError, match=r"(?s)sentinel\.scheduling\.topologySpreadConstraints\.0.*inherit"):
         FailoverArgs.model_validate({"scheduling": {"zone": spread(shard="Required")}, "sentinel": own})
-
-
-# --- Preview warnings -------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture

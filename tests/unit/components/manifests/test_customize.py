@@ -34,10 +34,6 @@ def config_problems(instance: dict[str, Any], defaults: dict[str, Any] | None = 
     return parse({"valkey:instances": json.dumps({"a": instance}), "valkey:defaults": json.dumps(defaults or {})})[0]
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The merge.
-
-
 @pytest.mark.parametrize("architecture", INSTANCE_MODELS)
 def test_built_in_containers_merge_by_name(architecture: str) -> None:
     variable, mount = {"name": "MY_VAR", "value": "$(POD_NAME)"}, {"name": "extra", "mountPath": "/extra"}
@@ -139,10 +135,6 @@ def test_preflight_gets_the_final_templates() -> None:
     assert all(pod["spec"] == template(result, workload)["spec"] for workload, _, pod in entries)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Refusals.
-
-
 def server(**fields: Any) -> dict[str, Any]:
     return {"containers": [{"name": "server", **fields}]}
 
@@ -233,10 +225,6 @@ def test_invalid_setting_is_a_config_error(config: dict[str, Any], path: str, fa
     assert fact in line
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Disruption budgets.
-
-
 @pytest.mark.parametrize(
     ("architecture", "config", "shard_by_name"),
     [
@@ -258,9 +246,6 @@ def test_mode_selects_the_budgets(architecture: str, config: dict[str, Any], sha
     objects = result["Preflight sessions"].inputs["objects"]
     assert {item["name"] for item in objects if item["kind"] == "PodDisruptionBudget"} == set(specs)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The grace period.
 
 SLOW_FAILOVER = {"config": {"cluster-manual-failover-timeout": 60_500}}
 

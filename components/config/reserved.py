@@ -1,0 +1,166 @@
+"""The directives that the components manage, each with the reason why `config` cannot set it."""
+
+from __future__ import annotations
+
+from fnmatch import fnmatchcase
+
+from valkeyctl.dataplane.model import CLIENT_PORT
+
+_RESERVED: tuple[tuple[str, str], ...] = (
+    # Networking.
+    (
+        "port bind bind-source-addr unixsocket unixsocketgroup unixsocketperm",
+        "clients, peers and probes depend on the listening addresses",
+    ),
+    ("protected-mode", "other Pods must be able to connect, and a password is always required"),
+    ("cluster-port", "each cluster has its own bus port, so that a reused Pod IP cannot connect two clusters"),
+    (
+        "tls-port tls-cluster tls-replication tls-*-file tls-*-file-pass tls-ca-cert-dir tls-auto-reload-interval",
+        "use `networking.tls`",
+    ),
+    ("tls-auth-clients", "use `networking.tls.clientAuth`"),
+    ("rdma-*", "only TCP is supported"),
+    # Topology and replication.
+    (
+        "cluster-enabled cluster-config-file cluster-config-save-behavior",
+        "cluster mode is determined by `architecture`",
+    ),
+    ("cluster-allow-replica-migration cluster-migration-barrier", "a replica must stay in its StatefulSet's shard"),
+    ("cluster-replica-no-failover", "automatic failover must stay enabled"),
+    ("cluster-blacklist-ttl", "`CLUSTER FORGET` must keep its default ban of 60 seconds"),
+    ("replicaof", "replication is determined by `shards` and `replicas`"),
+    (
+        "cluster-announce-* replica-announce-ip replica-announce-port",
+        "each Pod announces its own host name and address; see `networking.access`",
+    ),
+    ("cluster-preferred-endpoint-type", "use `networking.access.hostnames`"),
+    ("availability-zone", "the zone depends on the Pod's Kubernetes node"),
+    ("replica-read-only", "writes to a replica would be lost"),
+    (
+        "repl-diskless-sync repl-diskless-sync-delay repl-diskless-load",
+        "a full sync is always diskless and starts immediately",
+    ),
+    ("replica-ignore-disk-write-errors", "a replica with a full disk must keep its in-memory copy"),
+    ("rdb-del-sync-files", "a server without persistence must not load a stale RDB file from a full sync"),
+    (
+        "repl-backlog-ttl",
+        "failover compares replication offsets, which an RDB file records only while the backlog exists",
+    ),
+    ("import-mode", "it is meant only for the duration of a data import"),
+    # Authentication and ACL.
+    ("requirepass primaryauth primaryuser", "passwords do not belong in the stack config; use `auth.passwordSecret`"),
+    ("aclfile user", "the agents write the ACL file; use `users`"),
+    ("tls-auth-clients-user", "a client certificate could then authenticate as a system user"),
+    ("rename-command", "probes and `pulumi up` use the standard command names; deny the command in `users` instead"),
+    (
+        "enable-debug-command enable-module-command enable-protected-configs",
+        "it would let any authenticated client run code or write files in the container",
+    ),
+    # Files and the process.
+    ("dir dbfilename appendfilename appenddirname", "the files are on the volume mounted at /data"),
+    ("logfile syslog-*", "the server logs to standard output, for `kubectl logs`"),
+    ("include", "all settings must be in `config`"),
+    ("loadmodule", "use the instance key `modules`"),
+    ("daemonize supervised pidfile", "the kubelet supervises the process"),
+    ("oom-score-adj oom-score-adj-values", "Kubernetes sets it from the requests and limits"),
+    (
+        "shutdown-on-sigterm shutdown-on-sigint shutdown-timeout",
+        "a primary must switch over to a replica before it stops",
+    ),
+)
+
+#: The values that reserved directives have on every server. `config` may repeat them, so that an existing valkey.conf
+#: needs few edits.
+_FIXED_VALUES = {
+    "appenddirname": "appendonlydir",
+    "appendfilename": "appendonly.aof",
+    "bind": "* -::*",
+    "daemonize": "no",
+    "dbfilename": "dump.rdb",
+    "dir": "/data",
+    "enable-debug-command": "no",
+    "enable-module-command": "no",
+    "enable-protected-configs": "no",
+    "import-mode": "no",
+    "logfile": "",
+    "oom-score-adj": "no",
+    "oom-score-adj-values": "0 200 800",
+    "pidfile": "",
+    "protected-mode": "no",
+    "rdb-del-sync-files": "yes",
+    "repl-backlog-ttl": "0",
+    "repl-diskless-load": "on-empty-db",
+    "repl-diskless-sync": "yes",
+    "repl-diskless-sync-delay": "0",
+    "replica-ignore-disk-write-errors": "yes",
+    "replica-read-only": "yes",
+    "shutdown-on-sigint": "default",
+    "shutdown-timeout": "10",
+    "supervised": "no",
+    "syslog-enabled": "no",
+}
+_FIXED_IN_CLUSTER = {
+    "cluster-allow-replica-migration": "no",
+    "cluster-blacklist-ttl": "60",
+    "cluster-config-file": "nodes.conf",
+    "cluster-enabled": "yes",
+    "cluster-migration-barrier": "1",
+    "cluster-replica-no-failover": "no",
+}
+_FIXED_IN_REPLICATION = {"cluster-enabled": "no", "replica-priority": "100"}
+
+
+def fixed_values(*, cluster: bool, tls: bool) -> dict[str, str]:
+    """Return the reserved directives that `config` may set, each with the only value that it may have."""
+    transport = {
+        "port": "0" if tls else str(CLIENT_PORT),
+        "tls-port": str(CLIENT_PORT) if tls else "0",
+        "tls-replication": "yes" if tls else "no",
+        "tls-cluster": "yes" if tls and cluster else "no",
+    }
+    return {**_FIXED_VALUES, **transport, **(_FIXED_IN_CLUSTER if cluster else _FIXED_IN_REPLICATION)}
+
+
+#: Directives of earlier versions that a server accepts and ignores, unless it still lists them in `CONFIG GET`.
+OBSOLETE_DIRECTIVES = (
+    "dynamic-hz",
+    "events-per-io-thread",
+    "io-threads-do-reads",
+    "list-max-ziplist-entries",
+    "list-max-ziplist-value",
+    "lua-replicate-commands",
+    "sanitize-dump-payload",
+)
+
+#: Valid directives that `CONFIG GET` does not list. They are candidates for spelling suggestions.
+UNLISTED_DIRECTIVES = ("include", "loadmodule", "rename-command", "user")
+
+
+#: Directives that are also reserved in a replication group. These entries take precedence, because their reasons are
+#: more specific.
+_RESERVED_FOR_REPLICATION: tuple[tuple[str, str], ...] = (
+    ("cluster-*", "it applies only to `architecture: cluster`"),
+    ("min-replicas-to-write", "use the instance key `minReplicasToWrite`"),
+    ("min-replicas-max-lag", "use the instance key `minReplicasMaxLagSeconds`"),
+    ("replica-priority", "the replica with the newest data is always promoted"),
+)
+
+
+def reserved_reason(name: str, *, cluster: bool = True) -> str:
+    """Return why `config` cannot set `name`, or "" if it can. `cluster` is whether the servers run in cluster mode."""
+    table = _RESERVED if cluster else (*_RESERVED_FOR_REPLICATION, *_RESERVED)
+    return next((reason for patterns, reason in table if any(fnmatchcase(name, p) for p in patterns.split())), "")
+
+
+def reserved_directives() -> tuple[tuple[str, str], ...]:
+    """Return `(directive or glob pattern, reason)` for each reserved directive, for the generated reference."""
+    return _patterns(_RESERVED)
+
+
+def reserved_for_replication() -> tuple[tuple[str, str], ...]:
+    """Return the entries that are reserved in a replication group in addition to those of `reserved_directives`."""
+    return _patterns(_RESERVED_FOR_REPLICATION)
+
+
+def _patterns(table: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
+    return tuple((pattern, reason) for patterns, reason in table for pattern in patterns.split())
