@@ -554,3 +554,19 @@ def test_outputs_list_only_the_conditions_that_need_attention(monkeypatch: pytes
     outputs = {"conditions": [*conditions(Ready="True", PodsOutdated="False"), *unhealthy]}
     monkeypatch.setattr("tests.unit.components.recording.Engine.new_resource", lambda *_: ("id", outputs))
     assert record(lambda: dict(ValkeyCluster("sessions").summary)).outputs["conditions"] == unhealthy
+
+
+def test_failed_declaration_registers_no_child(monkeypatch: pytest.MonkeyPatch) -> None:
+    """`Preflight` must neither wait forever for the remaining objects, nor check an incomplete list."""
+    created: list[str] = []
+
+    def fail(*_: object) -> None:
+        raise pulumi.RunError("no workloads")
+
+    monkeypatch.setattr("components.cluster.create_workloads", fail)
+    monkeypatch.setattr(
+        "tests.unit.components.recording.Engine.new_resource", lambda _, args: (created.append(args.typ), {})
+    )
+    with pytest.raises(pulumi.RunError, match=r"^no workloads$"):
+        record(lambda: dict(ValkeyCluster("sessions").summary))
+    assert [kind for kind in created if not kind.startswith(("valkey:index:", "pulumi:"))] == []
