@@ -20,7 +20,7 @@ from valkeyctl.cli.collect import find_instances, overview
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import read_primary_lease
-from valkeyctl.operations.primary import switchover
+from valkeyctl.operations.primary import lease as lease_mode
 from valkeyctl.operations.topology import source as source_update
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
@@ -135,7 +135,7 @@ def test_follows_through_restarts_and_a_rollout_and_resumes_a_killed_cutover(
             raise KilledError
 
         with monkeypatch.context() as patch, pytest.raises(KilledError):  # noqa: PT012 - the patch must end here
-            patch.setattr(switchover, "assign_holder", die)
+            patch.setattr(lease_mode, "assign_holder", die)
             pods.pulumi_up(None)
         counter = run(source, "GET", "counter")
         assert not {"config|set", "replicaof", "client|pause", "client|kill"} & {

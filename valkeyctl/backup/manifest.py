@@ -4,6 +4,8 @@
     <name>/manifest.json    Written last. Without it, the directory is not a backup.
 
 A name is the UTC start time and a random suffix, such as `20261130-030000-4f9c`.
+
+The functions that take a `Storage` raise StorageError.
 """
 
 from __future__ import annotations
@@ -151,10 +153,6 @@ def start_time_of(name: str) -> datetime | None:
         return datetime.strptime(name.rpartition("-")[0], _TIME_FORMAT).replace(tzinfo=UTC)
     except ValueError:
         return None
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Manifests in storage. All functions raise StorageError.
 
 
 def write_manifest(storage: Storage, manifest: Manifest) -> None:

@@ -114,10 +114,6 @@ def _execute(client: Client, command: Command) -> bytes:
     return cast("bytes", reply)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The shards of a backup. Pure.
-
-
 @dataclass(frozen=True)
 class Shard:
     """A part of the dataset, and the servers that have it. `replicas` are linked, and ordered by their offsets."""

@@ -120,9 +120,6 @@ def storage_from(variables: Mapping[str, str]) -> Storage:
     return S3Storage(url, variables) if url.startswith(S3_SCHEME) else DirectoryStorage(Path(url))
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# A directory.
-
 #: Bytes after which a file is flushed to disk. Unwritten pages count toward the container's memory limit.
 _FLUSH_BYTES = 64 << 20
 #: The suffix of a file until it is complete.
@@ -233,9 +230,6 @@ def _sync_directory(directory: Path) -> None:
         os.close(descriptor)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# A bucket. Source: https://rclone.org/s3/ and https://rclone.org/docs/#exit-code.
-
 _RCLONE_SETTINGS = {
     "RCLONE_CONFIG": os.devnull,
     "RCLONE_USE_JSON_LOG": "true",
@@ -261,7 +255,10 @@ _ABORT_TIMEOUT_S = 5.0
 
 
 class S3Storage:
-    """A path in a bucket. Each operation runs one rclone process. See `Storage` for the methods."""
+    """A path in a bucket. Each operation runs one rclone process. See `Storage` for the methods.
+
+    Source: https://rclone.org/s3/ and https://rclone.org/docs/#exit-code.
+    """
 
     def __init__(self, url: str, variables: Mapping[str, str]) -> None:
         """`url` is `s3://<bucket>/<path>`. `variables` is rclone's environment, with the endpoint and credentials."""

@@ -29,9 +29,6 @@ from valkeyctl.operations.backup.jobs import JobState, job_path, job_state, main
 
 _MINUTE_S, _HOUR_S, _DAY_S = 60, 3600, 86400
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The last backup in `status`.
-
 
 @dataclass(frozen=True)
 class BackupOverview:
@@ -105,10 +102,6 @@ def format_age(seconds: float) -> str:
     if whole < _DAY_S:
         return f"{whole // _HOUR_S}h{whole % _HOUR_S // _MINUTE_S}m"
     return f"{whole // _DAY_S}d{whole % _DAY_S // _HOUR_S}h"
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The output of `valkeyctl backup`.
 
 
 @dataclass

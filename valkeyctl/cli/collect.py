@@ -79,10 +79,6 @@ from valkeyctl.operations.memory.limits import PodLimits, read_limits
 _MAX_PARALLEL = 4
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The discovery of instances.
-
-
 @dataclass(frozen=True)
 class FoundInstance:
     """An instance that was discovered through its status ConfigMap, its workloads, or both."""
@@ -163,10 +159,6 @@ def _desired_state(status: InstanceStatus | None, workloads: Sequence[Object] = 
     return DesiredState(
         shards=min(max(len(sizes), 1), MAX_SHARDS), replicas=min(replicas, MAX_REPLICAS), credentials=mounted
     )
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The overview of an instance.
 
 
 @dataclass(frozen=True)
@@ -347,10 +339,6 @@ def _lease_holder(api: Api, found: FoundInstance) -> str:
         lease = api.find(path)
         return held_by(lease) if lease is not None else ""
     return ""
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The observation of each topology.
 
 
 @dataclass(frozen=True)

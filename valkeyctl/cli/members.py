@@ -22,9 +22,6 @@ from valkeyctl.kube.replication import ReplicationObservation
 from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.operations.memory.limits import PodLimits
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The rows of the tables in `valkeyctl status`.
-
 
 @dataclass(frozen=True)
 class MemberOverview:
@@ -105,9 +102,6 @@ def source_overview(address: Address, report: SourceReport | None) -> SourceOver
         overview, lag=report.lag_bytes, server=report.server, keys=report.keys, idle_seconds=int(report.idle_s)
     )
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The construction of the rows.
 
 NOT_IN_SPEC = "no longer in the spec: the next `pulumi up` deletes it"
 
@@ -225,12 +219,11 @@ def _sentinel_row(
     )
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The warning about TLS certificates. It checks the Secret; servers keep the certificates that they have loaded.
-
-
 def certificate_conditions(api: Api, namespace: str, secret: str | None) -> tuple[Condition, ...]:
-    """Return a false CertificateValid condition if the Secret's certificate is unusable or expires soon, else ()."""
+    """Return a false CertificateValid condition if the Secret's certificate is unusable or expires soon, else ().
+
+    This checks the Secret; servers keep the certificates that they have loaded.
+    """
     if not secret:
         return ()
     try:

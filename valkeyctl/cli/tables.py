@@ -27,9 +27,6 @@ _LEVEL_COLORS = {Level.OK: "green", Level.NOTE: "cyan", Level.WARNING: "yellow",
 _POD_COLORS = ("cyan", "green", "magenta", "yellow", "blue")
 _CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The tables of `status`.
-
 
 def print_overviews(results: Sequence[Overview], if_empty: str, *, clear: bool = False) -> None:
     """Print each instance to standard output, or `if_empty` if there is none. `clear` first clears a terminal."""
@@ -193,10 +190,6 @@ def _is_redundant(ready: Condition, overview: Overview, others: bool) -> bool:  
     return bool(overview.todo and not overview.busy) or (others and ready.reason != "Blocked")
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The JSON of `status`.
-
-
 def as_json(overview: Overview) -> Any:
     """Return an instance as `status --json` prints it, without the fields that only select what to display."""
     fields = {**asdict(overview), "todo": [line.text for line in overview.todo]}
@@ -213,10 +206,6 @@ def _camel(value: Any) -> Any:
     if isinstance(value, list | tuple):
         return [_camel(part) for part in cast("Sequence[Any]", value)]
     return value
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The output of `logs` and `doctor`.
 
 
 def print_log(lines: Iterable[LogLine]) -> None:

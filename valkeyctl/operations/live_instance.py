@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.model import MAX_REPLICAS, Endpoint, Member, Spec, member_of_host
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.observe import observe as observe_group
@@ -25,7 +26,9 @@ from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import SentinelAccess, previous_sentinel_access_of
-from valkeyctl.operations.primary.switchover import SwitchoverStrategy, open_strategy
+from valkeyctl.operations.primary.lease import LeaseStrategy
+from valkeyctl.operations.primary.sentinel import SentinelStrategy
+from valkeyctl.operations.primary.switchover import ManualStrategy, SwitchoverStrategy
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout.plan import VersionedServer
 from valkeyctl.operations.session import kube_client
@@ -174,3 +177,24 @@ def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, ret
         sentinels=previous_sentinel_access_of(recorded_sentinels(status, ref), members, api, ref.transport, resolved),
         uses_lease=bool(recorded.automatic_failover_s),
     )
+
+
+def open_strategy(
+    discovery: MemberDiscovery,
+    ref: InstanceRef,
+    dialer: Dialer,
+    members: Sequence[Member],
+    stack: ExitStack,
+    *,
+    access: SentinelAccess | None,
+    uses_lease: bool,
+    recorded: int | None,
+) -> SwitchoverStrategy:
+    """Return the failover mode of a replication group. Its connections close with `stack`."""
+    if access is not None:
+        server_pool = stack.enter_context(ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL))
+        sentinel_pool = stack.enter_context(
+            ConnectionPool(access.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL)
+        )
+        return SentinelStrategy(access, discovery, server_pool, sentinel_pool, recorded)
+    return LeaseStrategy(discovery.api, ref, members, recorded) if uses_lease else ManualStrategy(recorded)

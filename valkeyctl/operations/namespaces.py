@@ -25,9 +25,6 @@ from valkeyctl.kube.labels import (
 from valkeyctl.kube.pods.workloads import list_workloads
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Namespaces. One is deleted only if this stack created it and it contains nothing that must be kept.
-
 RESTRICTED = {
     "pod-security.kubernetes.io/enforce": "restricted",
     "pod-security.kubernetes.io/warn": "restricted",
@@ -228,10 +225,6 @@ def _namespaced_kinds(api: Api) -> Iterable[tuple[str, str, str]]:
             plain = "/" not in str(resource["name"]) and resource.get("kind") not in _IGNORED_KINDS
             if plain and resource.get("namespaced") and {"list", "delete"} <= verbs:
                 yield version, str(resource["name"]), str(resource["kind"])
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Instances that were removed from the stack config, and that the next `pulumi up` deletes.
 
 
 @dataclass(frozen=True)

@@ -1,4 +1,9 @@
-"""The steps before an instance's Pods stop for a pause, and before they resume."""
+"""The steps before an instance's Pods stop for a pause, and before they resume (ADR 18).
+
+Pulumi scales all StatefulSets to zero at once, and their Pods stop in any order. Writes are therefore paused first, and
+all replicas catch up. After that the order does not matter, no failover is needed, and every volume has all the data of
+its shard.
+"""
 
 from __future__ import annotations
 
@@ -42,14 +47,11 @@ from valkeyctl.kube.records.status import read_status, write_status
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import PulumiOperation
-from valkeyctl.operations.pod_wait import restore_selector_labels
+from valkeyctl.operations.pods.repair import restore_selector_labels
 from valkeyctl.operations.primary.switchover import SwitchoverStrategy, spec_with_fresh_primary
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout.plan import serving_primary
+from valkeyctl.operations.rollout.model import serving_primary
 from valkeyctl.operations.session import hold_update_lease, kube_client
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The pause flag in the desired state that is published to the agents, for all topologies.
 
 
 def read_published_state(api: Api, ref: InstanceRef) -> DesiredState | None:
@@ -80,13 +82,6 @@ def holds_data(api: Api, ref: InstanceRef) -> bool:
     formed = bool(status and status.formed) or bool(published and published.formed)
     return formed and not (status and status.destroying)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Pause and resume, as run by `Preflight` before Pulumi scales the StatefulSets (ADR 18).
-#
-# Pulumi scales all StatefulSets to zero at once, and their Pods stop in any order. Writes are therefore paused first,
-# and all replicas catch up. After that the order does not matter, no failover is needed, and every volume has all the
-# data of its shard.
 
 SYNC_TIMEOUT_S = 60.0
 """Seconds to wait for all members to be in sync, which agents may still be working on. The pause then proceeds."""
@@ -309,9 +304,6 @@ def _refuse_on_problems(
         cause = "; ".join(f"{member}: {problems[member]}" for member in sorted(problems)[:4])
         raise BlockedError(_CANNOT_PAUSE, cause=cause, remedy=remedy)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The topology-specific part of a pause.
 
 ViewT = TypeVar("ViewT")
 

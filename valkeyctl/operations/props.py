@@ -26,8 +26,6 @@ Props = Mapping[str, Any]
 #: How long a write is retried while the API server does not respond.
 WRITE_RETRY_S = 10.0
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Comparison of properties.
 
 #: The string that Pulumi's protocol sends for a value that is not known during a preview. A test compares it with the
 #: SDK's.
@@ -58,10 +56,6 @@ def _normalize(value: Any) -> Any:
     return value
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The location of an instance, which all dynamic resources have.
-
-
 @dataclass(frozen=True)
 class InstanceRef:
     """The location of an instance and the settings to connect to it. The repr omits the kubeconfig."""
@@ -88,9 +82,6 @@ def instance_ref_of(props: Props) -> InstanceRef:
         transport=str(props.get("transport") or "portForward"),
     )
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The inputs of `SlotAssignment` and `PrimaryAssignment`.
 
 ANY = "any"
 
@@ -271,10 +262,6 @@ def users_of(props: Props) -> tuple[UserSpec, ...]:
 def settings_of(settings: Mapping[str, Mapping[str, str]] | None) -> dict[str, str]:
     """Return the `live` part of `{"live": {name: value}, "restart": {name: value}}`."""
     return {str(name): str(value) for name, value in ((settings or {}).get("live") or {}).items()}
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Outputs.
 
 
 def endpoint_outputs(desired: AssignmentInputs) -> dict[str, Any]:

@@ -38,9 +38,6 @@ from valkeyctl.operations.props import (
 )
 from valkeyctl.operations.session import kube_client
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The first step of a deletion: marking the instance, if this stack still owns it.
-
 
 def begin_deletion(props: Props, engine: Engine, urn: str) -> None:
     """Mark the instance as being deleted, and remove it from any shared Sentinels, whose failure is only a warning.
@@ -84,9 +81,6 @@ def _current_owner(owner: str, urn: str) -> str:
     return "/".join((organization, project.partition("::")[0], stack, rest.rpartition("/")[2])) if urn else owner
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The wait for the Pods. Their preStop hooks read the mark, and then skip the switchover (`TeardownShutdown`).
-
 POD_STOP_TIMEOUT_S = 10.0
 """Seconds to wait for the next Pod to stop. A hung server or a lost Kubernetes node must not block a destroy."""
 _POLL_S = 0.25
@@ -97,6 +91,8 @@ def wait_for_pods_to_stop(ref: InstanceRef, engine: Engine, *, timeout_s: float 
 
     Call this after the workloads were deleted. Returns immediately unless the instance is marked as being deleted.
     Raises KubeError or ReconcileInterruptedError.
+
+    The Pods' preStop hooks read the mark, and then skip the switchover.
     """
     api = kube_client(ref, retry_s=WRITE_RETRY_S)
     status = read_status(api, ref.namespace, ref.instance)
@@ -118,10 +114,6 @@ def _count_pods(api: Api, ref: InstanceRef) -> int:
         path_of("v1", "pods", ref.namespace), {"labelSelector": selector(ref.instance)}, metadata_only=True
     )
     return sum(member_of(pod, ref.instance) is not None for pod in pods)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Removal of a replication group from the Sentinels that monitor it.
 
 
 class SentinelRemoveFailedError(ValkeyctlError):
@@ -232,16 +224,6 @@ def _remove_from_sentinels(
     return [CompletedStep(f"{removed}: stop monitoring {config.name} (SENTINEL REMOVE)")] if removed else []
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# State that is saved on retained PVCs, for an instance that is later recreated on them.
-#
-# The most important fact is that the instance has been Ready: missing data is then a loss, which requires
-# `allowDataLoss`. A cluster also saves its slot layout; its nodes store their roles on their own volumes.
-#
-# A replication group saves its last primary, whose volume has the newest data. The volumes alone cannot always show
-# this, because an AOF records no replication offset. The status, the Lease and the EndpointSlice identify the primary,
-# but are all deleted with the instance.
-
 RETAINED_STATE_ANNOTATION = "valkeyctl/retained-state"
 #: The keys of the status ConfigMap that a recreated instance needs.
 _RETAINED_STATUS_KEYS = ("formed", "empty", "handedOver", "layout", "primaries", "bootstrap")
@@ -259,6 +241,13 @@ def save_retained_state(api: Api, namespace: str, instance: str, owner: str, cla
 
     A PVC that the StatefulSet recreated after a manual deletion lacks the owner and reclaim annotations. It gets both,
     or the next update would treat it as foreign.
+
+    The most important fact is that the instance has been Ready: missing data is then a loss, which requires
+    `allowDataLoss`. A cluster also saves its slot layout; its nodes store their roles on their own volumes.
+
+    A replication group saves its last primary, whose volume has the newest data. The volumes alone cannot always show
+    this, because an AOF records no replication offset. The status, the Lease and the EndpointSlice identify the
+    primary, but are all deleted with the instance.
     """
     status = api.find(path_of("v1", "configmaps", namespace, status_name(instance))) or {}
     retained: dict[str, str] = {

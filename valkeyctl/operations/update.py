@@ -31,16 +31,13 @@ from valkeyctl.kube.records.desired_state import DesiredState, write_desired_sta
 from valkeyctl.kube.records.events import EventRecorder
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status, write_status
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
-from valkeyctl.operations.config_check import verify_config, verify_modules
+from valkeyctl.operations.config.verify import verify_config, verify_modules
 from valkeyctl.operations.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import ProgressReporter, UpdateFailedError
-from valkeyctl.operations.pod_wait import (
-    EgressWatch,
-    restore_replica_counts,
-    restore_selector_labels,
-    wait_for_sidecars,
-)
+from valkeyctl.operations.pods.egress import EgressWatch
+from valkeyctl.operations.pods.repair import restore_replica_counts, restore_selector_labels
+from valkeyctl.operations.pods.watch import wait_for_sidecars
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.session import hold_update_lease, kube_client
 from valkeyctl.operations.topology.base import AnyUpdater, Topology, UpdateContext, health_outputs
@@ -111,10 +108,6 @@ def _record_new_warnings(recorder: EventRecorder, previous: DesiredState | None,
 def _has_finished(status: InstanceStatus | None) -> bool:
     # An interrupted destroy has deleted the dynamic resource, which may not return to Pulumi's state.
     return status is not None and status.finished and not status.destroying
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# A running instance.
 
 
 def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
@@ -192,10 +185,6 @@ def _report_failure(error: ValkeyctlError, updater: AnyUpdater, reporter: Progre
         return reporter.fail(error, Phase.UNREACHABLE, pods)
     reporter.record_health(health)
     return reporter.fail(error, health.phase, pods, risk)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# A paused instance. `Preflight` has quiesced the servers, and Pulumi has scaled the StatefulSets to zero.
 
 
 def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscovery) -> dict[str, Any]:

@@ -337,7 +337,7 @@ class ShardGuardProvider(Provider):
 
     def on_delete(self, props: Props) -> None:
         """Return if the shard can be deleted safely, and otherwise raise ShardStillNeededError. Read-only."""
-        from valkeyctl.operations.scale_in import require_shard_drained
+        from valkeyctl.operations.scale_in.shards import require_shard_drained
 
         credentials = props.get("credentials")
         require_shard_drained(instance_ref_of(props), int(props["shard"]), credentials, engine())

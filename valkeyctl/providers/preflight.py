@@ -56,7 +56,7 @@ class PreflightProvider(Provider):
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
         from valkeyctl.operations.memory.check import check_lower_memory  # noqa: PLC0415
-        from valkeyctl.operations.preflight import checks, pod_templates, source, storage, users  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, desired, orphans, pod_templates, source, storage, users  # noqa: PLC0415
 
         refuse_move(olds, news)
         refuse_replaced_provider(olds, news)
@@ -72,15 +72,15 @@ class PreflightProvider(Provider):
             running = checks.running_pods(inputs)
             checks.check_tls_change(inputs, running)  # Before the checks that `allow_data_loss` can override.
             checks.check_cluster_domain(inputs, running)
-            if checks.has_servers(inputs):
+            if desired.has_servers(inputs):
                 checks.check_architecture(inputs)  # Before the volume checks, whose fix would not help.
             # Before the checks that treat orphaned Pods as missing.
-            checks.refuse_orphan_removal(olds, inputs, engine())
+            orphans.refuse_orphan_removal(olds, inputs, engine())
             if not olds:
                 checks.check_existing_volumes(inputs, found)
                 if not urns.is_in_state(requested_urn()):
                     checks.warn_of_adoption(inputs, found, engine())
-            if checks.has_servers(inputs):
+            if desired.has_servers(inputs):
                 source.check_source(olds, inputs)
                 checks.refuse_unsafe_changes(olds, inputs, running)
                 checks.check_version_change(olds, inputs)
@@ -91,7 +91,7 @@ class PreflightProvider(Provider):
             checks.warn_of_missing_classes(olds, inputs, engine())
             pod_templates.check_pod_templates(olds, inputs, engine())
             # An input rather than only an output, because Pulumi previews the outputs as equal to the checked inputs.
-            if larger := storage.larger_claims(instance_ref_of(inputs), inputs, checks.objects_of(inputs)):
+            if larger := storage.larger_claims(instance_ref_of(inputs), inputs, desired.objects_of(inputs)):
                 inputs["larger_claims"] = larger
         return inputs
 
@@ -100,13 +100,13 @@ class PreflightProvider(Provider):
 
         A new namespace or instance name is a replacement. An unknown one is not: `check` refuses it if it differs.
         """
-        from valkeyctl.operations.preflight import checks, steps  # noqa: PLC0415
+        from valkeyctl.operations.preflight import desired, steps  # noqa: PLC0415
 
         replaces = [key for key in changed(olds, news, ("namespace", "instance")) if not is_unknown(news[key])]
         differs = bool(changed(olds, news, (*_UPDATE_KEYS, "namespace")))
         if not replaces and not is_unknown(news):
             changes, pending = list[str](), steps.preview_resize(olds, news)
-            if checks.has_servers(news):
+            if desired.has_servers(news):
                 changes += describe_changes(olds, news)
                 pending += [*steps.preview_scale_in(news), *steps.preview_pause(news)]
             for line in (*changes, *pending):
@@ -121,7 +121,7 @@ class PreflightProvider(Provider):
         settings before they reach a ConfigMap. Existing objects are not in Pulumi's state unless this is a replacement
         (`pulumi up --replace`), so their old field managers are released.
         """
-        from valkeyctl.operations.preflight import checks, steps, users  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, desired, steps, users  # noqa: PLC0415
 
         found = checks.refuse_foreign_objects(props)
         users.check_user_secrets(props, engine())
@@ -129,12 +129,12 @@ class PreflightProvider(Provider):
         steps.wait_for_terminating(props, found, engine())
         if not urns.is_in_state(requested_urn()):
             steps.release_field_managers(props, found)
-        if checks.has_servers(props):
+        if desired.has_servers(props):
             checks.check_architecture(props)
         steps.dry_run_config({}, props, engine())
         steps.dry_run_sentinel_image({}, props, engine())
         steps.resize_claims({}, props, engine())
-        if checks.has_servers(props):
+        if desired.has_servers(props):
             steps.ensure_shared_objects(props)
             steps.pause_or_resume(props, engine())
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", dict(props))
@@ -145,7 +145,7 @@ class PreflightProvider(Provider):
         Switchovers away from members to be removed, and the preparation for a pause, must happen here: the workloads
         are updated next, and they stop Pods regardless of role.
         """
-        from valkeyctl.operations.preflight import checks, steps, users  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, desired, steps, users  # noqa: PLC0415
 
         found = checks.refuse_foreign_objects(news)
         users.check_user_secrets(news, engine())
@@ -156,7 +156,7 @@ class PreflightProvider(Provider):
         steps.dry_run_sentinel_image(olds, news, engine())
         steps.check_capacity(news, engine())
         steps.resize_claims(olds, news, engine())
-        if not checks.has_servers(news):
+        if not desired.has_servers(news):
             return dict(news)
         steps.ensure_shared_objects(news)
         steps.prepare_scale_in(news, engine())
@@ -174,20 +174,20 @@ class PreflightProvider(Provider):
         """
         from valkeyctl.kube.ownership import delete_owned  # noqa: PLC0415
         from valkeyctl.kube.records.status import delete_runtime_objects  # noqa: PLC0415
-        from valkeyctl.operations.preflight import checks  # noqa: PLC0415
+        from valkeyctl.operations.preflight import desired, orphans  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
         from valkeyctl.operations.teardown import save_retained_state  # noqa: PLC0415
 
         ref = instance_ref_of(props)
         api, owner_ids = kube_client(ref), owners({}, props)
-        leftovers = {item for item in checks.objects_of(props) if item.kind != "PersistentVolumeClaim"}
-        if checks.has_servers(props):
-            leftovers |= checks.workloads_of(api, ref)
+        leftovers = {item for item in desired.objects_of(props) if item.kind != "PersistentVolumeClaim"}
+        if desired.has_servers(props):
+            leftovers |= desired.workloads_of(api, ref)
         for item in delete_owned(api, ref.namespace, leftovers, owner_ids):
             engine().info(f"deleted {item.kind} {item.name}, left over from an interrupted update")
-        checks.delete_orphans(props, engine())
-        if checks.has_servers(props):
-            save_retained_state(api, ref.namespace, ref.instance, ref.owner, checks.claims_of(props))
+        orphans.delete_orphans(props, engine())
+        if desired.has_servers(props):
+            save_retained_state(api, ref.namespace, ref.instance, ref.owner, desired.claims_of(props))
             delete_runtime_objects(api, ref.namespace, ref.instance, owner_ids)
 
 

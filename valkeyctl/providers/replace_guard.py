@@ -219,7 +219,7 @@ def refuse_kubernetes_cluster_change(olds: Props, news: Props) -> None:
     deleted manually, and the check passes.
     """
     from valkeyctl.kube.ownership import find_objects  # noqa: PLC0415
-    from valkeyctl.operations.preflight.checks import objects_of  # noqa: PLC0415
+    from valkeyctl.operations.preflight.desired import objects_of  # noqa: PLC0415
     from valkeyctl.operations.session import kube_client  # noqa: PLC0415
 
     before, after = connection_key(olds), connection_key(news)

@@ -138,10 +138,6 @@ def test_transfer_is_repeated_if_its_source_dies(tmp_path: Path) -> None:
     assert_exact_copy(NEWEST, storage, manifest, keys)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Slot migrations.
-
-
 def open_slot(fleet: Fleet, slot: int, key: str) -> None:
     """Start a key-by-key migration of `slot` from `SOURCE` to `TARGET`, and move one key."""
     ids = fleet.ids()

@@ -23,8 +23,8 @@ from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations import config_check
-from valkeyctl.operations.config_check import ConfigMismatchError, verify_config, verify_modules
+from valkeyctl.operations.config import verify as config_verify
+from valkeyctl.operations.config.verify import ConfigMismatchError, verify_config, verify_modules
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.session import Session
 
@@ -92,7 +92,7 @@ def fleet() -> Iterator[Fleet]:
 
 @pytest.fixture
 def env(fake: FakeApi, fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> Iterator[UpdateEnv]:
-    monkeypatch.setattr(config_check, "VERIFY_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(config_verify, "VERIFY_TIMEOUT_S", 1.0)
     created = UpdateEnv(fake, fleet)
     yield created
     for member in SPEC.members:
@@ -100,7 +100,7 @@ def env(fake: FakeApi, fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> Iterato
 
 
 def test_matching_config_is_verified_without_waiting(env: UpdateEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(config_check, "VERIFY_TIMEOUT_S", LONG_WAIT_S)
+    monkeypatch.setattr(config_verify, "VERIFY_TIMEOUT_S", LONG_WAIT_S)
     before = time.monotonic()
     assert env.check() == []
     assert env.lines == []
@@ -108,7 +108,7 @@ def test_matching_config_is_verified_without_waiting(env: UpdateEnv, monkeypatch
 
 
 def test_verification_waits_for_agent_to_apply_config(env: UpdateEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(config_check, "VERIFY_TIMEOUT_S", 20.0)
+    monkeypatch.setattr(config_verify, "VERIFY_TIMEOUT_S", 20.0)
     env.config_set(SECOND, hz="50")
     threading.Timer(0.5, lambda: env.config_set(SECOND, hz="10")).start()
     assert env.check() == []

@@ -16,7 +16,7 @@ from tests.unit.kube.pod_builders import PODS, pod
 from tests.unit.operations.fake_dry_run_node import DryRunNode, ended
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.operations.config_check import ConfigRejectedError
+from valkeyctl.operations.config.dry_run import ConfigRejectedError
 from valkeyctl.providers.preflight import PreflightProvider
 
 pytestmark = pytest.mark.core

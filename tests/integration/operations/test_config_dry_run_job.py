@@ -15,7 +15,7 @@ from tests.unit.operations.test_config_dry_run import GOOD, dry_run_of
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.settings import loadmodule_directive
 from valkeyctl.kube.api.client import Api
-from valkeyctl.operations.config_check import DryRunResult, run_dry_run_job
+from valkeyctl.operations.config.dry_run_job import DryRunResult, run_dry_run_job
 
 pytestmark = pytest.mark.core
 

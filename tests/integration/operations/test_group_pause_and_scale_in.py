@@ -32,7 +32,8 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
 from valkeyctl.kube.labels import OWNER_ANNOTATION
-from valkeyctl.operations import pause, scale_in
+from valkeyctl.operations import pause
+from valkeyctl.operations.scale_in import replicas as scale_in
 from valkeyctl.providers.preflight import PreflightProvider
 
 NAMESPACE = "/api/v1/namespaces/valkey"
@@ -73,9 +74,6 @@ def takes_writes(env: GroupEnv, member: Member) -> bool:
             client.publish("channel", "x")
             return True
     return False
-
-
-# --- Object creation and validation -----------------------------------------------------------------------------------
 
 
 @pytest.mark.core
@@ -225,9 +223,6 @@ def test_sentinel_set_is_only_checked_for_ownership(env: GroupEnv, fake: FakeApi
     assert "already exist in namespace" in PreflightProvider().check({}, inputs).failures[0].reason
 
 
-# --- Scale-in ---------------------------------------------------------------------------------------------------------
-
-
 @pytest.mark.core
 def test_scale_in_switches_over_from_departing_primary(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
     env.create(primary_ordinal=2.0)
@@ -298,9 +293,6 @@ def test_replicas_scale_in_and_out(env: GroupEnv) -> None:
     outs = env.update(replicas=2.0)
     assert outs["phase"] == "Ready"
     assert env.endpoint_pods("ro") == ("sessions-s0-1", "sessions-s0-2")
-
-
-# --- Pause ------------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.core

@@ -25,11 +25,11 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations import pod_wait
 from valkeyctl.operations.output.progress import ProgressReporter, UpdateFailedError
-from valkeyctl.operations.pod_wait import scale_down_drained_shards
+from valkeyctl.operations.pods import watch as pod_watch
+from valkeyctl.operations.pods.repair import scale_down_drained_shards
 from valkeyctl.operations.preflight import steps as preflight_steps
-from valkeyctl.operations.rollout import execute as rollout
+from valkeyctl.operations.rollout import evict
 from valkeyctl.operations.topology import cluster as cluster_topology
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
@@ -169,8 +169,8 @@ def test_stuck_rollout_stops_at_first_pod_and_fixed_template_recovers(
     env: RolloutEnv, monkeypatch: pytest.MonkeyPatch, failure: tuple[str, str]
 ) -> None:
     env.sets.broken = lambda revision: failure if revision == BAD else ("", "")
-    monkeypatch.setitem(pod_wait.STUCK_POD_TIMEOUT_S, failure[0], 0.5)
-    monkeypatch.setattr(pod_wait, "POD_CHECK_INTERVAL_S", 0.2)
+    monkeypatch.setitem(pod_watch.STUCK_POD_TIMEOUT_S, failure[0], 0.5)
+    monkeypatch.setattr(pod_watch, "POD_CHECK_INTERVAL_S", 0.2)
     env.sets.declare(BAD)
     with pytest.raises(UpdateFailedError) as raised:
         env.update(workload_revision=BAD)
@@ -259,7 +259,7 @@ def test_rollout_interrupted_after_each_step_completes(
 def test_rollout_waits_for_pdb_and_reports_it(
     env: RolloutEnv, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    monkeypatch.setattr(rollout, "REPORT_REFUSAL_AFTER_S", 0.2)
+    monkeypatch.setattr(evict, "REPORT_REFUSAL_AFTER_S", 0.2)
     evictions: list[str] = []
 
     def budget(path: str) -> str:
@@ -274,7 +274,7 @@ def test_rollout_waits_for_pdb_and_reports_it(
 
 
 def test_rollout_fails_if_pdb_never_allows_eviction(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rollout, "EVICTION_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(evict, "EVICTION_TIMEOUT_S", 1.0)
     env.fake.budget = lambda _path: "The disruption budget theirs needs 6 healthy pods and has 6 currently"
     env.sets.declare("r2")
     with pytest.raises(UpdateFailedError, match=r"sessions-s0-1 was refused for 1 s.*budget theirs") as raised:
@@ -385,7 +385,7 @@ def test_default_rollout_of_eight_shards_updates_two_at_a_time(
 def test_rollout_fails_if_controller_does_not_observe_generation(
     env: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rollout, "CONTROLLER_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(evict, "CONTROLLER_TIMEOUT_S", 0.5)
     one = env.fake.objects[f"{SETS}/sessions-s1"]
     one["metadata"]["generation"], one["status"]["observedGeneration"] = 2, 1
     with pytest.raises(UpdateFailedError, match="did not observe sessions-s1"):
@@ -418,8 +418,6 @@ def test_misplaced_primary_is_a_diff_but_stays_ready(env: RolloutEnv) -> None:
         observed = SlotAssignmentProvider().read("valkey/sessions", outs).outs or {}
     assert SlotAssignmentProvider().diff("id", observed, env.inputs(primary_ordinals={"1": 0.0})).changes is True
 
-
-# --- Spreading primaries ----------------------------------------------------------------------------------------------
 
 #: All primaries are on one node, and another node of the same zone has a replica. A zone is a name's last letter.
 CROWDED = {"s0-0": "n1a", "s1-0": "n1a", "s2-0": "n1a", "s0-1": "n2a", "s1-1": "n1b", "s2-1": "n1c"}
@@ -507,9 +505,6 @@ def test_spread_falls_back_to_node_names_without_rbac(crowded: RolloutEnv, capsy
     assert SlotAssignmentProvider().diff("id", crowded.outs, crowded.inputs(**SPREAD)).changes is False
 
 
-# --- Removing replicas ------------------------------------------------------------------------------------------------
-
-
 @pytest.fixture
 def two_replicas(fake: FakeApi) -> Iterator[RolloutEnv]:
     yield from rollout_envs(fake, 3, 2)
@@ -563,7 +558,7 @@ def test_scale_in_is_blocked_without_remaining_in_sync_replica(
     two_replicas: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from valkeyctl.dataplane.errors import BlockedError  # noqa: PLC0415
-    from valkeyctl.operations import scale_in  # noqa: PLC0415
+    from valkeyctl.operations.scale_in import replicas as scale_in  # noqa: PLC0415
 
     two_replicas.update(primary_ordinals={"1": 2.0})
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 2.0)
@@ -577,9 +572,6 @@ def test_scale_in_is_blocked_without_remaining_in_sync_replica(
     finally:
         for ordinal in (0, 1):
             two_replicas.fleet.servers[Member(1, ordinal)].thaw()
-
-
-# --- Versions ---------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.core
@@ -619,7 +611,7 @@ def test_reverting_interrupted_upgrade_is_refused_as_downgrade(env: RolloutEnv) 
 def test_failing_sidecar_stops_rollout_at_first_pod(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     crashing = {"name": "proxy", "ready": False, "state": {"waiting": {"reason": "CrashLoopBackOff"}}}
     env.sets.sidecars = lambda revision: [crashing] if revision == BAD else []
-    monkeypatch.setitem(pod_wait.STUCK_POD_TIMEOUT_S, "CrashLoopBackOff", 3.0)
+    monkeypatch.setitem(pod_watch.STUCK_POD_TIMEOUT_S, "CrashLoopBackOff", 3.0)
     env.sets.declare(BAD)
     with pytest.raises(UpdateFailedError, match="container proxy: CrashLoopBackOff") as raised:
         env.update(workload_revision=BAD)

@@ -15,8 +15,9 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.rollout import plan_roles
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.view import View
-from valkeyctl.operations import scale_in
+from valkeyctl.operations.rollout import evict
 from valkeyctl.operations.rollout import execute as rollout
+from valkeyctl.operations.scale_in import replicas as scale_in
 from valkeyctl.providers.preflight import PreflightProvider
 
 REFUSAL = "The disruption budget sessions needs 5 healthy pods and has 5 currently"
@@ -60,7 +61,7 @@ def test_last_copy_is_not_evicted_if_primary_dies_during_pdb_wait(env: RolloutEn
 
 
 def test_empty_replica_is_rejoined_during_pdb_wait(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rollout, "EVICTION_TIMEOUT_S", 15.0)
+    monkeypatch.setattr(evict, "EVICTION_TIMEOUT_S", 15.0)
     empty, lost, healed = Member(2, 1), list[str](), list[str]()
 
     def budget(path: str) -> str:

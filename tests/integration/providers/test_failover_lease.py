@@ -27,8 +27,8 @@ from valkeyctl.kube.leases.primary import (
 )
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.primary import switchover
-from valkeyctl.operations.primary.switchover import vacate_stale_lease
+from valkeyctl.operations.primary import lease as lease_mode
+from valkeyctl.operations.primary.lease import vacate_stale_lease
 from valkeyctl.operations.props import parse_inputs
 
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions-primary"
@@ -180,7 +180,7 @@ def test_lost_primary_with_newer_writes_requires_allow_data_loss(
     env: GroupEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Replicas that were disconnected for long wait for the primary and do not take the Lease."""
-    monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
+    monkeypatch.setattr(lease_mode, "STALLED_LEASE_DURATIONS", 0.1)
     with Agents(env) as agents:
         env.create()
         env.group.kill(FIRST)
@@ -197,7 +197,7 @@ def test_sole_candidate_is_replaced_only_if_unscheduled_and_loss_allowed(
     env: GroupEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A sole candidate has no write deadline, so on an unreachable node it may still accept writes."""
-    monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
+    monkeypatch.setattr(lease_mode, "STALLED_LEASE_DURATIONS", 0.1)
     with Agents(env):
         env.create()
     lease, pod = env.fake.objects[LEASE], "/api/v1/namespaces/valkey/pods/sessions-s0-0"
@@ -216,7 +216,7 @@ def test_sole_candidate_is_replaced_only_if_unscheduled_and_loss_allowed(
 
 
 def test_unanswered_switchover_request_is_withdrawn_and_fails(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(switchover, "SWITCHOVER_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(lease_mode, "SWITCHOVER_TIMEOUT_S", 1.0)
     with Agents(env):
         env.create()
     with pytest.raises(UpdateFailedError, match="switchover from s0-0 to s0-1 did not finish"):
@@ -256,7 +256,7 @@ def test_candidate_without_lease_support_is_promoted_directly(
     env: GroupEnv, monkeypatch: pytest.MonkeyPatch, holder: HolderIdentity | None, candidates: tuple[Member, ...]
 ) -> None:
     """The primary is lost during a change to Lease failover, while the replicas still have the old template."""
-    monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
+    monkeypatch.setattr(lease_mode, "STALLED_LEASE_DURATIONS", 0.1)
     env.create(automatic_failover_s=None)
     written = env.group.write(FIRST, "before")
     ignore_leases(env, SECOND, THIRD)
@@ -279,7 +279,7 @@ def test_unreachable_holder_with_volume_requires_allow_data_loss(
     env: GroupEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """This also applies if the candidate's agent does not use the Lease."""
-    monkeypatch.setattr(switchover, "STALLED_LEASE_DURATIONS", 0.1)
+    monkeypatch.setattr(lease_mode, "STALLED_LEASE_DURATIONS", 0.1)
     env.more |= {"persistent": True}
     with Agents(env):
         env.create()

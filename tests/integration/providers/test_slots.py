@@ -28,9 +28,10 @@ from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import LeaseHeldError
 from valkeyctl.kube.records.desired_state import read_desired_state
-from valkeyctl.operations import drift, pod_wait, update
+from valkeyctl.operations import drift, update
 from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.scale_in import ShardStillNeededError
+from valkeyctl.operations.pods import watch as pod_watch
+from valkeyctl.operations.scale_in.shards import ShardStillNeededError
 from valkeyctl.operations.topology import cluster as topology
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.pulumi_compat import PulumiEngine
@@ -365,8 +366,8 @@ def test_unschedulable_pod_fails_at_deadline_with_reason(env: ClusterEnv) -> Non
 
 
 def test_image_pull_failure_fails_before_deadline(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(pod_wait.STUCK_POD_TIMEOUT_S, "ImagePullBackOff", 1.0)
-    monkeypatch.setattr(pod_wait, "POD_CHECK_INTERVAL_S", 0.2)
+    monkeypatch.setitem(pod_watch.STUCK_POD_TIMEOUT_S, "ImagePullBackOff", 1.0)
+    monkeypatch.setattr(pod_watch, "POD_CHECK_INTERVAL_S", 0.2)
     env.publish(Member(0, 1))
     stuck = pod(0, 1, podIP=None, containerStatuses=waiting("ImagePullBackOff", "no such image"))
     env.fake.put(f"{PODS}/sessions-s0-1", stuck)
@@ -377,8 +378,8 @@ def test_image_pull_failure_fails_before_deadline(env: ClusterEnv, monkeypatch: 
 
 
 def test_shard_that_never_started_can_be_removed(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(pod_wait.STUCK_POD_TIMEOUT_S, "ImagePullBackOff", 0.0)
-    monkeypatch.setattr(pod_wait, "POD_CHECK_INTERVAL_S", 0.0)
+    monkeypatch.setitem(pod_watch.STUCK_POD_TIMEOUT_S, "ImagePullBackOff", 0.0)
+    monkeypatch.setattr(pod_watch, "POD_CHECK_INTERVAL_S", 0.0)
     env.publish()
     outs = env.create()
     env.fake.put(f"{SETS}/sessions-s3", workload(3))

@@ -11,7 +11,7 @@ from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, 
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.operations.rollout.plan import (
+from valkeyctl.operations.rollout.model import (
     Finished,
     ObservedCluster,
     Replace,
@@ -19,8 +19,8 @@ from valkeyctl.operations.rollout.plan import (
     RolloutPod,
     RolloutStep,
     SwitchPrimaries,
-    plan_rollout,
 )
+from valkeyctl.operations.rollout.plan import plan_rollout
 
 MAX_STEPS = 200
 

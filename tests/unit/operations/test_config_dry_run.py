@@ -13,8 +13,8 @@ from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode, ended
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.kube.api.client import Api
-from valkeyctl.operations import config_check
-from valkeyctl.operations.config_check import DryRun, DryRunResult, run_dry_run_job
+from valkeyctl.operations.config import dry_run_job
+from valkeyctl.operations.config.dry_run_job import DryRun, DryRunResult, run_dry_run_job
 
 GOOD = 'cluster-enabled "yes"\nproc-title-template "$(HOME) $$ {title}"\nappendonly "yes"\n'
 
@@ -74,7 +74,7 @@ def test_dry_run_is_skipped_without_permission_to_create_jobs(api: Api, fake: Fa
 def test_dry_run_is_skipped_if_pod_does_not_start_in_time(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(config_check, "DRY_RUN_TIMEOUT_S", 0.4)
+    monkeypatch.setattr(dry_run_job, "DRY_RUN_TIMEOUT_S", 0.4)
     DryRunNode(fake, lambda _spec: pending(*waiting("ContainerCreating")))
     assert run_dry_run_job(api, dry_run_of(), SILENT) == DryRunResult(
         skip_reason="the dry-run Pod did not start within 0 s"

@@ -14,13 +14,13 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.operations.live_instance import shard_sizes
-from valkeyctl.operations.pod_wait import restore_replica_counts
+from valkeyctl.operations.pods.repair import restore_replica_counts
 from valkeyctl.operations.preflight.checks import check_workload_kind
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout import execute as rollout
-from valkeyctl.operations.rollout.execute import EvictionRefusal, Evictor
-from valkeyctl.operations.rollout.plan import Replace
+from valkeyctl.operations.rollout import evict
+from valkeyctl.operations.rollout.evict import EvictionRefusal, Evictor
+from valkeyctl.operations.rollout.model import Replace
 
 MEMBER = Member(0, 0)
 POD, DEPLOYMENT = f"{PODS}/sessions-s0-0-5d9c-x7k2p", f"{DEPLOYMENTS}/sessions-s0-0"
@@ -57,7 +57,7 @@ def test_outdated_pod_is_replaced_by_its_deployment_once_the_budget_allows(fake:
 def test_deployment_is_paused_again_if_its_controller_does_not_act(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(rollout, "CONTROLLER_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(evict, "CONTROLLER_TIMEOUT_S", 0.0)
     store(fake, deployment(0, revision="r2"), deployment_pod(0))
     with pytest.raises(BlockedError, match="Deployment sessions-s0-0 did not replace Pod"):
         remove_pod(fake)

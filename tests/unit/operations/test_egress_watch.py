@@ -15,8 +15,8 @@ from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations import pod_wait
-from valkeyctl.operations.pod_wait import EGRESS_TIMEOUT_S, EgressWatch
+from valkeyctl.operations.pods import egress
+from valkeyctl.operations.pods.egress import EGRESS_TIMEOUT_S, EgressWatch
 
 API, PEER, DNS = Destination.API_SERVER, Destination.PEER, Destination.DNS
 Result = set[Destination] | None
@@ -73,7 +73,7 @@ def failure(fake: FakeApi, api: Api, monkeypatch: pytest.MonkeyPatch) -> Callabl
                     return set() if peer_responds else None
                 return None if result is None else set(result)
 
-            monkeypatch.setattr(pod_wait, "request_connectivity_test", respond)
+            monkeypatch.setattr(egress, "request_connectivity_test", respond)
             watch.test_once(index * EGRESS_TIMEOUT_S / 2)
         try:
             watch.check()

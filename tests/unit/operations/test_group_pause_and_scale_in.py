@@ -9,8 +9,8 @@ from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.steps import Switchover
 from valkeyctl.operations.pause import group_in_sync, plan_group_pause
-from valkeyctl.operations.rollout.plan import serving_primary
-from valkeyctl.operations.scale_in import plan_group_scale_in
+from valkeyctl.operations.rollout.model import serving_primary
+from valkeyctl.operations.scale_in.replicas import plan_group_scale_in
 
 
 def behind(view: ReplicationView, by_bytes: int) -> ReplicationView:

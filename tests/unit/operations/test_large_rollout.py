@@ -26,9 +26,10 @@ from valkeyctl.dataplane.view import Absent, ReplicaLink, View
 from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout import execute as rollout
-from valkeyctl.operations.rollout.execute import PodReplacer, Rollout
-from valkeyctl.operations.rollout.plan import (
+from valkeyctl.operations.rollout import evict
+from valkeyctl.operations.rollout.evict import PodReplacer
+from valkeyctl.operations.rollout.execute import Rollout
+from valkeyctl.operations.rollout.model import (
     ObservedInstance,
     ObservedShard,
     PendingWork,
@@ -64,11 +65,11 @@ class LargeCluster(Rollout[Spec, View, Action]):
         server = formed(spec_of(1, 0)).view().nodes[Member(0, 0)]
         self._servers = {m: replace(server, endpoint=endpoint(m, "10.0.0.1"), link=IN_SYNC) for m in SPEC.members}
         self._members = {f"t-{member}": member for member in SPEC.members}
-        for module in (deadline, reconcile, rollout, wait):
+        for module in (deadline, reconcile, evict, wait):
             monkeypatch.setattr(module, "time", self)
-        monkeypatch.setattr(rollout, "read_pod_states", self._read_pods)
-        monkeypatch.setattr(rollout, "evict", self._evict)
-        monkeypatch.setattr(rollout, "delete_pod", self._delete)
+        monkeypatch.setattr(evict, "read_pod_states", self._read_pods)
+        monkeypatch.setattr(evict, "evict", self._evict)
+        monkeypatch.setattr(evict, "delete_pod", self._delete)
         self.deadline = deadline.Deadline.after(TIMEOUT_S)
         session = Mock(
             api=Mock(find=self._find_pod), ref=InstanceRef("valkey", "t", "owner"), spec=SPEC, members=SPEC.members
@@ -80,15 +81,11 @@ class LargeCluster(Rollout[Spec, View, Action]):
     def run(self) -> None:
         self._replace_outdated_pods()
 
-    # --- The clock ---
-
     def monotonic(self) -> float:
         return self.now
 
     def sleep(self, seconds: float) -> None:
         self.now += TICK_S if seconds else 0.0
-
-    # --- Kubernetes ---
 
     def _link(self, member: Member) -> ReplicaLink | None:
         return self.link_of(member, self.now - self.replaced_at[member]) if member in self.replaced_at else IN_SYNC
@@ -127,8 +124,6 @@ class LargeCluster(Rollout[Spec, View, Action]):
         assert member.shard not in {other.shard for other in self._down()}
         self.replaced_at[member] = self.now
         self.most_down = max(self.most_down, len(self._down()))
-
-    # --- The topology ---
 
     def observe(self) -> View:
         links = {member: self._link(member) for member in SPEC.members}

@@ -24,8 +24,8 @@ from valkeyctl.kube.pods.state import (
     PodState,
     pod_state_of,
 )
-from valkeyctl.operations import pod_wait
-from valkeyctl.operations.pod_wait import (
+from valkeyctl.operations.pods import watch as pod_watch
+from valkeyctl.operations.pods.watch import (
     STUCK_POD_TIMEOUT_S,
     PodStartDeadline,
     PodWatch,
@@ -53,7 +53,7 @@ def test_missing_image_times_out_sooner_than_registry_error(message: str) -> Non
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     now = [100.0]
-    monkeypatch.setattr(pod_wait.time, "monotonic", lambda: now[0])
+    monkeypatch.setattr(pod_watch.time, "monotonic", lambda: now[0])
     return now
 
 

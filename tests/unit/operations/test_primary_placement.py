@@ -33,8 +33,6 @@ def all_eligible(table: Table, primaries: Mapping[int, int], **more: object) -> 
     return replace(ShardRoles(primaries, eligible), **more)  # type: ignore[arg-type]
 
 
-# --- Examples --------------------------------------------------------------------------------------------------------
-
 RING: Table = {0: ["a", "b"], 1: ["b", "c"], 2: ["c", "a"]}
 SAME: Table = {0: ["a", "b"], 1: ["a", "b"], 2: ["a", "c"]}
 #: Two nodes in the zone A.
@@ -109,9 +107,6 @@ def test_node_without_zone_counts_as_its_own_zone() -> None:
     # A node with the same name as a zone is distinct from that zone.
     table: Table = {0: ["a", "x"], 1: ["x", "a"]}
     assert spread(all_eligible(table, {0: 0, 1: 0}), placement_of(table, {"a": "x"})) == {0: 0, 1: 0}
-
-
-# --- Properties ------------------------------------------------------------------------------------------------------
 
 
 @st.composite
@@ -213,8 +208,6 @@ def test_largest_cluster_is_spread_optimally(nodes: int) -> None:
         assert on_node == -(-shards // min(nodes, shards))
         assert spread(replace(roles, primaries=chosen), placement) == chosen
 
-
-# --- Spreading through the spec --------------------------------------------------------------------------------------
 
 SPEC = spec_of(3, 1)
 ON_A: Table = {0: ["a", "b"], 1: ["a", "c"], 2: ["a", "b"]}

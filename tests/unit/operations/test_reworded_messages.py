@@ -38,7 +38,8 @@ from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status
 from valkeyctl.operations import update
 from valkeyctl.operations.output.progress import ProgressReporter
-from valkeyctl.operations.primary.switchover import LeaseStrategy, SentinelStrategy
+from valkeyctl.operations.primary.lease import LeaseStrategy
+from valkeyctl.operations.primary.sentinel import SentinelStrategy
 from valkeyctl.operations.props import InstanceRef
 
 TEXT = "any text"

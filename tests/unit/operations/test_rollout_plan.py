@@ -16,7 +16,7 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.view import View
 from valkeyctl.operations.props import parse_inputs
-from valkeyctl.operations.rollout.plan import (
+from valkeyctl.operations.rollout.model import (
     Await,
     Finished,
     ObservedCluster,
@@ -26,10 +26,8 @@ from valkeyctl.operations.rollout.plan import (
     RolloutPod,
     RolloutStep,
     SwitchPrimaries,
-    plan_rollout,
-    preview_rollout,
-    restart_warning,
 )
+from valkeyctl.operations.rollout.plan import plan_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.topology.cluster import ClusterTopology
 
 S00, S01, S10, S11, S20, S21, S30, S31 = spec_of(4, 1).members
@@ -42,9 +40,6 @@ def next_step(rollout: Rollout, view: View | None = None, **changes: object) -> 
         member = Member(*(int(part) for part in name.removeprefix("s").split("_")))
         pods[member] = replace(pods[member], **fields)  # type: ignore[arg-type]
     return plan_rollout(ObservedCluster(rollout.spec, view or rollout.world.view()), pods, rollout.options)
-
-
-# --- Order -----------------------------------------------------------------------------------------------------------
 
 
 def test_rollout_is_finished_without_outdated_pods() -> None:
@@ -88,9 +83,6 @@ def test_switchover_targets_pinned_primary() -> None:
     assert plan_rollout(ObservedCluster(rollout.spec, rollout.world.view()), pods, rollout.options) == SwitchPrimaries(
         {0: 2}
     )
-
-
-# --- Batches ---------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("shards", "expected"), [(1, 1), (3, 1), (7, 1), (8, 2), (12, 3), (128, 32)])
@@ -156,9 +148,6 @@ def test_preview_states_batch_size() -> None:
     only_copies = simulate_rollout(spec_of(3, 0, persistent=True))
     lines = preview_rollout(ObservedCluster(only_copies.spec, only_copies.world.view()), only_copies.pods, 2)
     assert not any("at a time" in line for line in lines)
-
-
-# --- Unhealthy Pods --------------------------------------------------------------------------------------------------
 
 
 def test_stopped_outdated_pods_are_replaced_first_and_together() -> None:
@@ -247,9 +236,6 @@ def test_unreachable_primary_without_slots_is_replaced() -> None:
     assert next_step(rollout, unreachable(rollout.world.view(), S10)) == Replace((S10,))
 
 
-# --- Shards without replicas -----------------------------------------------------------------------------------------
-
-
 def test_replacing_only_copy_requires_consent() -> None:
     step = next_step(simulate_rollout(spec_of(3, 0)))
     assert isinstance(step, Refuse)
@@ -268,9 +254,6 @@ def test_only_copy_is_replaced_with_consent_and_flagged_as_data_loss() -> None:
     rollout = simulate_rollout(spec_of(3, 0, accept_data_loss=True), parallel=3)
     assert next_step(rollout) == Replace((S00,), loses_data=True)
     assert len(rollout.run()) == 3
-
-
-# --- Versions --------------------------------------------------------------------------------------------------------
 
 
 def with_version(rollout: Rollout, version: str, *members: Member) -> View:
@@ -307,9 +290,6 @@ def test_former_primary_that_cannot_sync_is_replaced() -> None:
     assert link is not None
     view = change(rollout.world.view(), S00, link=replace(link, up=False))
     assert next_step(rollout, view) == Replace((S00,))
-
-
-# --- Warnings and preview --------------------------------------------------------------------------------------------
 
 
 def test_restart_warning_lists_only_copies_first() -> None:
@@ -359,9 +339,6 @@ def test_preview_includes_switchovers_to_pinned_primaries() -> None:
     loses = replace(no_replicas.spec, persistent=False, accept_data_loss=True)
     output = preview_rollout(ObservedCluster(loses, no_replicas.world.view()), no_replicas.pods)
     assert all(line.endswith(" keys)") and "DATA LOSS" in line for line in output), output
-
-
-# --- Properties ------------------------------------------------------------------------------------------------------
 
 
 def with_spare(spec: Spec, spare: int | None) -> Spec:

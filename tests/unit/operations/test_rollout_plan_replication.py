@@ -16,7 +16,7 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Switchover
 from valkeyctl.dataplane.view import Role
-from valkeyctl.operations.rollout.plan import (
+from valkeyctl.operations.rollout.model import (
     Await,
     Finished,
     ObservedGroup,
@@ -26,11 +26,9 @@ from valkeyctl.operations.rollout.plan import (
     RolloutPod,
     RolloutStep,
     SwitchPrimaries,
-    plan_rollout,
-    preview_rollout,
-    restart_warning,
 )
-from valkeyctl.operations.topology.replication import target_disk_problem
+from valkeyctl.operations.rollout.plan import plan_rollout, preview_rollout, restart_warning
+from valkeyctl.operations.topology.replication_update import target_disk_problem
 
 SPEC = ReplicationSpec("t", 2, formed=True)
 A, B, C = SPEC.members
@@ -170,9 +168,6 @@ def test_preview_lists_pods_and_switchovers_in_order() -> None:
     assert preview_rollout(ObservedGroup(SPEC, gone(view, C)), pods(c=RolloutPod(C, outdated=True, running=False))) == (
         "replace Pods that are not running: s0-2",
     )
-
-
-# --- Complete rollouts -----------------------------------------------------------------------------------------------
 
 
 @dataclass

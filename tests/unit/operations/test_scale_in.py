@@ -12,8 +12,8 @@ import pytest
 from tests.unit.dataplane.cluster.views import formed
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Spec
-from valkeyctl.operations import scale_in
 from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
+from valkeyctl.operations.scale_in import replicas as scale_in
 
 SHARDS = 3
 

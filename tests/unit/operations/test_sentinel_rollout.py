@@ -6,8 +6,8 @@ import pytest
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import sentinel
-from valkeyctl.operations.rollout.plan import Await, Finished, Replace, RolloutPod
-from valkeyctl.operations.rollout.sentinels import (
+from valkeyctl.operations.rollout.model import Await, Finished, Replace, RolloutPod
+from valkeyctl.operations.rollout.sentinel_plan import (
     Monitored,
     PrimaryStatus,
     SentinelStep,

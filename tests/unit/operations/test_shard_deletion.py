@@ -25,7 +25,7 @@ from valkeyctl.dataplane.view import NodeView, Role, View
 from valkeyctl.kube.api.errors import ApiUnreachableError
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.scale_in import (
+from valkeyctl.operations.scale_in.shards import (
     ShardState,
     ShardStillNeededError,
     deletion_blocker,

@@ -25,7 +25,7 @@ from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfi
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.preflight.source import check_source
 from valkeyctl.operations.props import parse_inputs
-from valkeyctl.operations.rollout.plan import Replace
+from valkeyctl.operations.rollout.model import Replace
 from valkeyctl.operations.topology import source as source_update
 from valkeyctl.operations.topology.source import IDLE_S, cutover_obstacle, preview_source
 

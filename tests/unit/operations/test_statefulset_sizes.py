@@ -15,7 +15,7 @@ from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.view import Absent, View
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.operations.pod_wait import drained_shards, restore_replica_counts, scale_down_drained_shards
+from valkeyctl.operations.pods.repair import drained_shards, restore_replica_counts, scale_down_drained_shards
 
 MEMBERS = [Member(shard, ordinal) for shard in range(3) for ordinal in range(2)]
 

@@ -17,7 +17,8 @@ from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.operations.rollout.plan import Finished, RolloutPod, migration_waits_for_rollout
+from valkeyctl.operations.rollout.model import Finished, RolloutPod
+from valkeyctl.operations.rollout.plan import migration_waits_for_rollout
 
 OLD, NEW = "8.1.8", "9.1.2"
 

@@ -9,7 +9,7 @@ from tests.unit.components.recording import record
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.fake_dry_run_node import DryRunNode, ended
 from tests.unit.providers.test_providers import props
-from valkeyctl.operations.config_check import ConfigRejectedError
+from valkeyctl.operations.config.dry_run import ConfigRejectedError
 from valkeyctl.providers.preflight import PreflightProvider
 
 IMAGE = "example.com/sentinel:stable"

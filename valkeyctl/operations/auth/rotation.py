@@ -126,8 +126,6 @@ class PasswordRotation:
             passwords = SystemSecret.from_object(secret)
             self._wait(partial(self._servers_without, {user: passwords.current(user) for user in INSTANCE_USERS}))
 
-    # --- The Secrets ---------------------------------------------------------------------------------------------
-
     @property
     def _users(self) -> Sequence[str]:
         return (DEFAULT, *(SENTINEL_SET_USERS if self.sentinels else INSTANCE_USERS))
@@ -166,7 +164,6 @@ class PasswordRotation:
     def _path(self, secret: str) -> str:
         return path_of("v1", "secrets", self.namespace, secret)
 
-    # --- The Pods ------------------------------------------------------------------------------------------------
     #
     # Only ready Pods delay a rotation. The others serve no clients, and read the Secret when they recover.
 
@@ -219,10 +216,6 @@ class PasswordRotation:
 
 def _is_staged(secret: Object) -> bool:
     return bool(SystemSecret.from_object(secret).staged(OPERATOR))
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The commands for one Sentinel. They are idempotent, and the Sentinel does not log their arguments.
 
 
 def _accept_staged(passwords: SystemSecret, session: Client) -> None:

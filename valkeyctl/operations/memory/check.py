@@ -23,7 +23,7 @@ from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.memory.servers import read_servers
-from valkeyctl.operations.preflight.checks import settings_of, shards_of
+from valkeyctl.operations.preflight.desired import settings_of, shards_of
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.preflight.pod_templates import PodTemplate
 from valkeyctl.operations.props import Props, instance_ref_of

@@ -16,9 +16,6 @@ from valkeyctl.kube.labels import FAILOVER, REPLICA
 from valkeyctl.kube.records.desired_state import layout_of
 from valkeyctl.operations.props import Props, is_unknown, settings_of, users_of
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Changes to the topology, the version and the directives.
-
 _MAX_LISTED = 8
 _RULE = re.compile(r"\(.*?\)(?= |$)|\S+")
 """An ACL rule, or a selector with its rules."""
@@ -220,10 +217,6 @@ def _describe_added_replicas(olds: Props, news: Props) -> str:
         return ""
     noun = "replicas" if len(added) > 1 else "replica"
     return f"add {noun} {_join_truncated([str(member) for member in added])} (full sync from the primary)"
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Slot migrations.
 
 
 def planned_moves(olds: Props, news: Props) -> SlotSet:

@@ -33,9 +33,6 @@ from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, write_
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import InstanceRef
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Grouping of steps into phases.
-
 
 class UpdatePhase(IntEnum):
     """A group of steps that is reported as one line. Phases can overlap; they begin in this order."""
@@ -209,9 +206,6 @@ def format_duration(seconds: float) -> str:
     minutes, rest = divmod(round(seconds), 60)
     return f"{minutes}m{rest:02}s" if minutes else f"{seconds:.1f}s"
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The reporter.
 
 _UNHEALTHY_PHASES = (Phase.DEGRADED, Phase.FAILED, Phase.UNREACHABLE)
 _RESUME = "`pulumi up` again; it resumes where it stopped."

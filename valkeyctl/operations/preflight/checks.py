@@ -1,4 +1,7 @@
-"""The checks that the preflight resource runs before the first write, and its handling of orphaned Pods."""
+"""The checks that `Preflight` runs before the first write.
+
+A failed check raises a ValkeyctlError, usually ChangeRefusedError. Any check can also raise API errors.
+"""
 
 from __future__ import annotations
 
@@ -11,30 +14,23 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, KubeError, SecretMissingError
-from valkeyctl.kube.api.objects import Object, owner_of, path_of, terminating
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
-    FAILOVER,
     OWNER_ANNOTATION,
-    REPLICA,
-    SENTINEL,
     WorkloadKind,
     desired_state_name,
     primary_lease_name,
     primary_service_name,
     replicas_service_name,
     secret_name,
-    selector,
-    sentinel_set_name,
     status_name,
 )
 from valkeyctl.kube.ownership import ObjectRef, check_ownership, find_objects
-from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
-from valkeyctl.kube.pods.eviction import delete_pod
-from valkeyctl.kube.pods.orphans import Orphan, find_orphans
-from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of, shard_of
-from valkeyctl.kube.records.desired_state import SentinelConfig, published_architecture
+from valkeyctl.kube.pods.discovery import SentinelDiscovery, cluster_domain_of
+from valkeyctl.kube.pods.workloads import kind_of
+from valkeyctl.kube.records.desired_state import published_architecture
 from valkeyctl.kube.records.status import InstanceStatus, parse_status, read_status
 from valkeyctl.kube.secrets import (
     is_pod_running,
@@ -49,6 +45,17 @@ from valkeyctl.operations.live_instance import SecretReference, find_instance
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.preflight.cert_manager import refuse_issuer_change
 from valkeyctl.operations.preflight.crds import refuse_missing_crds
+from valkeyctl.operations.preflight.desired import (
+    architecture_of,
+    claims_of,
+    has_servers,
+    is_replication_group,
+    objects_of,
+    sentinels_of,
+    shards_of,
+    workload_kind_of,
+    workloads_of_other_kind,
+)
 from valkeyctl.operations.preflight.immutable import (
     ChangeRefusedError,
     owners,
@@ -64,152 +71,10 @@ from valkeyctl.operations.preflight.storage import (
     with_accepted_sizes,
 )
 from valkeyctl.operations.preflight.tls import PAUSE_FIRST_REMEDY, PodGroup, check_certificates, refuse_incompatible_tls
-from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, is_unknown, parse_sentinel_config
+from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, is_unknown
 from valkeyctl.operations.rollout.plan import VersionedServer, nodes_blocking_downgrade
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION, read_retained_state
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Accessors for the inputs of `Preflight`.
-
-
-def architecture_of(props: Props) -> str:
-    """Return the topology, which defaults to "cluster"."""
-    return str(props.get("architecture") or CLUSTER)
-
-
-def has_servers(props: Props) -> bool:
-    """Return whether the inputs describe an instance with servers, as opposed to a standalone set of Sentinels."""
-    return architecture_of(props) != SENTINEL
-
-
-def is_replication_group(props: Props) -> bool:
-    """Return whether the instance is a replication group."""
-    return architecture_of(props) in (REPLICA, FAILOVER)
-
-
-def shards_of(props: Props) -> int | None:
-    """Return the desired number of shards of a cluster, or None for other topologies."""
-    return None if props.get("shards") is None else int(props["shards"])
-
-
-def objects_of(props: Props) -> list[ObjectRef]:
-    """Return the Kubernetes objects that the instance writes."""
-    return [ObjectRef(str(o["apiVersion"]), str(o["kind"]), str(o["name"])) for o in props.get("objects") or []]
-
-
-def claims_of(props: Props) -> list[str]:
-    """Return the names of the instance's PVCs."""
-    return [item.name for item in objects_of(props) if item.kind == "PersistentVolumeClaim"]
-
-
-def settings_of(values: Mapping[str, Any]) -> dict[str, str]:
-    """Return the "settings" entry of `values` as a map from directive to value."""
-    return {str(name): str(value) for name, value in (values.get("settings") or {}).items()}
-
-
-def sentinels_of(props: Props) -> SentinelConfig | None:
-    """Return the settings of the Sentinels that monitor the instance, or None if there are none."""
-    return parse_sentinel_config(props.get("sentinels"), instance_ref_of(props).namespace)
-
-
-def workloads_of(api: Api, ref: InstanceRef) -> set[ObjectRef]:
-    """Return the instance's existing server workloads, whether declared or not. Raises API errors."""
-    found = MemberDiscovery(api, ref.namespace, ref.instance).workloads()
-    return {ObjectRef("apps/v1", kind_of(item), name_of(item)) for item in found}
-
-
-def workload_kind_of(props: Props) -> WorkloadKind:
-    """Return the kind of the servers' workloads."""
-    has_deployments = any(item.kind == WorkloadKind.DEPLOYMENT for item in objects_of(props))
-    return WorkloadKind.DEPLOYMENT if has_deployments else WorkloadKind.STATEFULSET
-
-
-def workloads_of_other_kind(props: Props) -> dict[ObjectRef, Object]:
-    """Return the instance's existing server workloads that are not of the desired kind. Raises API errors."""
-    ref = instance_ref_of(props)
-    return {
-        ObjectRef("apps/v1", kind, name_of(item)): item
-        for kind in WorkloadKind
-        if has_servers(props) and kind is not workload_kind_of(props)
-        for item in list_workloads(kube_client(ref), kind, ref.namespace, selector(ref.instance))
-    }
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Orphaned Pods, whose StatefulSet was deleted without them (`kubectl delete --cascade=orphan`).
-#
-# Discovery does not find them, so nothing can migrate their slots, switch over or pause their writes before they are
-# removed. If their StatefulSet is no longer declared, nothing would remove them at all.
-
-
-def refuse_orphan_removal(olds: Props, news: Props, engine: Engine) -> None:
-    """Reject a spec that removes or pauses an orphaned Pod, and warn about those that will be adopted. Read-only.
-
-    Raises ChangeRefusedError, or API errors.
-    """
-    found = _orphans(news, _workloads(olds) | _workloads(news))
-    if dropped := [orphan for orphan in found if not _is_declared(orphan, news)]:
-        raise ChangeRefusedError(
-            f"cannot remove or pause orphaned Pods: {_pod_names(dropped, ', ')}",
-            where="paused" if news.get("paused") else str(news["instance"]),
-            cause="their StatefulSet was deleted, and slot migration, switchover and pausing require it",
-            remedy="Revert the change and run `pulumi up --refresh` to recreate the StatefulSet, and then apply the "
-            "change again. To discard the Pods and any data that only they hold, run "
-            f"`kubectl -n {news['namespace']} delete pod {_pod_names(dropped, ' ')}`.",
-        )
-    if found:
-        engine.warn(
-            f"found orphaned Pods without a StatefulSet: {_pod_names(found, ', ')}. `pulumi up` recreates the "
-            "StatefulSet, which adopts them. Until then they count as missing, so the preview may be incomplete."
-        )
-
-
-def delete_orphans(props: Props, engine: Engine) -> None:
-    """Delete the orphaned Pods of a destroyed instance, unless another stack owns it. Idempotent; raises API errors."""
-    ref, found = instance_ref_of(props), _orphans(props, _workloads(props))
-    api = kube_client(ref)
-    # Pods have no owner annotation, so the status ConfigMap decides.
-    status = api.find(path_of("v1", "configmaps", ref.namespace, status_name(ref.instance))) if found else None
-    if status is not None and owner_of(status) not in owners({}, props):
-        return
-    for orphan in found:
-        delete_pod(api, ref.namespace, orphan.pod, uid=orphan.uid)
-        engine.info(f"deleted orphaned Pod {orphan.pod}")
-
-
-def _orphans(props: Props, workloads: set[str]) -> list[Orphan]:
-    """Return the orphaned Pods of the StatefulSets in `workloads`, and of any shard of the instance."""
-    ref = instance_ref_of(props)
-    # For a standalone set of Sentinels, the `instance` input includes the suffix `-sentinel`.
-    name = ref.instance if has_servers(props) else ref.instance.removesuffix(sentinel_set_name(""))
-
-    def belongs_to_instance(workload: str) -> bool:
-        return workload in workloads or (has_servers(props) and shard_of(workload, name) is not None)
-
-    return find_orphans(kube_client(ref), ref.namespace, name, belongs_to_instance)
-
-
-def _workloads(props: Props) -> set[str]:
-    return {item.name for item in objects_of(props) if item.kind == "StatefulSet"}
-
-
-def _is_declared(orphan: Orphan, props: Props) -> bool:
-    if props.get("paused") or orphan.workload not in _workloads(props):
-        return False
-    if shard_of(orphan.workload, str(props["instance"])) is not None:
-        return orphan.ordinal <= int(props.get("replicas") or 0)
-    sentinels = sentinels_of(props)
-    return sentinels is None or orphan.ordinal < sentinels.replicas
-
-
-def _pod_names(orphans: Sequence[Orphan], separator: str) -> str:
-    return separator.join(orphan.pod for orphan in orphans)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Checks that run before any write. A failed check raises a ValkeyctlError, usually ChangeRefusedError. Any check can
-# also raise API errors.
 
 
 def refuse_foreign_objects(props: Props) -> Mapping[ObjectRef, Object]:
@@ -376,9 +241,6 @@ def check_certificate(props: Props, engine: Engine, *, planning: bool = False) -
         check_certificates(instance_ref_of(props), props["tls"], engine, planning=planning)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The Kubernetes version.
-
 #: The first version that enables native sidecar containers by default. The agent runs as one.
 MIN_KUBERNETES_VERSION = (1, 29)
 
@@ -419,10 +281,6 @@ def parse_kubernetes_version(values: Mapping[str, Any]) -> tuple[int, int] | Non
 
 def _format_version(version: tuple[int, int]) -> str:
     return f"{version[0]}.{version[1]}"
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Topology changes. A cluster and a replication group cannot be converted into each other in place.
 
 
 def refuse_topology_change(
@@ -477,10 +335,6 @@ def _incompatibility_reason(before: str) -> str:
 def _owner(obj: Object | None) -> str:
     metadata = (obj or {}).get("metadata") or {}
     return str((metadata.get("annotations") or {}).get(OWNER_ANNOTATION) or "")
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Refusals that depend on the running servers.
 
 
 def _refuse_downgrade(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from valkeyctl.kube.labels import REPLICA
 from valkeyctl.kube.records.status import parse_status, read_status
-from valkeyctl.operations.preflight.checks import architecture_of, claims_of
+from valkeyctl.operations.preflight.desired import architecture_of, claims_of
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import Props, instance_ref_of, parse_source
 from valkeyctl.operations.session import kube_client

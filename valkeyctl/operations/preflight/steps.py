@@ -16,12 +16,11 @@ from valkeyctl.kube.ownership import ObjectRef, delete_owned, release_fields, wa
 from valkeyctl.kube.pods.workloads import shard_of
 from valkeyctl.kube.records.desired_state import ensure_desired_state, layout_of
 from valkeyctl.kube.records.status import ensure_status, read_status
-from valkeyctl.operations import scale_in
-from valkeyctl.operations.config_check import ConfigUnderTest, dry_run
+from valkeyctl.operations.config.dry_run import ConfigUnderTest, dry_run
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.pause import PauseSpec, describe_pause, pause, resume
 from valkeyctl.operations.preflight import storage
-from valkeyctl.operations.preflight.checks import (
+from valkeyctl.operations.preflight.desired import (
     architecture_of,
     claims_of,
     is_replication_group,
@@ -33,7 +32,9 @@ from valkeyctl.operations.preflight.checks import (
 )
 from valkeyctl.operations.preflight.immutable import owners
 from valkeyctl.operations.props import WRITE_RETRY_S, Props, changed, instance_ref_of, users_of
-from valkeyctl.operations.scale_in import ReplicaScaleIn, ShardScaleIn, require_shard_capacity
+from valkeyctl.operations.scale_in import replicas as scale_in
+from valkeyctl.operations.scale_in.replicas import ReplicaScaleIn
+from valkeyctl.operations.scale_in.shards import ShardScaleIn, require_shard_capacity
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.teardown import read_retained_state
 

@@ -1,4 +1,9 @@
-"""Storage checks: PVC growth, StorageClasses, and volumes left by a failed first update."""
+"""Storage checks: PVC growth, StorageClasses, and volumes left by a failed first update.
+
+Changes are validated against the existing objects, with server-side dry runs.
+The old inputs are not reliable: the API server may have rejected that change, or Pulumi's state may have been lost. The
+size in the spec is a minimum: a PVC that a user or an autoscaler has expanded keeps its size (ADR 0006).
+"""
 
 from __future__ import annotations
 
@@ -18,12 +23,6 @@ from valkeyctl.operations.memory.quantity import quantity
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError, refuse_storage_difference
 from valkeyctl.operations.props import InstanceRef, Props
 from valkeyctl.operations.session import kube_client
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Storage changes, validated against the existing objects with server-side dry runs.
-#
-# The old inputs are not reliable: the API server may have rejected that change, or Pulumi's state may have been lost.
-# The size in the spec is a minimum: a PVC that a user or an autoscaler has expanded keeps its size (ADR 0006).
 
 #: For each kind of storage: input key, stack config path, owner (for messages), and whether it is the Sentinels'.
 _STORAGES = (
@@ -268,12 +267,6 @@ def _desired_claim_template(desired: Mapping[str, Any], template: Object) -> Obj
     return {**template, "spec": {**kept, **_spec(desired)}}
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Missing StorageClasses.
-#
-# This is only a warning: PersistentVolumes may have been created by hand with a class name that has no StorageClass, or
-# the same program may create the class later.
-
 _CONFIG_PATHS = {"storage": "persistence", "sentinel_storage": "sentinel.persistence"}
 _DEFAULT_CLASS_ANNOTATIONS = (
     "storageclass.kubernetes.io/is-default-class",
@@ -285,6 +278,9 @@ def missing_classes(api: Api, olds: Props, news: Props) -> Iterator[str]:
     """Yield a warning for each missing StorageClass that newly added storage needs. Read-only.
 
     Takes the properties of a `Preflight`. Yields nothing if RBAC forbids listing StorageClasses. Raises KubeError.
+
+    This is only a warning: PersistentVolumes may have been created by hand with a class name that has no StorageClass,
+    or the same program may create the class later.
     """
     new = {where: news[key] for key, where in _CONFIG_PATHS.items() if news.get(key) and not olds.get(key)}
     if not new:
@@ -315,9 +311,6 @@ def missing_class(name: str, classes: Sequence[Object]) -> str:
     )
     return "" if has_default else "default StorageClass, and none is specified"
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Storage left by a failed first update. Once it is deleted, the storage settings may change freely.
 
 #: The kinds whose storage settings are immutable, with their kubectl short names.
 _IMMUTABLE_KINDS = {"StatefulSet": "sts", "PersistentVolumeClaim": "pvc"}

@@ -17,9 +17,6 @@ from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import InstanceRef, Props
 from valkeyctl.operations.session import kube_client
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Validation of the certificates, before any Pod is created with them.
-
 CONFIG_PATH = "networking.tls.certificate"
 _CERTIFICATE_REMEDY = (
     "Provide a PEM certificate for server and client authentication (`tls.crt`), its unencrypted key (`tls.key`), and "
@@ -83,13 +80,6 @@ def _wildcard_names(names: Sequence[str]) -> list[str]:
     return list(dict.fromkeys(f"*.{name.partition('.')[2]}" for name in names))
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# TLS changes on a running instance.
-#
-# Servers can reach each other, and `pulumi up` can reach them, only if all or none use TLS and their certificates are
-# mutually trusted. A rollout that changed either would cut some of them off. The checks use the running Pods, because
-# the previous update may have been interrupted.
-
 PAUSE_FIRST_REMEDY = (
     "Revert the change. If the instance has `persistence`, apply `paused: true` first, and then make the change "
     "and resume in a later `pulumi up`. If it was never Ready, remove it from the program for one `pulumi up`. "
@@ -113,6 +103,10 @@ def refuse_incompatible_tls(ref: InstanceRef, secret: str, running: Iterable[Obj
 
     `secret` is the desired certificate Secret, or "" for no TLS. `running` are the running Pods of `group`.
     Raises ChangeRefusedError or KubeError.
+
+    Servers can reach each other, and `pulumi up` can reach them, only if all or none use TLS and their certificates are
+    mutually trusted. A rollout that changed either would cut some of them off. The checks use the running Pods, because
+    the previous update may have been interrupted.
     """
     api = kube_client(ref)
     mounted = {mounted_certificates(pod) for pod in running}

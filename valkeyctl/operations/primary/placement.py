@@ -1,4 +1,11 @@
-"""Choice of each shard's primary so that primaries are spread over zones and Kubernetes nodes."""
+"""Choice of each shard's primary so that primaries are spread over zones and Kubernetes nodes.
+
+Only primaries vote in a cluster failover. If most of them are in one zone or on one Kubernetes node, its loss leaves no
+majority to elect their successors. Each shard sends one unit to the Kubernetes node of one of its members, and from
+there to that node's zone. The capacities of zones, and then of nodes, are the smallest that admit all shards. The
+cheapest such flow needs the fewest switchovers. The result is optimal and takes polynomial time: a few tenths of a
+second for 128 shards of six members.
+"""
 
 from __future__ import annotations
 
@@ -18,16 +25,15 @@ from valkeyctl.kube.pods.placement import Placement, placement_of
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.session import ClusterSession
 
-# ----------------------------------------------------------------------------------------------------------------------
-# A minimum-cost flow solver.
-#
-# It uses successive shortest paths: each unit may reroute earlier units, so the total cost is minimal after every unit.
-
 _INFINITY = 1 << 62
 
 
 class FlowNetwork:
-    """A flow network with non-negative integer costs. Vertices are numbered from 0, and arcs in order of creation."""
+    """A flow network with non-negative integer costs. Vertices are numbered from 0, and arcs in order of creation.
+
+    It uses successive shortest paths: each unit may reroute earlier units, so the total cost is minimal after every
+    unit.
+    """
 
     def __init__(self, vertices: int) -> None:
         self._outgoing: list[list[int]] = [[] for _ in range(vertices)]
@@ -88,15 +94,6 @@ class FlowNetwork:
                         queue.append(head)
         return via_arc
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Primary placement as a flow problem.
-#
-# Only primaries vote in a cluster failover. If most of them are in one zone or on one Kubernetes node, its loss leaves
-# no majority to elect their successors. Each shard sends one unit to the Kubernetes node of one of its members, and
-# from there to that node's zone. The capacities of zones, and then of nodes, are the smallest that admit all shards.
-# The cheapest such flow needs the fewest switchovers. The result is optimal and takes polynomial time: a few tenths of
-# a second for 128 shards of six members.
 
 FailureDomain = tuple[str, str]
 """A failure domain as (kind, name). The kind is "zone", "node", or "member" if the member's node is unknown."""
@@ -221,9 +218,6 @@ class _PlacementNetwork:
                 widened += 1
         return widened
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Placement for a running cluster.
 
 _NO_ZONES = "spreading primaries over Kubernetes nodes but not zones: RBAC does not allow `get` on `nodes`"
 

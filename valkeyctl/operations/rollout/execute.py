@@ -1,43 +1,35 @@
 """Execution of a rollout: evicts Pods, waits for their replacements and switches primaries over.
 
-`rollout_plan` chooses the steps. The loop runs under the Lease of `pulumi up`. In the meantime the agents only guard
+`rollout.plan` chooses the steps. The loop runs under the Lease of `pulumi up`. In the meantime the agents only guard
 their own servers and fail over a lost primary.
 """
 
 from __future__ import annotations
 
-import re
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from typing import Any, Generic, TypeVar
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
+from typing import Generic, TypeVar
 
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, plan_roles
 from valkeyctl.dataplane.cluster.steps import Action
-from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, MigrationRefusedError
+from valkeyctl.dataplane.errors import BlockedError, MigrationRefusedError
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.loop import SETTLE_S
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps, StepT
-from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.steps import Action as GroupAction
-from valkeyctl.dataplane.view import View, join_truncated
+from valkeyctl.dataplane.view import View
 from valkeyctl.dataplane.wait import Poll
-from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.objects import Object, path_of, terminating
-from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
-from valkeyctl.kube.pods.eviction import delete_pod, evict
-from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_state_of, read_pod_states
-from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
-from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
-from valkeyctl.operations.pod_wait import PodStartDeadline, SidecarWatch, has_failing_sidecar
+from valkeyctl.operations.pods.watch import SidecarWatch
 from valkeyctl.operations.primary.placement import with_placed_primaries
 from valkeyctl.operations.primary.switchover import GroupLoop
-from valkeyctl.operations.rollout.plan import (
+from valkeyctl.operations.rollout.evict import EVICTION_RETRY_S, PodReplacer
+from valkeyctl.operations.rollout.model import (
     Await,
     Finished,
     ObservedCluster,
@@ -48,312 +40,13 @@ from valkeyctl.operations.rollout.plan import (
     RolloutOptions,
     RolloutStep,
     SwitchPrimaries,
-    plan_rollout,
     rollout_pods,
     serving_primary,
 )
-from valkeyctl.operations.session import ClusterSession, Session
+from valkeyctl.operations.rollout.plan import plan_rollout
+from valkeyctl.operations.session import ClusterSession
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Eviction of server and Sentinel Pods. Each plan makes one attempt, and then the rollout plans again.
-
-EVICTION_TIMEOUT_S = 120.0
-"""Seconds for which a PodDisruptionBudget may refuse an eviction while all members are healthy."""
-EVICTION_RETRY_S = 0.1
-"""Minimum seconds between attempts to evict the same Pod."""
-CONTROLLER_TIMEOUT_S = 30.0
-"""Seconds to wait for the controller of a workload to act on its latest generation."""
 _POLL_S = 0.1
-_REFUSAL_RESET_S = 5.0
-"""Seconds between two refusals after which the timer restarts: other work ran in between, and may have caused them."""
-
-
-@dataclass(frozen=True)
-class EvictionRefusal:
-    """A refused eviction: the progress line, and the seconds for which this Pod's eviction has been refused."""
-
-    message: str
-    duration_s: float
-
-
-@dataclass
-class Evictor:
-    """The remover of Pods, which times refused evictions. `where` names the instance or Sentinel set in errors."""
-
-    api: Api
-    namespace: str
-    where: str
-    _first_and_last_refusal: dict[str, tuple[float, float]] = field(default_factory=dict[str, tuple[float, float]])
-
-    def is_backing_off(self, pod: PodState) -> bool:
-        """Return whether this Pod's eviction was refused too recently to retry."""
-        times = self._first_and_last_refusal.get(pod.uid)
-        return times is not None and time.monotonic() - times[1] < EVICTION_RETRY_S
-
-    def remove(
-        self, pod: PodState, step: Replace, *, deadline: float, may_bypass: Callable[[str], bool] = lambda _: False
-    ) -> EvictionRefusal | None:
-        """Evict one Pod of `step`, or delete it if it runs no server. Return None if it was removed.
-
-        A paused Deployment would recreate an evicted Pod from the old template. It is resumed instead, after a dry run
-        of the eviction has consulted the PodDisruptionBudgets.
-
-        `may_bypass` receives the API server's reason for a refusal, and returns whether to delete the Pod anyway.
-        Raises KubeError, or BlockedError after `EVICTION_TIMEOUT_S` seconds of refusals or at the monotonic `deadline`.
-        """
-        if not step.not_running:
-            reason = evict(self.api, self.namespace, pod.pod, uid=pod.uid, dry_run=bool(pod.held_by))
-            if reason and not may_bypass(reason):
-                return self._record_refusal(pod, reason, deadline)
-            if not reason and not pod.held_by:
-                return None
-        if pod.held_by:
-            self._resume_deployment(pod)
-        else:
-            delete_pod(self.api, self.namespace, pod.pod, uid=pod.uid)
-        return None
-
-    def _resume_deployment(self, pod: PodState) -> None:
-        """Resume the Pod's Deployment, and wait until the Pod is terminating, as it would be after an eviction."""
-        set_paused(self.api, self.namespace, pod.held_by, paused=False)
-        for _ in Poll(f"Pod {pod.pod} to terminate", CONTROLLER_TIMEOUT_S, _POLL_S):
-            current = self.api.find(path_of("v1", "pods", self.namespace, pod.pod))
-            if current is None or terminating(current):
-                return
-        # Otherwise the controller would replace the Pod later, when that may no longer be safe.
-        set_paused(self.api, self.namespace, pod.held_by, paused=True)
-        raise BlockedError(
-            f"Deployment {pod.held_by} did not replace Pod {pod.pod} within {CONTROLLER_TIMEOUT_S:.0f} s",
-            where=self.where,
-            remedy=f"Find the cause with `kubectl -n {self.namespace} describe deployment {pod.held_by}`, and "
-            "run `pulumi up` again.",
-        )
-
-    def _record_refusal(self, pod: PodState, reason: str, deadline: float) -> EvictionRefusal:
-        now = time.monotonic()
-        first, last = self._first_and_last_refusal.get(pod.uid, (now, now))
-        if now - last >= _REFUSAL_RESET_S:
-            first = now
-        self._first_and_last_refusal[pod.uid] = first, now
-        until = min(first + EVICTION_TIMEOUT_S, deadline)
-        if now >= until:
-            raise BlockedError(
-                f"eviction of Pod {pod.pod} was refused for {max(0.0, until - first):.0f} s",
-                where=self.where,
-                cause=reason,
-                remedy="Fix the Pods that are not Ready (`kubectl get pods`, `kubectl describe pdb`), and run "
-                "`pulumi up` again.",
-            )
-        return EvictionRefusal(f"waiting to evict Pod {pod.pod}: {reason}", now - first)
-
-
-def is_refused_by(reason: str, budget: str, *, or_shard: bool = True) -> bool:
-    """Return whether the eviction error `reason` names the PodDisruptionBudget `budget`.
-
-    With `or_shard`, the PodDisruptionBudgets of the instance's shards match too.
-    """
-    suffix = r"(-s\d+)?" if or_shard else ""
-    return re.search(rf"disruption budget {re.escape(budget)}{suffix} needs", reason) is not None
-
-
-def describe_replacement(pod: PodState, step: Replace) -> str:
-    """Return the log line for a Pod that `step` has removed."""
-    detail = f" that was not running ({pod.reason or pod.phase})" if step.not_running else ""
-    return f"{pod.member}: replaced Pod{detail}"
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Tracking and replacement of an instance's outdated Pods.
-
-REPORT_REFUSAL_AFTER_S = 3.0
-"""Seconds before a refused eviction is reported. Short refusals are normal, because readiness lags replica sync."""
-_POD_CACHE_S = 1.0
-"""Maximum age in seconds of the cached Pod state during reconciliation."""
-
-
-@dataclass
-class PodReplacer:
-    """The tracker and replacer of one instance's outdated Pods during one update.
-
-    `pods` is the cached state of the desired members' Pods.
-    """
-
-    session: Session[Any]
-    operation: Operation
-    reporter: ProgressReporter
-    start_deadline: PodStartDeadline
-    pods: Sequence[PodState] = ()
-    _refreshed_at: float = field(default=float("-inf"))
-    _config_changed_at: str = ""
-    _total: int = 0
-    _resumed: Sequence[str] = ()
-
-    def __post_init__(self) -> None:
-        self.api, self.ref, self.discovery = self.session.api, self.session.ref, self.session.discovery
-        self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance)
-
-    @property
-    def outdated(self) -> list[PodState]:
-        """Return the Pods last seen with an old template, or crash-looping on an old configuration."""
-        return [pod for pod in self.pods if pod.outdated]
-
-    @property
-    def progress_prefix(self) -> str:
-        """Return a prefix for progress lines that counts the replaced Pods, or "" if there is no rollout."""
-        return f"{self._total - len(self.outdated)} of {self._total} Pods updated; " if self._total else ""
-
-    def refresh(self, *, if_older_than_s: float = 0.0) -> None:
-        """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old.
-
-        This also resumes the Deployments that have no Pod, and pauses those that have replaced theirs.
-        """
-        if time.monotonic() - self._refreshed_at < if_older_than_s:
-            return
-        self.pods = [
-            replace(pod, outdated=True) if _crashes_on_old_config(pod, self._config_changed_at) else pod
-            for pod in read_pod_states(self.discovery, self.session.members)
-        ]
-        self._refreshed_at = time.monotonic()
-        self._total = max(self._total, len(self.outdated))
-        if any(pod.workload_kind is WorkloadKind.DEPLOYMENT for pod in self.pods):
-            without_pod = {pod.pod for pod in self.pods if pod.phase == "Absent"}
-            self._resumed = sync_paused(self.api, self.ref.namespace, self.discovery.workloads(), without_pod)
-
-    def pause_deployments(self) -> None:
-        """Pause the Deployments that are still resumed, waiting up to `CONTROLLER_TIMEOUT_S` seconds for their status.
-
-        A Deployment that stays resumed is harmless: Pulumi pauses it along with the next change to its template.
-        """
-        for _ in Poll("the Deployment controller", CONTROLLER_TIMEOUT_S, _POLL_S):
-            if not self._resumed:
-                return
-            self.operation.check_interrupted()
-            self.refresh()
-
-    def poll(self, *, members_missing: bool) -> None:
-        """Refresh the Pod state every `_POD_CACHE_S` seconds while a Pod is outdated or a member is missing.
-
-        Polling is needed because a Pod that fails on old settings reports CrashLoopBackOff only between restarts.
-        """
-        if members_missing or self.outdated:
-            self.refresh(if_older_than_s=_POD_CACHE_S)
-
-    def wait_for_controller(self) -> None:
-        """Wait until the workloads' controller has observed the latest templates, then read the Pods.
-
-        Outdated Pods cannot be identified before that. Raises BlockedError after `CONTROLLER_TIMEOUT_S` seconds or at
-        the deadline.
-        """
-        pending: list[Object] = []
-        timeout_s = min(CONTROLLER_TIMEOUT_S, self.reporter.deadline.remaining_s)
-        for _ in Poll("the controller to observe the update", timeout_s, _POLL_S, self.operation):
-            if not (pending := [item for item in self.discovery.workloads() if not is_observed(item)]):
-                break
-        else:
-            raise BlockedError(
-                f"the {kind_of(pending[0])} controller did not observe {', '.join(map(name_of, pending[:4]))} "
-                f"within {CONTROLLER_TIMEOUT_S:.0f} s",
-                where=self.ref.instance,
-                cause="status.observedGeneration is behind metadata.generation",
-                remedy="Check that kube-controller-manager is running.",
-            )
-        path = path_of("v1", "configmaps", self.ref.namespace, config_name(self.ref.instance))
-        self._config_changed_at = _last_changed_at(self.api.find(path) or {})
-        self.refresh()
-
-    def timeout_error(self, cause: str) -> DeadlineExceededError:
-        """Return the error for a rollout that has stalled. `cause` is what it was waiting for, or ""."""
-        outdated = self.outdated
-        names = join_truncated(pod.pod for pod in outdated)
-        return DeadlineExceededError(
-            f"the rollout {self.reporter.deadline.timeout_message}",
-            where=self.ref.instance,
-            cause="; ".join(filter(None, (cause, f"{len(outdated)} of {self._total} Pods are outdated: {names}"))),
-            remedy=TIMEOUT_REMEDY,
-        )
-
-    def replace(self, step: Replace) -> bool:
-        """Evict the Pods in `step`, or delete them if they run no server. Return whether any Pod was removed.
-
-        Stops at the first Pod that cannot be removed, because the step may no longer be safe by a retry. Raises
-        BlockedError if a PodDisruptionBudget has refused for too long, or KubeError.
-        """
-        pods = {pod.member: pod for pod in self.pods}
-        removed: list[Member] = []
-        for member in step.members:
-            self.operation.check_interrupted()
-            pod = pods[member]
-            if not self._remove(pod, step, is_first=not removed):
-                break
-            removed.append(member)
-            if step.loses_data:
-                self.operation.warn(f"DATA LOSS: Pod {pod.pod} had the only copy of its data; `allowDataLoss` is set")
-            self.operation.record_step(CompletedStep(describe_replacement(pod, step), frozenset({member.shard})))
-        if removed:
-            self.reporter.deadline.record_replaced(removed)
-            self.start_deadline.reset_replaced(removed)
-            self.reporter.phases.add_replaced(removed)
-            self._refreshed_at = float("-inf")
-        return bool(removed)
-
-    def _remove(self, pod: PodState, step: Replace, *, is_first: bool) -> bool:
-        """Try to remove a Pod, and return whether it was removed. `is_first` is false if `step` already removed one.
-
-        The instance's own PodDisruptionBudget allows one disruption at a time, which the first Pod of a batch uses up.
-        The other Pods are deleted instead, unless a drain or a crash has hit their shard in the meantime. The budget is
-        also bypassed if a departing Pod or an outdated Pod's sidecar is not Ready and may never be. This is safe
-        because the planner has already checked everything that this budget protects.
-        """
-
-        def may_bypass(reason: str) -> bool:
-            if not is_first and is_refused_by(reason, self.ref.instance, or_shard=False):
-                return self._is_shard_undisturbed(pod)
-            return is_refused_by(reason, self.ref.instance) and (
-                has_failing_sidecar(self.pods) or self._has_unready_departing_pod()
-            )
-
-        if not step.not_running and self._evictor.is_backing_off(pod):
-            return False
-        refusal = self._evictor.remove(pod, step, deadline=self.reporter.deadline.at, may_bypass=may_bypass)
-        if refusal is not None and refusal.duration_s >= REPORT_REFUSAL_AFTER_S:
-            self.operation.progress(refusal.message)
-        return refusal is None
-
-    def _is_shard_undisturbed(self, pod: PodState) -> bool:
-        """Return whether no other Pod of this Pod's shard has been deleted or has failed since the step was planned."""
-        for other in self.pods:
-            if other.member.shard == pod.member.shard and other.member != pod.member:
-                found = self.api.find(path_of("v1", "pods", self.ref.namespace, other.pod))
-                if found is None or terminating(found):
-                    return False
-                current = pod_state_of(other.member, found, workload=None)
-                if current.uid != other.uid or not current.server_running or (other.ready and not current.ready):
-                    return False
-        return True
-
-    def _has_unready_departing_pod(self) -> bool:
-        leaving = self.session.spec.leaving
-        return bool(leaving) and any(not pod.ready for pod in read_pod_states(self.discovery, leaving))
-
-
-def _last_changed_at(item: Object) -> str:
-    """Return the latest timestamp in an object's `managedFields`, or "" if there is none."""
-    fields = (item.get("metadata") or {}).get("managedFields") or []
-    return max((str(entry.get("time") or "") for entry in fields), default="")
-
-
-def _crashes_on_old_config(pod: PodState, config_changed_at: str) -> bool:
-    """Return whether a Pod's server is crash-looping and the configuration changed after the Pod was created.
-
-    A Pod keeps its initial settings until a running server has accepted new ones. Live settings are not part of the Pod
-    template, so correcting them would not otherwise replace the Pod.
-    """
-    crashes = pod.reason in ("CrashLoopBackOff", DATA_DAMAGED, START_HELD) and pod.container == SERVER_CONTAINER
-    return crashes and not pod.server_running and pod.created_at < config_changed_at
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The rollout loop: reconcile, plan one step, then evict Pods or switch primaries over.
 
 SpecT = TypeVar("SpecT")
 ViewT = TypeVar("ViewT", View, ReplicationView)

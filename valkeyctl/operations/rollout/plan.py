@@ -5,211 +5,32 @@ server. Then, for each shard, it replaces the replicas one by one, waiting for e
 over, and replaces the former primary. A batch of shards takes these steps together. A replication group is a single
 shard with index 0. Every step is planned from freshly observed state, so a rollout can be interrupted at any point.
 
-`plan_rollout` and `_next_step` define the order. Sentinels have their own planner in `sentinel_rollout`.
+`plan_rollout` and `_next_step` define the order. Sentinels have their own planner in `sentinel_plan`.
 """
 
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple, Protocol, TypeVar
 
-from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.replicas import can_switch_over, owner_of
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
-from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
-from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.ranking import Candidate, switchover_target
-from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, StepT
-from valkeyctl.dataplane.reconcile.steps import BaseStep
-from valkeyctl.dataplane.replication.election import decide_primary
-from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
-from valkeyctl.dataplane.replication.plan import plan as plan_group
-from valkeyctl.dataplane.replication.state import ReplicationState
+from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.view import NodeView, Role, View
-from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.pods.workloads import ChangedImage
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Rollout steps.
-
-
-@dataclass(frozen=True)
-class Finished:
-    """The result when no Pod is outdated."""
-
-
-@dataclass(frozen=True)
-class Replace:
-    """A step that replaces these Pods at the same time.
-
-    Attributes:
-        not_running: The Pods run no server, so they are deleted regardless of any PodDisruptionBudget.
-        loses_data: The Pods hold the only copy of their shards' data, which is lost.
-    """
-
-    members: tuple[Member, ...]
-    not_running: bool = False
-    loses_data: bool = False
-
-
-@dataclass(frozen=True)
-class SwitchPrimaries:
-    """A step that switches primaries over before their replacement. `primaries` maps shard to the new ordinal."""
-
-    primaries: Mapping[int, int]
-
-
-@dataclass(frozen=True)
-class Await:
-    """A step that waits because no Pod can be replaced safely yet. `reason` is shown to the user."""
-
-    reason: str
-
-
-@dataclass(frozen=True)
-class Refuse:
-    """A step that stops the rollout until the user intervenes. The fields are those of the resulting error."""
-
-    what: str
-    cause: str
-    remedy: str
-
-
-RolloutStep = Finished | Replace | SwitchPrimaries | Await | Refuse
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Planner inputs.
-
-
-@dataclass(frozen=True)
-class RolloutOptions:
-    """The options of a rollout. `version` is the desired (major, minor) version, or None if it is unknown."""
-
-    parallel_shards: int = 1
-    version: tuple[int, int] | None = None
-
-
-def default_parallel_shards(shards: int) -> int:
-    """Return how many shards a rollout updates at a time by default: a quarter, rounded down, and at least one."""
-    return max(1, shards // 4)
-
-
-@dataclass(frozen=True)
-class RolloutPod:
-    """A member's Pod, as the planner sees it.
-
-    `running` is whether the server process runs, even if it is hung. `keeps_template` is whether the Pod would be
-    recreated from its old template, as under a paused Deployment. `node` is its Kubernetes node, in `zone`.
-    """
-
-    member: Member
-    exists: bool = True
-    outdated: bool = False
-    running: bool = True
-    terminating: bool = False
-    changed_images: tuple[ChangedImage, ...] = ()
-    keeps_template: bool = False
-    node: str = ""
-    zone: str = ""
-
-    @property
-    def replaceable(self) -> bool:
-        """Return whether the Pod is outdated, and its replacement has not started."""
-        return self.outdated and self.exists and not self.terminating
-
-
-Pods = Mapping[Member, RolloutPod]
-
-
-def rollout_pods(pods: Sequence[PodState], *, revision: str = "") -> Pods:
-    """Return the planner's input for each Pod. A `revision` evaluates them against a template not yet applied."""
-    return {
-        pod.member: RolloutPod(
-            pod.member,
-            exists=pod.phase != "Absent",
-            outdated=_is_outdated(pod, revision or pod.template_revision),
-            running=pod.server_running,
-            terminating=pod.terminating,
-            changed_images=pod.changed_images,
-            keeps_template=bool(pod.held_by),
-            node=pod.node,
-            zone=pod.zone,
-        )
-        for pod in pods
-    }
-
-
-def _is_outdated(pod: PodState, revision: str) -> bool:
-    """Return whether a Pod is outdated relative to `revision`.
-
-    If the workload still has another template, compare the Pod's own revision. It can already match, for example
-    when a partial rollout is reverted.
-    """
-    if pod.phase == "Absent" or revision == pod.template_revision:
-        return pod.outdated
-    return pod.revision != revision
-
-
-@dataclass(frozen=True)
-class ObservedShard:
-    """The observed state of a cluster shard or of a replication group.
-
-    Attributes:
-        servers: The reachable servers.
-        primary: The primary, or None if it is unreachable or ambiguous.
-        desired_primary: The ordinal of the primary after the update, or None if any member will do.
-        takes_no_writes: The shard has no slots, or the group replicates a source, so its Pods need no switchover.
-    """
-
-    index: int
-    servers: Mapping[Member, NodeView | ServerView]
-    primary: Member | None
-    desired_primary: int | None
-    takes_no_writes: bool = False
-
-    @property
-    def reports_cluster_down(self) -> bool:
-        """Return whether one of the shard's nodes reports `cluster_state:fail`."""
-        return any(isinstance(server, NodeView) and not server.state_ok for server in self.servers.values())
-
-
-@dataclass(frozen=True)
-class PendingWork:
-    """The members that reconciliation must still repair or wait for, and a description of that work."""
-
-    members: frozenset[Member] = frozenset()
-    description: str = ""
-
-
-class ObservedInstance(Protocol):
-    """The topology-specific input of the planner. `ObservedCluster` and `ObservedGroup` implement it.
-
-    Attributes:
-        shards: The shards by index.
-        accepts_data_loss: The only copy of a shard's data may be discarded.
-        has_lost_slots: The owner of some slots is missing.
-    """
-
-    spec: Spec | ReplicationSpec
-    shards: Mapping[int, ObservedShard]
-    accepts_data_loss: bool
-    has_lost_slots: bool
-
-    def pending_work(self) -> PendingWork:
-        """Return what reconciliation still has to do, ignoring the desired primaries."""
-        ...
-
-    def switchover_candidate(self, shard: int) -> Member | None:
-        """Return the replica to promote now, preferring the desired primary, or None if no replica is eligible."""
-        ...
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The planner.
+from valkeyctl.operations.rollout.model import (
+    Await,
+    Finished,
+    ObservedInstance,
+    ObservedShard,
+    Pods,
+    Refuse,
+    Replace,
+    RolloutOptions,
+    RolloutStep,
+    SwitchPrimaries,
+)
 
 
 class _OutdatedShard(NamedTuple):
@@ -385,10 +206,6 @@ def _describe_pod_wait(missing: Sequence[Member]) -> str:
     return f"Pods are missing: {', '.join(map(str, missing))}" if missing else "Pods are being replaced"
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Version checks. A server cannot read data that a newer minor version has written.
-
-
 class VersionedServer(Protocol):
     """An observed server of any topology."""
 
@@ -421,6 +238,8 @@ def nodes_blocking_downgrade(
     These are the primaries that run a newer version, because replicas synchronize from them. With persistence, newer
     replicas count too, because they reload their own files. A replica without persistence restarts empty, so an upgrade
     that has reached only such replicas can still be reverted.
+
+    A server cannot read data that a newer minor version has written.
     """
     if desired is None:
         return []
@@ -459,10 +278,6 @@ def migration_waits_for_rollout(spec: Spec, view: View, pods: Pods, version: str
     )
     other_versions = {minor_version(node.version) for node in view.nodes.values()} - {minor_version(version)}
     return adds_shard and bool(minor_version(version) and other_versions)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Descriptions for previews and errors.
 
 
 def preview_rollout(instance: ObservedInstance, pods: Pods, parallel_shards: int = 1) -> tuple[str, ...]:
@@ -533,126 +348,3 @@ def restart_warning(instance: ObservedInstance, pods: Pods) -> str:
         "These Pods still run the previous template, and will fail to start if they restart before this is fixed: "
         + ", ".join(f"{member}{notes.get(member, '')}" for member in outdated)
     )
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The planner's input for each topology.
-
-
-class ObservedCluster:
-    """The `ObservedInstance` of a cluster."""
-
-    def __init__(self, spec: Spec, view: View) -> None:
-        self._state = ClusterState(
-            replace(defer_migration_until_upgraded(spec, view, outdated=True), primaries={}), view
-        )
-        self._shards = decide_shards(self._state)
-        self._primaries = {shard.index: node for shard in self._shards if (node := owner_of(self._state, shard))}
-        self.spec: Spec | ReplicationSpec = spec
-        self.shards: Mapping[int, ObservedShard] = {
-            shard.index: ObservedShard(
-                shard.index,
-                {node.member: node for node in shard.nodes},
-                primary.member if (primary := self._primaries.get(shard.index)) else None,
-                spec.primaries.get(shard.index),
-                owns_nothing(self._state, shard),
-            )
-            for shard in self._shards
-        }
-        self.accepts_data_loss = self._state.loss_accepted
-        self.has_lost_slots = bool(self._state.lost)
-
-    def pending_work(self) -> PendingWork:
-        """Return the members that the cluster's reconcile plan affects."""
-        return _pending_work(plan(self._state.spec, self._state.view), self.spec.members, self._affected_members)
-
-    def switchover_candidate(self, shard: int) -> Member | None:
-        """Return the best replica for which `CLUSTER FAILOVER` can succeed now."""
-        primary, desired = self._primaries[shard], self.shards[shard].desired_primary
-        eligible = [
-            node
-            for node in self._shards[shard].nodes
-            if node is not primary and can_switch_over(self._state, self._shards, primary, node)
-        ]
-        best = switchover_target(
-            eligible,
-            lambda node: Candidate(node.member, node.offset, requested=node.member.ordinal == desired),
-            primary_offset=primary.offset,
-        )
-        return best.member if best else None
-
-    def _affected_members(self, step: BaseStep) -> Sequence[Member]:
-        """Return the members that a step affects. If it involves two, prefer the one that owns no slots."""
-        members = [member for member in (step.member, getattr(step, "to", None)) if isinstance(member, Member)]
-        return [member for member in members if member not in self._state.owned] or members
-
-
-class ObservedGroup:
-    """The `ObservedInstance` of a replication group. `spec.primary` only selects the preferred switchover target."""
-
-    def __init__(self, spec: ReplicationSpec, view: ReplicationView) -> None:
-        self._state = ReplicationState(replace(spec, primary=None), view)
-        self._primary = None if spec.has_source else decide_primary(self._state).primary
-        primary = self._primary.member if self._primary else None
-        self.spec: Spec | ReplicationSpec = spec
-        self.shards: Mapping[int, ObservedShard] = {
-            0: ObservedShard(0, self._state.nodes, primary, spec.primary, takes_no_writes=spec.has_source)
-        }
-        self.accepts_data_loss = spec.accept_data_loss
-        self.has_lost_slots = False
-
-    def pending_work(self) -> PendingWork:
-        """Return the members that the group's reconcile plan affects."""
-        planned = plan_group(self._state.spec, self._state.view)
-        return _pending_work(planned, self.spec.members, lambda step: (step.member,))
-
-    def switchover_candidate(self, shard: int) -> Member | None:
-        """Return the best replica that is in sync and can write to its disk."""
-        return (
-            group_switchover_candidate(self._state, self._primary, self.shards[shard].desired_primary)
-            if self._primary
-            else None
-        )
-
-
-def _pending_work(
-    planned: Plan[StepT],
-    members: Iterable[Member],
-    affected_by: Callable[[BaseStep], Iterable[Member]],
-) -> PendingWork:
-    """Summarize a reconcile plan. A plan that is or will be blocked affects all `members`."""
-    if isinstance(planned, Done):
-        return PendingWork()
-    if isinstance(planned, Blocked):
-        return PendingWork(frozenset(members), planned.reason)
-    lines = planned.describe()[:3]
-    if planned.blocked is not None:
-        return PendingWork(frozenset(members), "; ".join((*lines, planned.blocked.reason)))
-    affected = frozenset(member for step in (*planned.actions, *planned.waits) for member in affected_by(step))
-    return PendingWork(affected, "; ".join(lines))
-
-
-def serving_primary(spec: ReplicationSpec, view: ReplicationView) -> Member | None:
-    """Return the reachable primary, or None if there is none or it is ambiguous."""
-    primary = decide_primary(ReplicationState(spec, view)).primary
-    return primary.member if primary else None
-
-
-def group_switchover_candidate(
-    state: ReplicationState, primary: ServerView, desired: int | None = None, *, among: Collection[Member] | None = None
-) -> Member | None:
-    """Return the eligible replica to promote, or None. Prefer the ordinal `desired`, and then the least lag.
-
-    `among` restricts the candidates.
-    """
-
-    def describe(node: ServerView) -> Candidate:
-        return Candidate(node.member, node.history.offset, requested=node.member.ordinal == desired)
-
-    eligible = [
-        node
-        for member, node in state.nodes.items()
-        if (among is None or member in among) and node is not primary and state.can_switch_over_to(node, primary)
-    ]
-    best = switchover_target(eligible, describe, primary_offset=primary.history.offset)
-    return best.member if best else None

@@ -1,22 +1,24 @@
-"""Rollout of Sentinel Pods that preserves the quorum, and the password checks that precede it."""
+"""The rollout of a Sentinel set: waits until all Sentinels respond, and replaces outdated Pods.
+
+A Sentinel reads its passwords only at startup. After a manual change, it must not restart until the servers accept
+the new password. Otherwise it would consider them down and fail over a healthy primary.
+"""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Self
 
-from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.auth.acl import DEFAULT, SENTINEL, listed_hashes, password_hash
 from valkeyctl.dataplane.connection.client import Client
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
-from valkeyctl.dataplane.model import Member, describe_endpoint
-from valkeyctl.dataplane.sentinel import observe
-from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, majority, sentinel
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import PASSWORD_KEY, system_credentials
@@ -28,71 +30,19 @@ from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY
-from valkeyctl.operations.pod_wait import PodStartDeadline, SidecarWatch, has_failing_sidecar, restore_selector_labels
+from valkeyctl.operations.pods.repair import restore_selector_labels
+from valkeyctl.operations.pods.watch import PodStartDeadline, SidecarWatch, has_failing_sidecar
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
-from valkeyctl.operations.rollout.execute import Evictor, describe_replacement, is_refused_by
-from valkeyctl.operations.rollout.plan import (
-    Await,
-    Finished,
-    Pods,
-    Replace,
-    RolloutPod,
-    describe_image_drift,
-    outdated_and_stopped,
-    rollout_pods,
+from valkeyctl.operations.rollout.evict import Evictor, describe_replacement, is_refused_by
+from valkeyctl.operations.rollout.model import Await, Finished, Pods, Replace, RolloutPod, rollout_pods
+from valkeyctl.operations.rollout.plan import describe_image_drift
+from valkeyctl.operations.rollout.sentinel_plan import (
+    Monitored,
+    plan_sentinel_rollout,
+    query_monitored,
+    unhealthy_names,
 )
 from valkeyctl.operations.session import kube_client
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The primaries that a Sentinel set monitors, across all instances. Checked before a Sentinel is stopped.
-
-
-@dataclass(frozen=True)
-class PrimaryStatus:
-    """One Sentinel's report on one monitored primary.
-
-    Attributes:
-        voters: The number of voting Sentinels that this Sentinel knows.
-        down: The Sentinel considers the primary down.
-        quorum_error: The error of `SENTINEL CKQUORUM`, or "" if the quorum can be reached.
-    """
-
-    voters: int
-    down: bool = False
-    quorum_error: str = ""
-
-    @property
-    def problem(self) -> str:
-        """Return the problem for display, or "" if the primary is up and a failover would be possible."""
-        return _PRIMARY_DOWN if self.down else self.quorum_error
-
-
-_PRIMARY_DOWN = "the primary is down"
-Monitored = Mapping[str, PrimaryStatus]
-"""The primaries that one Sentinel monitors, by name."""
-
-
-def _query_monitored(session: Client) -> Monitored:
-    """Run `SENTINEL MASTERS`, and `SENTINEL CKQUORUM` for each name."""
-    names_reply = session.execute([observe.INFO_SENTINEL])[0]
-    if isinstance(names_reply, errors.ValkeyctlError):
-        raise names_reply
-    try:
-        monitored = observe.parse_monitored_names(names_reply)
-    except (ValueError, LookupError) as e:
-        raise errors.InvalidReplyError("the server is not a Sentinel", where=describe_endpoint(session.endpoint)) from e
-    replies = session.execute([observe.ckquorum_command(name) for name in monitored]) if monitored else []
-    return {
-        name: PrimaryStatus(voters, not is_up, reply.problem if isinstance(reply, errors.ReplyError) else "")
-        for (name, (is_up, voters)), reply in zip(monitored.items(), replies, strict=True)
-    }
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Checks of the passwords in a Sentinel set's Secrets, against both the Sentinels and the servers.
-#
-# A Sentinel reads its passwords only at startup. After a manual change, it must not restart until the servers accept
-# the new password. Otherwise it would consider them down and fail over a healthy primary.
 
 Reference = Mapping[str, str | None]
 
@@ -121,7 +71,7 @@ class SentinelAuthCheck:
         Raises KubeError.
         """
         results = self._pool.each(
-            self._discovery(), lambda session: (_query_monitored(session), self._lacks_password(session))
+            self._discovery(), lambda session: (query_monitored(session), self._lacks_password(session))
         )
         replies = {member: result for member, result in results.items() if not isinstance(result, ValkeyctlError)}
         rejecting = {member for member, result in results.items() if isinstance(result, AuthFailedError)}
@@ -156,97 +106,6 @@ class SentinelAuthCheck:
         protected = {user for user, _ in listed}
         return any(user in protected and (user, digest) not in listed for user, digest in self._hashes.items())
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The Sentinel rollout planner.
-#
-# It replaces one Sentinel at a time, and only while all others are reachable, see every monitored primary as up, and
-# could fail it over without that Sentinel. The next replacement therefore waits until a restarted Sentinel is back.
-
-SentinelStep = Finished | Replace | Await
-
-
-def plan_sentinel_rollout(
-    desired: tuple[Sentinel, ...],
-    pods: Pods,
-    reports: Mapping[Member, Monitored],
-    stale_password: Collection[Member] = (),
-    ignored_names: Collection[str] = (),
-) -> SentinelStep:
-    """Return the next rollout step, or Finished if all Sentinels are reachable and up to date. Pure.
-
-    Args:
-        desired: The desired Sentinels.
-        pods: The existing Pods of the desired Sentinels.
-        reports: The primaries that each reachable Sentinel monitors.
-        stale_password: The Sentinels that reject the Secret's current password, and need a restart to read it.
-        ignored_names: The names whose problems no longer delay the rollout.
-    """
-    if stopped := outdated_and_stopped(pods):
-        return Replace(stopped, not_running=True)
-    if stale := [member for member in stale_password if member in pods and not pods[member].terminating]:
-        # These cannot be queried for the quorum. Replace them one by one, as their PodDisruptionBudget allows.
-        return Replace((max(stale),))
-    unreachable = [member for member in desired if member not in reports]
-    outdated = sorted((member for member, pod in pods.items() if pod.replaceable), reverse=True)
-    if not outdated:
-        return _await_response(unreachable) if unreachable else Finished()
-    # Replace an unreachable Sentinel first: only a new Pod fixes it.
-    candidate = next((member for member in outdated if member in unreachable), outdated[0])
-    return _await_quorum_without(candidate, desired, reports, ignored_names) or Replace((candidate,))
-
-
-def unhealthy_names(reports: Mapping[Member, Monitored]) -> Mapping[str, str]:
-    """Return the problem of each name that the rollout cannot fix and can only wait for.
-
-    Either a majority of the Sentinels that monitor the name see its primary as down, or some of its voters no longer
-    monitor it. A majority is enough because a Sentinel that has just started considers the primary up.
-    """
-    problems: dict[str, str] = {}
-    for name in {name for monitored in reports.values() for name in monitored}:
-        statuses = [monitored[name] for monitored in reports.values() if name in monitored]
-        if sum(status.down for status in statuses) * 2 > len(statuses):
-            problems[name] = _PRIMARY_DOWN
-        elif len(statuses) < min(len(reports), _voters(reports, name)):
-            problems[name] = "not all Sentinels monitor it"
-    return problems
-
-
-def _voters(reports: Mapping[Member, Monitored], name: str) -> int:
-    """Return the number of voters for a name. Removed or reset Sentinels count until the others forget them."""
-    return max((monitored[name].voters for monitored in reports.values() if name in monitored), default=0)
-
-
-def _await_response(unreachable: Iterable[Member]) -> Await:
-    return Await(f"waiting for {', '.join(map(str, unreachable))} to respond")
-
-
-def _await_quorum_without(
-    candidate: Member,
-    desired: tuple[Sentinel, ...],
-    reports: Mapping[Member, Monitored],
-    ignored_names: Collection[str],
-) -> Await | None:
-    """Return what to wait for before the Sentinel `candidate` may stop, or None if it may stop now."""
-    others = [member for member in desired if member != candidate]
-    if unreachable := [member for member in others if member not in reports]:
-        return _await_response(unreachable)
-    if len(others) < majority(len(desired)):
-        return None  # With one or two Sentinels, no failover is possible during a replacement, so waiting is pointless.
-    for name in sorted({name for member in others for name in reports[member]} - set(ignored_names)):
-        monitoring = {member: reports[member][name] for member in others if name in reports[member]}
-        for member, status in monitoring.items():
-            if status.problem:
-                return Await(f"waiting for {member} to report {name} as healthy: {status.problem}")
-        missing = [member for member in others if member not in monitoring]
-        # New Sentinels get the name from its `PrimaryAssignment`, which runs later. A majority without them suffices.
-        if missing and len(monitoring) < majority(_voters(reports, name)):
-            return Await(f"waiting for {missing[0]} to monitor {name} again")
-    return None
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The Sentinel rollout loop: waits until all Sentinels respond, and replaces outdated Pods.
 
 _API_RETRY_S = 15.0
 """Seconds for which requests are retried while the API server is unavailable."""

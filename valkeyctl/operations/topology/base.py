@@ -21,13 +21,11 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health, ProgressReporter, PulumiOperation
-from valkeyctl.operations.pod_wait import EgressWatch, PodWatch
+from valkeyctl.operations.pods.egress import EgressWatch
+from valkeyctl.operations.pods.watch import PodWatch
 from valkeyctl.operations.props import AssignmentInputs
-from valkeyctl.operations.rollout.execute import PodReplacer
+from valkeyctl.operations.rollout.evict import PodReplacer
 from valkeyctl.operations.session import Session, SpecT
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Drift.
 
 #: Seconds to wait for a server's reply in a read-only observation.
 REPLY_TIMEOUT_S = 2.0
@@ -148,10 +146,6 @@ def health_outputs(phase: Phase, conditions: Sequence[Condition], server_version
     }
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Updates.
-
-
 @dataclass(kw_only=True)
 class UpdateContext(PulumiOperation):
     """The state that the update flow shares with an `Updater` while it holds the instance's Lease.
@@ -232,10 +226,6 @@ class Updater(Operation, ABC, Generic[SpecT]):
 
 
 AnyUpdater = Updater[Spec] | Updater[ReplicationSpec]
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The protocol.
 
 
 class Topology(Protocol):

@@ -40,19 +40,13 @@ from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.memory.limits import settings_by_shard
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health
-from valkeyctl.operations.pod_wait import check_overloaded, drained_workloads, scale_down_drained_shards
+from valkeyctl.operations.pods.repair import drained_workloads, scale_down_drained_shards
+from valkeyctl.operations.pods.watch import check_overloaded
 from valkeyctl.operations.primary.placement import with_placed_primaries
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef, endpoint_outputs
 from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout
-from valkeyctl.operations.rollout.plan import (
-    ObservedCluster,
-    RolloutOptions,
-    default_parallel_shards,
-    migration_waits_for_rollout,
-    preview_rollout,
-    restart_warning,
-    rollout_pods,
-)
+from valkeyctl.operations.rollout.model import ObservedCluster, RolloutOptions, default_parallel_shards, rollout_pods
+from valkeyctl.operations.rollout.plan import migration_waits_for_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.session import ClusterSession, kube_client, open_session
 from valkeyctl.operations.topology.base import (
     REPLY_TIMEOUT_S,

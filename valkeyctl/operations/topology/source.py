@@ -45,9 +45,6 @@ _REQUEST_INTERVAL_S = 0.5
 _MAX_RESPONSE_BYTES = 1 << 16
 _CONSENT = "To cut over with the data that has arrived so far, set `allowDataLoss: true` for this `pulumi up`."
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The state of the replication.
-
 
 def request_report(discovery: MemberDiscovery, transport: str) -> SourceReport | None:
     """Return the report of the agent that replicates the source, or None if it has none or does not respond."""
@@ -104,10 +101,6 @@ def not_new_error(source: SourceConfig, cause: str) -> ChangeRefusedError:
     )
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The preview.
-
-
 def preview_source(desired: AssignmentInputs) -> Iterator[tuple[str, bool]]:
     """Yield the preview lines for a new, changed or removed source, each with whether it is a warning. Read-only."""
     before, after = desired.previous_source, desired.source
@@ -134,10 +127,6 @@ def _preview_cutover(desired: AssignmentInputs, source: SourceConfig) -> Iterato
         yield f"accept DATA LOSS because `allowDataLoss` is set: cut over although {obstacle}", True
     elif obstacle:
         yield f"the cutover cannot finish yet: {obstacle}", True
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The update.
 
 
 class SourceUpdate:

@@ -120,9 +120,6 @@ def test_invalid_slots_are_refused(slots: dict[str, str], message: str) -> None:
         planned_inputs({}, inputs(slots=slots), None)
 
 
-# --- Changes combined with a pause -----------------------------------------------------------------------------------
-
-
 def live_status(*, paused: bool, architecture: str = "cluster", **more: Any) -> InstanceStatus:
     """Return the status of a formed instance."""
     shards = 3 if architecture == "cluster" else 1

@@ -1,0 +1,170 @@
+"""Planned switchover through the Sentinels, and the reconcile of what they monitor."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+
+from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.connection.pool import ConnectionPool
+from valkeyctl.dataplane.errors import WaitReason
+from valkeyctl.dataplane.model import EndpointSource, Member
+from valkeyctl.dataplane.reconcile.loop import run as run_loop
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
+from valkeyctl.dataplane.reconcile.steps import Wait
+from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.dataplane.replication.steps import Action
+from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
+from valkeyctl.dataplane.sentinel.model import SentinelOutcome, SentinelSpec, SentinelsView, SentinelView
+from valkeyctl.dataplane.sentinel.observe import query_sentinels
+from valkeyctl.dataplane.sentinel.plan import plan as plan_sentinels
+from valkeyctl.dataplane.sentinel.state import ReportedPrimary, SentinelState, primary_reported_by
+from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
+from valkeyctl.dataplane.sentinel.steps import StopMonitoring
+from valkeyctl.kube.replication import with_sentinel_primary
+from valkeyctl.kube.sentinels import SentinelAccess
+from valkeyctl.operations.primary.switchover import DECISION_CACHE_S, SWITCHOVER_TIMEOUT_S, GroupLoop, until_switched
+
+_ANNOUNCE_TIMEOUT_S = 15.0
+"""Seconds to wait for the Sentinels to monitor a primary that was promoted without them."""
+
+
+@dataclass
+class SentinelStrategy:
+    """The failover mode in which the Sentinels promote a server.
+
+    It acts like `ManualStrategy` while no Sentinel monitors the group. Sentinels that can no longer fail over are made
+    to stop monitoring it, which has the same effect.
+    """
+
+    access: SentinelAccess
+    servers: EndpointSource
+    server_pool: ConnectionPool
+    sentinel_pool: ConnectionPool
+    last_primary: int | None = None
+    _reported: ReportedPrimary = field(default_factory=lambda: ReportedPrimary(authoritative=False))
+    _read_at: float = field(default=float("-inf"))
+    _bypassed: bool = False
+    _planned_since: dict[StopMonitoring, float] = field(default_factory=dict[StopMonitoring, float])
+
+    def with_primary(self, spec: ReplicationSpec, *, refresh: bool = False) -> ReplicationSpec:
+        """Return `spec` with the primary that the Sentinels report."""
+        if refresh or time.monotonic() - self._read_at >= DECISION_CACHE_S:
+            self._reported, self._read_at = (
+                primary_reported_by(self.access.spec, self._query_sentinels()),
+                time.monotonic(),
+            )
+        reported = replace(self._reported, authoritative=False) if self._bypassed else self._reported
+        if refresh and reported.authoritative and reported.uncertain:
+            return replace(spec, external_election=True, last_primary=None)
+        return with_sentinel_primary(spec, reported, self.last_primary)
+
+    def adapt_plan(self, planned: Plan[Action]) -> Plan[Action]:
+        """If the plan waits for the Sentinels' decision, make those that cannot reach one stop monitoring."""
+        if not isinstance(planned, Steps) or WaitReason.PRIMARY_UNDECIDED not in {w.reason for w in planned.waits}:
+            return planned
+        stop_waits = [
+            Wait(step.member, f"it has stopped monitoring {step.name}, which it cannot fail over")
+            for step in self._stop_stalled_sentinels()
+        ]
+        return replace(planned, waits=(*stop_waits, *planned.waits))
+
+    def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
+        """Switch over through a Sentinel.
+
+        If no Sentinel knows the servers yet, the servers switch over directly. This happens when Sentinels are added to
+        a group whose primary still runs an old template that does not let them authenticate.
+        """
+        if not any(isinstance(item, SentinelView) and item.knows_servers for item in self._query_sentinels().values()):
+            self._bypassed = True
+            try:
+                loop.reconcile(until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
+            finally:
+                self._bypassed = False
+            self.last_primary = to.ordinal
+            loop.on_primary_changed(to)
+            self._announce_primary(to, loop)
+            return
+        self._run_until(_SentinelSwitchover, to, loop, SWITCHOVER_TIMEOUT_S)
+        loop.on_primary_changed(to)
+
+    def work(self) -> MonitorReconciler:
+        """Return the work item that reconciles the Sentinels."""
+        return self._work(MonitorReconciler, self.access.spec)
+
+    def _announce_primary(self, primary: Member, loop: GroupLoop) -> None:
+        """Make the Sentinels monitor a primary that was promoted without them. Starting members query them for it.
+
+        A failure is ignored, because the end of the update reconciles the Sentinels again.
+        """
+        with suppress(errors.DeadlineExceededError, errors.BlockedError):
+            self._run_until(_Announcement, primary, loop, _ANNOUNCE_TIMEOUT_S)
+
+    def _run_until(self, kind: type[_PrimaryChange], primary: Member, loop: GroupLoop, at_most_s: float) -> None:
+        work = self._work(kind, replace(self.access.spec, requested_primary=primary))
+        run_loop(work, deadline_s=loop.remaining_s(at_most_s), operation=loop.operation)
+        self._read_at = float("-inf")
+
+    def _work(self, kind: type[MonitorReconciler], spec: SentinelSpec) -> MonitorReconciler:
+        pools = self.sentinel_pool, self.server_pool
+        return kind(spec, self.access.discovery, self.servers, pools, self.access.monitor_as)
+
+    def _stop_stalled_sentinels(self) -> Sequence[StopMonitoring]:
+        """Execute the `StopMonitoring` steps that were planned for `confirm_after_s`. Return all planned ones."""
+        work = self.work()
+        planned, now = work.plan(work.observe()), time.monotonic()
+        steps = (
+            [step for step in planned.actions if isinstance(step, StopMonitoring)] if isinstance(planned, Steps) else []
+        )
+        self._planned_since = {step: self._planned_since.get(step, now) for step in steps}
+        due = [step for step, since in self._planned_since.items() if now - since >= step.confirm_after_s]
+        if due:
+            work.apply(due)
+            self._read_at = float("-inf")
+        return steps
+
+    def _query_sentinels(self) -> Mapping[Member, SentinelOutcome]:
+        return query_sentinels(self.sentinel_pool, self.access.spec, self.access.discovery())
+
+
+class _PrimaryChange(MonitorReconciler):
+    """Sentinel work that ends once the desired member is primary and `is_finished` holds. Other repairs can wait."""
+
+    def plan(self, view: SentinelsView) -> Plan[SentinelAction]:
+        state = SentinelState(self.spec, view)
+        if (
+            state.primary is not None
+            and state.primary.member == self.spec.requested_primary
+            and self.is_finished(state)
+        ):
+            return Done()
+        return plan_sentinels(self.spec, view)
+
+    def is_finished(self, state: SentinelState) -> bool:
+        raise NotImplementedError
+
+
+class _SentinelSwitchover(_PrimaryChange):
+    """Sentinel work that ends when the Sentinel-led switchover has finished."""
+
+    def is_finished(self, state: SentinelState) -> bool:
+        return not state.failing_over
+
+
+class _Announcement(_PrimaryChange):
+    """Sentinel work that ends when all reachable Sentinels agree on the new primary."""
+
+    def is_finished(self, state: SentinelState) -> bool:
+        return state.agreeing == tuple(state.sentinels)
+
+
+def reconcile_sentinels(loop: GroupLoop) -> None:
+    """Reconcile the group's Sentinels, if it has any.
+
+    Afterward they monitor the primary with the desired parameters, know each other, and have forgotten removed members.
+    Raises BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
+    """
+    if isinstance(loop.mode, SentinelStrategy):
+        run_loop(loop.mode.work(), deadline_s=float("inf"), deadline=loop.deadline, operation=loop.operation)

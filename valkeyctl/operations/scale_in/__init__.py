@@ -1,0 +1,1 @@
+"""The steps and checks before replicas, Sentinels or shards are removed."""

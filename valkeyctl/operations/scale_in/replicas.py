@@ -1,0 +1,264 @@
+"""Removal of replicas and Sentinels: moves the primaries and the monitoring off their Pods while all still run."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, replace
+from typing import Protocol
+
+from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_scale_in
+from valkeyctl.dataplane.deadline import Deadline
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
+from valkeyctl.dataplane.reconcile.steps import Wait
+from valkeyctl.dataplane.replication.election import decide_primary
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.state import ReplicationState
+from valkeyctl.dataplane.replication.steps import Action
+from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
+from valkeyctl.kube.pods.state import read_failover_modes
+from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig, read_desired_state, write_desired_state
+from valkeyctl.kube.records.status import read_status
+from valkeyctl.kube.sentinels import sentinel_access_of
+from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.progress import PulumiOperation
+from valkeyctl.operations.pause import holds_data
+from valkeyctl.operations.primary.sentinel import reconcile_sentinels
+from valkeyctl.operations.primary.switchover import GroupLoop, SwitchoverStrategy
+from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
+from valkeyctl.operations.rollout.model import group_switchover_candidate
+from valkeyctl.operations.rollout.plan import describe_switchover
+from valkeyctl.operations.session import hold_update_lease, kube_client
+
+SCALE_IN_TIMEOUT_S = 60.0
+"""Seconds allowed for a remaining member to synchronize and become primary. On timeout, no replica is removed."""
+_API_RETRY_S = 20.0
+"""Seconds for which requests are retried while the API server is unavailable."""
+
+
+@dataclass(frozen=True)
+class ReplicaScaleIn:
+    """The desired number of replicas per shard, and the settings to connect to the servers."""
+
+    replicas: int
+    port: int = 6379
+    credentials: Mapping[str, str | None] | None = None
+    is_cluster: bool = True
+
+
+def departing_members(ref: InstanceRef, replicas: int, *, api_retry_s: float = 0.0) -> Sequence[Member]:
+    """Return the members that a formed instance's workloads still request beyond `replicas` replicas per shard.
+
+    This reads the live workloads, so an update that was killed between two of them resumes correctly. Raises
+    KubeError.
+    """
+    api = kube_client(ref, retry_s=api_retry_s)
+    status = read_status(api, ref.namespace, ref.instance)
+    if status is None or not status.formed or status.destroying:
+        return ()
+    sizes = shard_sizes(ref, MemberDiscovery(api, ref.namespace, ref.instance))
+    return [Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(1 + replicas, size)]
+
+
+def preview_switchovers(ref: InstanceRef, desired: ReplicaScaleIn) -> list[str]:
+    """Return a preview line for each primary on a departing member, or none if the instance cannot be observed."""
+    with suppress(ValkeyctlError):
+        if (instance := _connect(ref, desired)) is not None:
+            return [describe_switchover(primary, target) for primary, target in instance.switchovers().items()]
+    return []
+
+
+def move_primaries_off_departing_members(ref: InstanceRef, desired: ReplicaScaleIn, engine: Engine) -> None:
+    """Switch over all primaries on departing members, under the instance's Lease. Idempotent.
+
+    Raises BlockedError if no remaining member can take over in time, and LeaseHeldError, ReconcileInterruptedError or
+    KubeError.
+    """
+    instance = _connect(ref, desired, api_retry_s=_API_RETRY_S)
+    if instance is None:
+        return
+    with hold_update_lease(instance.api, ref, engine) as lease:
+        try:
+            instance.move_primaries(PulumiOperation(engine, lease))
+        except DeadlineExceededError as error:
+            raise _scale_in_blocked(ref, desired.replicas, error.pending) from error
+
+
+def _scale_in_blocked(ref: InstanceRef, replicas: int, cause: str) -> BlockedError:
+    return BlockedError(
+        "cannot move the primary off the departing Pods, so no replica was removed",
+        where=ref.instance,
+        cause=cause,
+        remedy=f"Restore the previous `replicas`, run `pulumi up` until the instance is Ready, then set "
+        f"`replicas: {replicas}`.",
+    )
+
+
+class _ScaleInTopology(Protocol):
+    """The topology-specific part of removing replicas."""
+
+    @property
+    def api(self) -> Api:
+        """Return the Kubernetes client."""
+        ...
+
+    def switchovers(self) -> Mapping[Member, Member | None]:
+        """Return each primary on a departing member, with its successor if that is known already. Read-only."""
+        ...
+
+    def move_primaries(self, operation: Operation) -> None:
+        """Switch over until every primary is a remaining member. Raises DeadlineExceededError or BlockedError."""
+        ...
+
+
+def _connect(ref: InstanceRef, desired: ReplicaScaleIn, *, api_retry_s: float = 0.0) -> _ScaleInTopology | None:
+    """Return the existing instance, or None if it has no workload."""
+    keep = 1 + desired.replicas
+    if desired.is_cluster:
+        cluster = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
+        return cluster and _ClusterScaleIn(cluster.api, cluster, keep)
+    group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
+    return group and _GroupScaleIn(group.api, group, keep)
+
+
+@dataclass(frozen=True)
+class _ClusterScaleIn:
+    """The `_ScaleInTopology` of a cluster. The first `keep` members of each shard remain."""
+
+    api: Api
+    cluster: LiveInstance
+    keep: int
+
+    def switchovers(self) -> Mapping[Member, Member | None]:
+        primaries = leaving_primaries(self.cluster.spec, self.cluster.observe(), keep=self.keep)
+        return dict.fromkeys(primary.member for primary in primaries)
+
+    def move_primaries(self, operation: Operation) -> None:
+        reconcile_cluster(
+            self.cluster.spec,
+            self.cluster.discovery,
+            self.cluster.dialer,
+            # Switchovers run sequentially, and after a rollout every shard may need one.
+            deadline_s=SCALE_IN_TIMEOUT_S + max(0, len(self.switchovers()) - 1) * EXTRA_SWITCHOVER_S,
+            operation=operation,
+            planner=lambda spec, view: plan_scale_in(spec, view, keep=self.keep),
+        )
+
+
+@dataclass(frozen=True)
+class _GroupScaleIn:
+    """The `_ScaleInTopology` of a replication group. The first `keep` members remain."""
+
+    api: Api
+    group: LiveGroup
+    keep: int
+
+    def switchovers(self) -> Mapping[Member, Member | None]:
+        observed = self.group.observe()
+        state = ReplicationState(observed.spec, observed.view)
+        primary = decide_primary(state).primary
+        if primary is None or primary.member.ordinal < self.keep:
+            return {}
+        return {primary.member: group_switchover_candidate(state, primary, among=observed.spec.members[: self.keep])}
+
+    def move_primaries(self, operation: Operation) -> None:
+        group = self.group
+        with ExitStack() as stack:
+            mode = group.failover_mode(stack)
+            view = _group_loop(group, mode, operation).reconcile(
+                lambda spec, view: plan_group_scale_in(spec, view, keep=self.keep), SCALE_IN_TIMEOUT_S
+            )
+            state = ReplicationState(mode.with_primary(group.spec), view)
+            primary = decide_primary(state).primary
+            if primary is None or primary.member.ordinal < self.keep:
+                return
+            # A member whose agent runs another failover mode would not accept the role.
+            agent_modes = read_failover_modes(group.discovery)
+            remaining = group.spec.members[: self.keep]
+            eligible = [member for member in remaining if agent_modes.get(member) == agent_modes.get(primary.member)]
+            target = group_switchover_candidate(state, primary, among=eligible)
+            if target is None:
+                cause = f"a change of `architecture` has not reached all Pods, so none can succeed {primary.member}"
+                raise _scale_in_blocked(group.ref, self.keep - 1, cause)
+            mode.switch_over(target, primary.member, _group_loop(group, mode, operation))
+
+
+def plan_group_scale_in(spec: ReplicationSpec, view: ReplicationView, *, keep: int) -> Plan[Action]:
+    """Return Done if the primary is among the first `keep` members, or one of those can be promoted now. Pure.
+
+    `spec` includes the members being removed. An unknown primary is awaited, because it may be one of them. Once it is
+    known, the plan includes the repairs that attach replicas to it, because the Lease keeps the agents from doing so.
+    """
+    state = ReplicationState(spec, view)
+    primary = decide_primary(state).primary
+    if primary is None:
+        return Steps((), (Wait(Member(0, 0), "exactly one primary is reachable: it may be a departing member"),))
+    remaining = spec.members[:keep]
+    if primary.member in remaining or group_switchover_candidate(state, primary, among=remaining) is not None:
+        return Done()
+    repairs = plan(spec, view)
+    condition = f"it is in sync with the departing primary {primary.member}"
+    return Steps(
+        repairs.actions if isinstance(repairs, Steps) else (),
+        tuple(Wait(member, condition, WaitReason.REPLICA_SYNC) for member in remaining),
+    )
+
+
+def _group_loop(group: LiveGroup, mode: SwitchoverStrategy, operation: Operation) -> GroupLoop:
+    return GroupLoop(group, mode, operation, Deadline.after(SCALE_IN_TIMEOUT_S))
+
+
+def preview_sentinel_scaling(sentinels: SentinelConfig | None, ref: InstanceRef) -> str:
+    """Return a preview line if the number of the instance's own Sentinels changes, otherwise ""."""
+    with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
+        existing = _own_sentinels(sentinels, ref)
+        if sentinels is None or not existing:
+            return ""
+        if departing := [member for member in existing if member.ordinal >= sentinels.replicas]:
+            return f"remove Sentinels: {', '.join(map(str, departing))}"
+        if added := [member for member in map(sentinel, range(sentinels.replicas)) if member not in existing]:
+            return f"add Sentinels: {', '.join(map(str, added))}"
+    return ""
+
+
+def _own_sentinels(sentinels: SentinelConfig | None, ref: InstanceRef) -> Collection[Sentinel]:
+    """Return the existing Sentinels of the instance's own set."""
+    if sentinels is None or not sentinels.own or not sentinels.set_name:
+        return ()
+    return SentinelDiscovery(kube_client(ref), ref.namespace, sentinels.set_name, sentinels.port).existing_members()
+
+
+def deregister_departing_sentinels(
+    sentinels: SentinelConfig, ref: InstanceRef, desired: ReplicaScaleIn, engine: Engine
+) -> None:
+    """Make departing Sentinels stop monitoring, and the remaining ones forget them. Idempotent.
+
+    The agents receive the smaller set first, so that they do not register the group with those Sentinels again. Raises
+    LeaseHeldError, BlockedError, DeadlineExceededError, ReconcileInterruptedError or KubeError.
+    """
+    if all(member.ordinal < sentinels.replicas for member in _own_sentinels(sentinels, ref)):
+        return
+    group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    if group is None or not holds_data(group.api, ref):
+        return
+    domain = next(map(cluster_domain_of, group.discovery.pods()), None)
+    members = GroupMembers(
+        ref.namespace, ref.instance, len(group.spec.members) - 1, desired.port, domain, group.spec.external
+    )
+    with hold_update_lease(group.api, ref, engine) as lease, ExitStack() as stack:
+        published = read_desired_state(group.api, ref.namespace, ref.instance)
+        if published is not None and published.replication is not None and published.sentinel_config is not None:
+            remaining = replace(published.replication, sentinel=sentinels)
+            write_desired_state(group.api, ref.namespace, replace(published, owner=ref.owner, replication=remaining))
+        access = sentinel_access_of(sentinels, members, group.api, ref.transport, group.credentials)
+        mode = replace(group, sentinels=access).failover_mode(stack)
+        reconcile_sentinels(_group_loop(group, mode, PulumiOperation(engine, lease)))
