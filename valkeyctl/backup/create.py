@@ -6,6 +6,7 @@ A slot migration therefore invalidates only the files of the shards that it chan
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -21,9 +22,11 @@ from valkeyctl.backup.retention import delete_backup
 from valkeyctl.backup.snapshot import open_snapshot, rdb_version
 from valkeyctl.backup.sources import Servers, ServerState, Shard, plan_shards
 from valkeyctl.backup.storage import Storage, StorageError
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, parse_memory, server_version
 from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.dataplane.wait import Poll
 
 #: Seconds for which a backup waits for the end of a failover or a slot migration, without storing a shard.
 WAIT_S = 300.0
@@ -72,32 +75,31 @@ class BackupRun:
 
     def _store_shards(self) -> list[ShardFile]:
         """Store each shard that has no file with its current slots, until all have one."""
-        deadline, delay_s, reported = None, _FIRST_RETRY_S, ""
-        while True:
+        deadline, reported, failure = Deadline(math.inf), "", None
+        poll = Poll("a backup of every shard", deadline, _FIRST_RETRY_S)
+        for _ in poll:
             try:
                 shards = plan_shards(*self.servers.observe_all())
                 for shard in shards:
                     if shard.number not in self._files or self._files[shard.number].slots != shard.slots:
                         self._files.pop(shard.number, None)
                         self._files[shard.number] = self._store(shard)
-                        deadline, delay_s, reported = None, _FIRST_RETRY_S, ""
+                        deadline.at, reported = math.inf, ""
                 return [self._files[shard.number] for shard in shards]
             except (StorageError, PermanentError):
                 raise
             except ValkeyctlError as error:
                 problem = f"{error.where}: {error.problem}" if error.where else error.problem
-                deadline = deadline or time.monotonic() + self.wait_s
-                if time.monotonic() >= deadline:
-                    raise ValkeyctlError(
-                        f"the instance could not be backed up within {self.wait_s:.0f} s",
-                        cause=problem,
-                        remedy="Run `valkeyctl status`, and back up again when the instance is Ready.",
-                    ) from error
+                deadline.at = min(deadline.at, time.monotonic() + self.wait_s)
+                poll.interval_s = min(2 * poll.interval_s, _MAX_RETRY_S) if reported else _FIRST_RETRY_S
                 if problem != reported:
                     self.report.progress(f"waiting: {problem}")
-                reported = problem
-            time.sleep(delay_s)
-            delay_s = min(2 * delay_s, _MAX_RETRY_S)
+                reported, failure = problem, error
+        raise ValkeyctlError(
+            f"the instance could not be backed up within {self.wait_s:.0f} s",
+            cause=reported,
+            remedy="Run `valkeyctl status`, and back up again when the instance is Ready.",
+        ) from failure
 
     def _store(self, shard: Shard) -> ShardFile:
         """Store a snapshot of the shard. Raises UnstableError if it may not hold exactly the keys of its slots.
@@ -134,21 +136,19 @@ class BackupRun:
 
     def _choose_source(self, shard: Shard, primary: ServerState) -> ServerState:
         """Return a new observation of a replica that has reached the offset of `primary`, or else of the primary."""
-        deadline = time.monotonic() + self.catch_up_s
         # A replica may be unreachable only briefly, e.g. until its node applies the NetworkPolicy to this new Pod.
         candidates = [replica.endpoint for replica in shard.replicas] or [
             endpoint
             for member, endpoint in self.servers.endpoints().items()
             if member.shard == shard.number and member != primary.endpoint.member
         ]
-        for endpoint in cycle(candidates):
-            if time.monotonic() >= deadline:
-                break
+        for endpoint, _ in zip(
+            cycle(candidates), Poll("a replica to catch up", self.catch_up_s, _POLL_S), strict=False
+        ):
             with suppress(ValkeyctlError):
                 replica = self.servers.observe(endpoint)
                 if replica.follows(primary) and replica.offset >= primary.offset:
                     return replica
-            time.sleep(_POLL_S)
         return self.servers.observe(primary.endpoint)
 
     def _upload(self, file: str, chunks: Iterator[bytes]) -> tuple[int, str, int]:

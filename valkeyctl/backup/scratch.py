@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import socket
-import time
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,6 +16,7 @@ from valkeyctl.backup.connection import Connection, RejectedError, UnavailableEr
 from valkeyctl.backup.report import PROGRESS_INTERVAL_S, PermanentError, Reporter, Throttle
 from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.dataplane.wait import Poll
 
 DIRECTORY = "/scratch"
 """The directory that the scratch server shares with the Job's container."""
@@ -108,22 +108,21 @@ class Scratch:
         return report
 
     def _connect(self) -> Connection:
-        deadline = time.monotonic() + START_TIMEOUT_S
-        while True:
+        failure = None
+        for _ in Poll(_NAME, START_TIMEOUT_S, 0.1):
             unix = socket.socket(socket.AF_UNIX)
             try:
                 unix.connect(str(self._directory / _SOCKET))
             except OSError as error:
                 unix.close()
-                if time.monotonic() > deadline:
-                    raise PermanentError(
-                        f"{_NAME} did not start",
-                        cause=self._log_since(0) or str(error),
-                        remedy="Check the instance's image and modules, and the log of the container `scratch`.",
-                    ) from error
-                time.sleep(0.1)
+                failure = error
             else:
                 return Connection(_NAME, unix, remedy=_MEMORY_REMEDY)
+        raise PermanentError(
+            f"{_NAME} did not start",
+            cause=self._log_since(0) or str(failure),
+            remedy="Check the instance's image and modules, and the log of the container `scratch`.",
+        ) from failure
 
     def _load(self, connection: Connection, name: str) -> None:
         log_start = (self._directory / _LOG).stat().st_size

@@ -5,12 +5,13 @@ from __future__ import annotations
 import heapq
 import queue
 import threading
-import time
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
+from itertools import islice
 from typing import Any
 
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import READ_TIMEOUT_S, Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of
@@ -142,7 +143,5 @@ class InstanceLogs:
 
 def _batches(lines: queue.SimpleQueue[LogLine], duration_s: float) -> Iterator[LogLine]:
     """Yield the lines that arrive within `duration_s` seconds, each batch in the order of its timestamps."""
-    deadline = time.monotonic() + duration_s
-    while time.monotonic() < deadline:
-        time.sleep(_BATCH_S)
+    for _ in islice(Poll("log lines", duration_s, _BATCH_S), 1, None):  # The first batch needs an interval too.
         yield from sorted((lines.get() for _ in range(lines.qsize())), key=lambda line: line.time)
