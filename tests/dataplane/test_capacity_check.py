@@ -71,7 +71,7 @@ def test_scale_in_over_maxmemory_is_refused_before_migration(version: str) -> No
         before, count = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet)), keys(fleet)
         with pytest.raises(errors.BlockedError) as refused:
             run(fleet, THREE, [])
-        assert "shard 0 would need about 23 of 21 MB of `maxmemory`" in str(refused.value)
+        assert "shard 0 would need about 23 MB (`maxmemory` is about 21 MB)" in str(refused.value)
         assert "`noeviction`" in str(refused.value)
         assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet)) == before
         assert keys(fleet) == count

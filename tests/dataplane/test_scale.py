@@ -291,7 +291,7 @@ def test_keys_in_unowned_slot_block_reconcile() -> None:
             client.set(cluster_helpers.key_in(first.layout[0] & spec.layout[3], 0), "stray")
         fleet.execute(target, "CLUSTER", "SETSLOT", slot, "STABLE")
         error = cluster_helpers.expect_blocked(fleet, spec)
-        assert f"holds keys of 1 slots that it does not own, starting at {slot}" in str(error)
+        assert f"holds keys of 1 slot that it does not own, starting at {slot}" in str(error)
 
 
 @pytest.mark.core
@@ -471,7 +471,7 @@ def test_disabled_migration_joins_nodes_and_reports_pending_slots() -> None:
         cluster_helpers.run_fresh(fleet)
         spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
         error = cluster_helpers.expect_blocked(fleet, replace(spec, allow_migration=False))
-        assert "4096 slots are not on their desired shard" in str(error)
+        assert "4,096 slots must move to another shard" in str(error)
         assert "`pulumi up` to migrate them" in str(error)
         view = cluster_helpers.observe_once(fleet, spec)
         assert cluster_helpers.layout_of(view) == dict(enumerate(first.layout))

@@ -25,6 +25,7 @@ from valkeyctl.backup.storage import Storage, StorageError
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, parse_memory, server_version
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.wait import Poll
 
@@ -117,7 +118,9 @@ class BackupRun:
         databases, memory = keys_by_database(source.info), parse_memory(source.info)
         self._versions.add(version)
         keys, role = sum(databases.values()), "primary" if source.is_primary else "replica"
-        self.report.progress(f"stored {file} from {role} {source.endpoint.pod}: {keys:,} keys, {format_bytes(size)}")
+        self.report.progress(
+            f"stored {file} from {role} {source.endpoint.pod}: {pluralize(keys, 'key')}, {format_bytes(size)}"
+        )
         return ShardFile(
             shard=shard.number,
             file=file,

@@ -22,7 +22,7 @@ from valkeyctl.cli.members import (
     source_overview,
     with_limits,
 )
-from valkeyctl.cli.memory import limit_conditions, memory_conditions
+from valkeyctl.cli.memory import MEMORY_HEADROOM, limit_conditions, memory_conditions
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
@@ -54,6 +54,7 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.leases.reconcile import held_by
 from valkeyctl.kube.pods.diagnosis import (
+    SERVER_MEMORY_ADVICE,
     describe_pod_problems,
     log_hints,
     mark_served_data,
@@ -274,6 +275,8 @@ def _current(
     # If the user has to fix a Pod, omit the steps that wait for a missing Pod.
     steps = (line for line in todo if not (hints and line.wait_reason is WaitReason.POD_MISSING))
     memory = (*memory_conditions(observation.outcomes.values()), *limit_conditions(limits, observation.outcomes, pods))
+    if any(condition.type == MEMORY_HEADROOM for condition in memory):  # It gives the same advice, with a size.
+        hints = [hint for hint in hints if hint != SERVER_MEMORY_ADVICE]
     configured = status.desired.conditions if status and status.desired else ()
     unfilled = [bootstrap.condition] if bootstrap else []
     return replace(

@@ -18,6 +18,7 @@ from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower
 
+MEMORY_HEADROOM = "MemoryHeadroom"
 CROWDED_SHARE = 0.85
 """The share of the limit above which resident memory uses up what the budget keeps for copy-on-write."""
 _EXECUTABLE_BYTES = 8 * MIB
@@ -68,7 +69,7 @@ def limit_conditions(
             crowded[f"{member} {found[0]}"] = limit_for(found[1])
     if crowded:
         advice = f"Raise the memory limit to {format_limit(max(crowded.values()))}, or lower `config.maxmemory`"
-        yield Condition("MemoryHeadroom", Status.FALSE, "NearLimit", f"{join_truncated(crowded)}. {advice}")
+        yield Condition(MEMORY_HEADROOM, Status.FALSE, "NearLimit", f"{join_truncated(crowded)}. {advice}")
 
 
 def _difference(limit: PodLimits, members: Sequence[Member]) -> Condition:

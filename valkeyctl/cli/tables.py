@@ -16,6 +16,7 @@ from valkeyctl.cli.collect import Overview, unhealthy_conditions
 from valkeyctl.cli.doctor import Finding, Level
 from valkeyctl.cli.logs import LogLine
 from valkeyctl.cli.members import MemberOverview, SentinelOverview, SourceOverview
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.view import Condition
 from valkeyctl.operations.memory.limits import format_limit
 
@@ -72,7 +73,7 @@ def _source_line(source: SourceOverview) -> str:
     facts = [f"link {source.link}", *([] if source.lag is None else [f"lag {source.lag:,} B"])]
     if source.server:
         writes = f"no writes for {source.idle_seconds} s" if source.idle_seconds else "accepting writes"
-        facts += [source.server, f"{source.keys:,} keys", writes]
+        facts += [source.server, f"{pluralize(source.keys, 'key')}", writes]
     return f"read-only copy of {source.address}: {', '.join(facts)}"
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, lru_cache
 from typing import Literal
@@ -274,8 +274,13 @@ def describe_endpoint(endpoint: Endpoint) -> str:
 
 
 def pluralize(count: int, thing: str) -> str:
-    """Format a count with its noun: `1 step`, `2 steps`."""
-    return f"{count} {thing}{'' if count == 1 else 's'}"
+    """Format a count with its noun: `1 step`, `2,000 steps`."""
+    return f"{count:,} {thing}{'' if count == 1 else 's'}"
+
+
+def join_names(names: Sequence[str], limit: int = 8) -> str:
+    """List the first `limit` names and count the rest: `a, b and 3 more`."""
+    return ", ".join(names[:limit]) + (f" and {len(names) - limit} more" if len(names) > limit else "")
 
 
 def one_line(text: str, longest: int = _MAX_LINE_LENGTH) -> str:

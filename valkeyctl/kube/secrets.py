@@ -13,6 +13,7 @@ from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.auth.users import UserSpec, password_hashes
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, OwnershipError, SecretMissingError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, terminating
@@ -289,7 +290,8 @@ def _refuse_if_servers_run(api: Api, namespace: str, name: str, *, key: str, own
     if running:
         raise SecretMissingError(
             f"Secret '{name}' in namespace {namespace} has no key '{key}'",
-            cause=f"{len(running)} servers are running with a password, and a new one would lock out all clients",
+            cause=f"the password is in use on {pluralize(len(running), 'running server')}, and a new one would lock "
+            "out all clients",
             remedy="Restore the password from a running Pod:\n"
             + password_restore_commands(namespace, running, name, key, owner=owner),
         )

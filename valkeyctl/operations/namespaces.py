@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.model import join_names, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.dataplane.wait import Poll
@@ -129,8 +129,7 @@ def delete_namespace(api: Api, name: str, owner: str, operation: Operation, wait
         except ApiForbiddenError as error:
             return f"kept namespace {name}: cannot list its contents ({error.problem})"
         if blockers:
-            listing = ", ".join(blockers[:8]) + (f" and {len(blockers) - 8} more" if len(blockers) > 8 else "")
-            return f"kept namespace {name}: it still contains {listing}"
+            return f"kept namespace {name}: it still contains {join_names(blockers)}"
         api.delete(path, uid=str(existing["metadata"]["uid"]))
     remaining = _wait_gone(api, name, wait_s, operation)
     return (

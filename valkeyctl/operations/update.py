@@ -9,7 +9,7 @@ from typing import Any
 
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.model import join_names, pluralize
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status, View
 from valkeyctl.dataplane.wait import Poll
@@ -253,10 +253,9 @@ def _pause_timed_out(discovery: MemberDiscovery, pods: Sequence[Object]) -> Upda
     problems = describe_pod_problems(
         [pod_state for pod_state in read_pod_states(discovery, sorted(members)) if pod_state.reason != TERMINATING]
     )
-    more = f" and {len(names) - _MAX_LISTED_PODS} more" if len(names) > _MAX_LISTED_PODS else ""
     return UpdateFailedError(
         f"{discovery.instance} is not paused",
-        cause="; ".join((f"{', '.join(names[:_MAX_LISTED_PODS])}{more} did not stop in time", *problems)),
+        cause="; ".join((f"{join_names(names, _MAX_LISTED_PODS)} did not stop in time", *problems)),
         remedy=f"Find the cause with `kubectl -n {discovery.namespace} describe pod {names[0]}`, then run `pulumi up` "
         "again; it resumes where it stopped.",
     )

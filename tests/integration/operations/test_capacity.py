@@ -53,7 +53,7 @@ def test_migration_over_capacity_is_previewed_refused_and_revertible(
     capsys.readouterr()
     news = env.inputs(slots=MOST_TO_ONE, settings=low_memory)
     assert SlotAssignmentProvider().diff("id", env.outs, news).changes
-    reason = r"shard 0 would need about 2\d of 18 MB of `maxmemory`, and `noeviction` would reject writes"
+    reason = r"shard 0 would need about 2\d MB \(`maxmemory` is about 18 MB\), and `noeviction` would reject writes"
     assert re.search(f"will not migrate any slots: .*{reason}", capsys.readouterr().err)
     stored = env.fake.objects[DESIRED_STATE]
     with pytest.raises(UpdateFailedError, match=reason):

@@ -452,7 +452,7 @@ def test_shard_guard_blocks_deletion_until_instance_is_destroyed(env: ClusterEnv
     env.publish()
     outs = env.create()
     guard = {key: value for key, value in outs.items() if key != "layout"} | {"shard": 1.0}
-    with pytest.raises(ShardStillNeededError, match=r"shard s1 still holds data: s1-\d owns 5461 slots"):
+    with pytest.raises(ShardStillNeededError, match=r"shard s1 still holds data: s1-\d owns 5,461 slots"):
         ShardGuardProvider().delete("id", guard)
     SlotAssignmentProvider().delete("valkey/sessions", outs)
     ShardGuardProvider().delete("id", guard)

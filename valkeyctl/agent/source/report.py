@@ -7,6 +7,7 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, server_version
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 PATH = "/source"
@@ -60,7 +61,7 @@ class SourceReport:
     @property
     def contents(self) -> str:
         """The source's version and size, for display."""
-        return f"{self.server}, {self.keys:,} keys, {format_bytes(self.dataset_bytes)}"
+        return f"{self.server}, {pluralize(self.keys, 'key')}, {format_bytes(self.dataset_bytes)}"
 
 
 FIRST_FOREIGN_REDIS: tuple[int, int] = (7, 4)

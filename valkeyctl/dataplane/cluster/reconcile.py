@@ -29,7 +29,7 @@ from valkeyctl.dataplane.cluster.steps import (
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.model import EndpointSource, Member, Spec, describe_endpoint
+from valkeyctl.dataplane.model import EndpointSource, Member, Spec, describe_endpoint, pluralize
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile.loop import Hooks, run
 from valkeyctl.dataplane.reconcile.plan import Steps
@@ -120,7 +120,7 @@ class _ClusterReconciler(Hooks[View, Action]):
         return failed
 
     def summarize(self, view: View) -> str:
-        return f"{len(view.nodes)} of {len(view.outcomes)} members reachable"
+        return f"{len(view.nodes)} of {pluralize(len(view.outcomes), 'member')} reachable"
 
     def background_failures(self, view: View) -> Iterator[tuple[Action, errors.ValkeyctlError]]:
         """Yield the step that started each newly failed atomic migration, except in the first observation."""

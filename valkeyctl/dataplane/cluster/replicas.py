@@ -19,7 +19,7 @@ from valkeyctl.dataplane.cluster.steps import (
 )
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import candidate_disk_problem
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.ranking import Candidate, failover_target
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
 from valkeyctl.dataplane.view import NodeView, Role
@@ -62,7 +62,7 @@ def _attach(state: ClusterState, node: NodeView, primary: NodeView, builder: Pla
         builder.wait(node.member, f"it learns that {primary.member} has taken over its slots")
     elif node.role is Role.PRIMARY and node.keys:
         builder.block(
-            f"{node.member} is a primary without slots and holds {node.keys} keys; "
+            f"{node.member} is a primary without slots and holds {pluralize(node.keys, 'key')}; "
             f"{primary.member} owns its shard's slots",
             f"Back up the keys if you need them, and then run FLUSHALL on {node.endpoint.pod}.",
             node.member,
@@ -71,7 +71,8 @@ def _attach(state: ClusterState, node: NodeView, primary: NodeView, builder: Pla
         builder.symptom(node.member, "its lost primary is replaced: it may have the only copy of the data")
     elif node.primary_id in state.stale_by_id and node.keys and not primary.keys:
         builder.block(
-            f"{node.member} holds {node.keys} keys of a primary that is gone; {primary.member}, which owns the slots, "
+            f"{node.member} holds {pluralize(node.keys, 'key')} of a primary that is gone; {primary.member}, which "
+            "owns the slots, "
             "holds none",
             f"Back up the keys if you need them, and then run CLUSTER RESET on {node.endpoint.pod}.",
             node.member,

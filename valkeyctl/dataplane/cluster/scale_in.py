@@ -15,7 +15,7 @@ from valkeyctl.dataplane.cluster.shards import Shard
 from valkeyctl.dataplane.cluster.stale_nodes import StaleKind, StaleNode
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
 from valkeyctl.dataplane.cluster.steps import Action, Forget, Leave
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
 from valkeyctl.dataplane.view import NodeView, Outcome, Role
 
@@ -74,7 +74,7 @@ def remove_drained_members(state: ClusterState, shards: Sequence[Shard], builder
         aware = [other for other in state.nodes.values() if node.node_id in other.peers]
         if node.role is Role.PRIMARY and node.keys:
             builder.block(
-                f"{node.member} is being removed and owns no slots, but still holds {node.keys} keys",
+                f"{node.member} is being removed and owns no slots, but still holds {pluralize(node.keys, 'key')}",
                 f"Back up the keys if you need them, and then run FLUSHALL on {node.endpoint.pod}.",
                 node.member,
             )

@@ -11,7 +11,7 @@ from valkeyctl.dataplane.cluster.parse import REQUEST_ACK, ROLE, is_primary
 from valkeyctl.dataplane.connection.client import Client, Command, Dialer
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member
+from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member, pluralize
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile.plan import Plan, StepT
@@ -178,4 +178,4 @@ class _ReplicationReconciler:
         return apply_all(self.pool, steps, self.tracker.endpoints)
 
     def summarize(self, view: ReplicationView) -> str:
-        return f"{len(view.nodes)} of {len(view.outcomes)} members reachable"
+        return f"{len(view.nodes)} of {pluralize(len(view.outcomes), 'member')} reachable"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.ranking import DataKind, Tier, failover_target, initial_primary, least_data_loss, tier_of
 from valkeyctl.dataplane.reconcile.plan import Blocked
 from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, ServerView
@@ -166,7 +166,7 @@ def _most_advanced(state: ReplicationState, with_data: Sequence[ServerView]) -> 
         return chosen
     if state.spec.accept_data_loss:
         return least_data_loss(candidates, state.candidate)
-    key_counts = ", ".join(f"{node.member} ({node.keys} keys)" for node in candidates)
+    key_counts = ", ".join(f"{node.member} ({pluralize(node.keys, 'key')})" for node in candidates)
     missing = " and ".join(map(str, state.may_hold_data))
     # The missing member is often the former primary, which starts last. Promoting another would lose its writes.
     advice = f"Wait for {missing}, which may return with the newest data. Otherwise, run" if missing else "Run"

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.model import Address, Member, pluralize
 from valkeyctl.dataplane.reconcile.plan import WAIT_FOR_REPLACEMENT, Plan, PlanBuilder
 from valkeyctl.dataplane.replication.election import PrimaryChoice, decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, SwitchoverState
@@ -85,7 +85,8 @@ def attach_replicas(state: ReplicationState, primary: ServerView, builder: PlanB
     at_risk = [node for node in state.nodes.values() if _would_lose_keys(state, node, primary)]
     for node in at_risk:
         builder.block(
-            f"{node.member} has {node.keys} keys that a sync from the empty primary {primary.member} would erase",
+            f"{node.member} has {pluralize(node.keys, 'key')} that a sync from the empty primary {primary.member} "
+            "would erase",
             f"To keep the keys, promote {node.member} manually. To discard them, "
             f"run REPLICAOF NO ONE and FLUSHALL on {node.endpoint.pod}.",
             node.member,
@@ -135,7 +136,8 @@ def _attach_second_primary(
         builder.wait(node.member, f"the failover that promoted {primary.member} demotes it")
     elif node.keys and own_bytes is None and not state.spec.accept_data_loss:
         builder.block(
-            f"{node.member} is a second primary with {node.keys} keys, and shares no replication history with "
+            f"{node.member} is a second primary with {pluralize(node.keys, 'key')}, and shares no replication "
+            "history with "
             f"the primary {primary.member}",
             f"Back up the keys if you need them, and then run FLUSHALL on {node.endpoint.pod}.",
             node.member,

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from enum import Enum
 
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, Unreachable, UnreachableReason
@@ -27,6 +27,7 @@ from valkeyctl.kube.pods.state import (
 
 _PENDING_GRACE_S = 60.0
 """Seconds that a Pod may stay unscheduled without a reason before the advice includes it."""
+SERVER_MEMORY_ADVICE = "raise the memory limit in `resources.limits`, or lower `config.maxmemory`"
 _NAMES_SHOWN = 6
 _CAUSES_SHOWN = 4
 #: The status stores each line twice. Every Pod can have a cause of its own, and a ConfigMap holds at most 1 MiB.
@@ -95,7 +96,7 @@ def describe_pod_problems(states: Sequence[PodState]) -> list[str]:
 
 
 def _truncated(causes: Sequence[str], shown: int) -> list[str]:
-    return [*causes[:shown], *([f"and {len(causes) - shown} more causes"] if len(causes) > shown else [])]
+    return [*causes[:shown], *([f"and {pluralize(len(causes) - shown, 'more cause')}"] if len(causes) > shown else [])]
 
 
 def with_pod_problems(what: str, lines: Sequence[str]) -> str:
@@ -322,7 +323,7 @@ def _memory_advice(state: PodState) -> str:
         return "raise the memory limit in the Sentinels' `resources.limits`"
     if state.container not in ("", SERVER_CONTAINER):
         return f"raise the memory limit in `{_spec_key(state.container, 'resources')}.limits`"
-    return "raise the memory limit in `resources.limits`, or lower `config.maxmemory`"
+    return SERVER_MEMORY_ADVICE
 
 
 def _scheduling_advice(state: PodState) -> Iterator[str]:

@@ -37,9 +37,9 @@ from valkeyctl.dataplane.auth.system_secret import (
 from valkeyctl.dataplane.connection.client import Client, Command
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import DeadlineExceededError, ValkeyctlError
+from valkeyctl.dataplane.model import join_names
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
-from valkeyctl.dataplane.view import join_truncated
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of, terminating
@@ -205,7 +205,7 @@ class PasswordRotation:
         for _ in poll:
             if not (problems := attempt()):
                 return
-            poll.description = f"{join_truncated(sorted(problems))} to accept the new passwords"
+            poll.description = f"{join_names(sorted(problems))} to accept the new passwords"
         raise DeadlineExceededError(
             f"{', '.join(sorted(problems))} did not accept the new passwords within {self.timeout_s:.0f} s",
             where=self.target,

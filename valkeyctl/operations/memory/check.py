@@ -121,7 +121,7 @@ def evaluate(
         if spec.limit and shrinks and remaining > MemoryBudget(spec.limit).throttle_at:
             raise ChangeRefusedError(
                 f"the data does not fit into a memory limit of {format_limit(spec.limit)}; nothing was changed",
-                cause=f"shard {member.shard} would need {format_bytes(remaining, of=spec.limit)}, which leaves no "
+                cause=f"shard {member.shard} would need {format_bytes(remaining)}, which leaves no "
                 "room for buffers and forks",
                 remedy=f"Set `resources.limits.memory` to at least {format_limit(limit_for(remaining))}, or lower "
                 f"`config.maxmemory`.{hint}",

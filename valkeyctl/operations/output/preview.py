@@ -10,13 +10,12 @@ from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, moved
 from valkeyctl.dataplane.info import minor_version_tuple
-from valkeyctl.dataplane.model import Member, one_line
+from valkeyctl.dataplane.model import Member, join_names, one_line
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 from valkeyctl.kube.labels import FAILOVER, REPLICA
 from valkeyctl.kube.records.desired_state import layout_of
 from valkeyctl.operations.props import Props, is_unknown, settings_of, users_of
 
-_MAX_LISTED = 8
 _RULE = re.compile(r"\(.*?\)(?= |$)|\S+")
 """An ACL rule, or a selector with its rules."""
 _MAX_RULE_LENGTH = 60
@@ -74,17 +73,17 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
         # A directive of a newer version, or more memory than the running Pod allows, waits for the new Pod (ADR 0019).
         has_rollout = olds.get("workload_revision") != news.get("workload_revision")
         later = ", or with the new Pods" if has_rollout else ""
-        yield f"apply live{later}: {_join_truncated(live_changes)}"
+        yield f"apply live{later}: {join_names(live_changes)}"
     if restart_names := [name for name in changed if name not in live]:
-        yield f"replace Pods to change {_join_truncated(restart_names)}"
+        yield f"replace Pods to change {join_names(restart_names)}"
 
 
 def _describe_module_changes(old: Sequence[str], new: Sequence[str]) -> Iterator[str]:
     if added := [path for path in new if path not in old]:
-        yield f"replace Pods to load {_join_truncated(added)}"
+        yield f"replace Pods to load {join_names(added)}"
     if removed := [path for path in old if path not in new]:
         yield (
-            f"replace Pods to unload {_join_truncated(removed)}: delete the module's keys first, because a server "
+            f"replace Pods to unload {join_names(removed)}: delete the module's keys first, because a server "
             "without the module cannot load them"
         )
 
@@ -164,12 +163,6 @@ def _describe_user_change(old: UserSpec, new: UserSpec) -> Iterator[str]:
         yield "reorder the rules"
 
 
-def _join_truncated(names: Sequence[str]) -> str:
-    return ", ".join(names[:_MAX_LISTED]) + (
-        f" and {len(names) - _MAX_LISTED} more" if len(names) > _MAX_LISTED else ""
-    )
-
-
 def _describe_topology_change(olds: Props, news: Props) -> str:
     old, new = str(olds.get("architecture")), str(news.get("architecture"))
     effect = _TOPOLOGY_CHANGE_EFFECTS.get((old, new))
@@ -197,7 +190,7 @@ def _describe_removed_shards(olds: Props, news: Props) -> str:
     old, new = olds.get("shards"), news.get("shards")
     if old is None or new is None or is_unknown([old, new]) or int(new) >= int(old):
         return ""
-    leaving = _join_truncated([f"s{shard}" for shard in range(int(new), int(old))])
+    leaving = join_names([f"s{shard}" for shard in range(int(new), int(old))])
     volumes = "; `reclaimPolicy` decides whether their PVCs are kept" if news.get("storage") else ""
     return f"delete the Pods of {leaving} after all their slots and keys have migrated{volumes}"
 
@@ -216,7 +209,7 @@ def _describe_added_replicas(olds: Props, news: Props) -> str:
     if not added:
         return ""
     noun = "replicas" if len(added) > 1 else "replica"
-    return f"add {noun} {_join_truncated([str(member) for member in added])} (full sync from the primary)"
+    return f"add {noun} {join_names([str(member) for member in added])} (full sync from the primary)"
 
 
 def planned_moves(olds: Props, news: Props) -> SlotSet:
@@ -249,7 +242,7 @@ def describe_migration(olds: Props, news: Props, size: SlotSizes | None = None, 
         if old != new
     ]
     suffix = f" ({'; '.join(details)})" if details else ""
-    return f"{action}: migrate {_count(len(slots), 'slot')}{suffix}; slots per shard: {_join_truncated(counts)}"
+    return f"{action}: migrate {_count(len(slots), 'slot')}{suffix}; slots per shard: {join_names(counts)}"
 
 
 def describe_misplaced_slots(size: SlotSizes) -> str:

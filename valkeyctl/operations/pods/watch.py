@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, join_names
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.view import Absent, Unreachable
 from valkeyctl.dataplane.wait import Poll
@@ -115,8 +115,7 @@ def stuck_timeout_s(pod: PodState) -> float:
 
 def _stuck_error(pods: Sequence[PodState]) -> BlockedError:
     """Return the error for Pods that cannot start, with a remedy."""
-    names = ", ".join(pod.pod for pod in pods[:4])
-    more = f" and {len(pods) - 4} more" if len(pods) > 4 else ""
+    names = join_names([pod.pod for pod in pods], 4)
     remedy = as_remedy(suggest_fixes(pods) or ["check the Pods with `kubectl describe pod`"])
     if any(pod.reason not in (*NO_WORKLOAD_REASONS, SCALED_DOWN, NOT_SELECTED, DATA_DAMAGED) for pod in pods):
         remedy += " Then run `pulumi up` again, which replaces these Pods."
@@ -126,7 +125,7 @@ def _stuck_error(pods: Sequence[PodState]) -> BlockedError:
         if all(pod.reason == NOT_SELECTED for pod in pods)
         else "Pods cannot start"
     )
-    return BlockedError(f"{summary}: {names}{more}", remedy=remedy)
+    return BlockedError(f"{summary}: {names}", remedy=remedy)
 
 
 _SIDECAR_POLL_S = 0.3

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from valkeyctl.dataplane.cluster.slots.layout import Layout, describe_layout, planned_layout
 from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 from valkeyctl.kube.records.desired_state import layout_of
 from valkeyctl.operations.props import Props, is_unknown, parse_switchover
@@ -45,7 +45,7 @@ def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dic
     explicit = layout_of(slots) if slots else None
     if explicit is not None and len(explicit) != shards:
         raise InvalidSlotsError(
-            f"`slots` has entries for {len(explicit)} shards, but `shards` is {shards}",
+            f"`slots` has entries for {pluralize(len(explicit), 'shard')}, but `shards` is {shards}",
             where="slots",
             remedy="Add one entry for each shard, or omit `slots`.",
         )
@@ -100,7 +100,8 @@ def refuse_fewer_shards(shards: int, kept: Mapping[str, str]) -> None:
         return
     lost = ", ".join(f"{slots} of shard {shard}" for shard, slots in sorted(slots_by_shard.items()) if shard >= shards)
     raise ChangeRefusedError(
-        f"cannot recreate the instance with {shards} shards on the retained PVCs of {old} shards",
+        f"cannot recreate the instance with {pluralize(shards, 'shard')} on the retained PVCs of "
+        f"{pluralize(old, 'shard')}",
         where="shards",
         cause=f"slots {lost} would be lost with their keys",
         remedy=f"Set `shards: {old}`, and scale in with a later `pulumi up`, which migrates the slots first. To start "
@@ -373,6 +374,6 @@ def refuse_invalid_primary(news: Props) -> None:
             raise ChangeRefusedError(
                 f"there is no member {int(ordinal)}",
                 where=where,
-                cause=f"with {replicas} replicas, the ordinals are 0 to {replicas}",
+                cause=f"with {pluralize(replicas, 'replica')}, the ordinals are 0 to {replicas}",
                 remedy=f"Set `{where}` to an ordinal in that range.",
             )

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.view import join_truncated
@@ -167,7 +167,7 @@ class PodReplacer:
     @property
     def progress_prefix(self) -> str:
         """Return a prefix for progress lines that counts the replaced Pods, or "" if there is no rollout."""
-        return f"{self._total - len(self.outdated)} of {self._total} Pods updated; " if self._total else ""
+        return f"{self._total - len(self.outdated)} of {pluralize(self._total, 'Pod')} updated; " if self._total else ""
 
     def refresh(self, *, if_older_than_s: float = 0.0) -> None:
         """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old.

@@ -16,7 +16,7 @@ from typing import NamedTuple, Protocol, TypeVar
 
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import Member, Spec, pluralize
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.view import NodeView, Role, View
 from valkeyctl.operations.rollout.model import (
@@ -318,7 +318,11 @@ def _describe_order(instance: ObservedInstance, shard: ObservedShard, outdated: 
         return
     if instance.spec.replicas == 0:
         keys = shard.servers[primary].keys
-        yield str(primary) if instance.spec.persistent else f"{primary} (DATA LOSS: only copy of {keys:,} keys)"
+        yield (
+            str(primary)
+            if instance.spec.persistent
+            else f"{primary} (DATA LOSS: only copy of {pluralize(keys, 'key')})"
+        )
         return
     if desired is None or desired == primary.ordinal:
         yield describe_switchover(primary, instance.switchover_candidate(shard.index))

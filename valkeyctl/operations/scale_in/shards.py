@@ -14,7 +14,7 @@ from valkeyctl.dataplane.cluster.slots.capacity import CapacityCheck
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, planned_layout, union
 from valkeyctl.dataplane.cluster.steps import format_slots
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
-from valkeyctl.dataplane.model import Member, Spec, member_of_host, one_line
+from valkeyctl.dataplane.model import Member, Spec, member_of_host, one_line, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.view import JobState, NodeView, Role, View
 from valkeyctl.dataplane.wait import Poll
@@ -171,12 +171,14 @@ def _join_members(members: Collection[Member]) -> str:
 def _describe_data(state: ShardState) -> str:
     """Describe the slots or keys that the reachable nodes hold or are importing, or return "" if there are none."""
     nodes = state.reachable.items()
-    if owned := ", ".join(f"{member} owns {len(node.slots)} slots" for member, node in nodes if node.slots):
+    if owned := ", ".join(
+        f"{member} owns {pluralize(len(node.slots), 'slot')}" for member, node in nodes if node.slots
+    ):
         return owned
     if state.migrating_slots:
         return f"it is importing {format_slots(state.migrating_slots)}"
     primaries = [(member, node) for member, node in nodes if node.role is Role.PRIMARY]
-    return ", ".join(f"{member} holds {node.keys} keys" for member, node in primaries if node.keys)
+    return ", ".join(f"{member} holds {pluralize(node.keys, 'key')}" for member, node in primaries if node.keys)
 
 
 def _migrating_slots(node: NodeView) -> Mapping[str, SlotSet]:

@@ -57,7 +57,7 @@ def test_scale_in_is_blocked_when_data_does_not_fit() -> None:
     assert all(106 * MB < one.needed < 107 * MB for one in full)
     blocked = capacity_blocked(full)
     assert blocked is not None
-    assert "shard 0 would need about 107 of 100 MB of `maxmemory`, shard 1" in blocked.reason
+    assert "shard 0 would need about 107 MB (`maxmemory` is about 100 MB), shard 1" in blocked.reason
     assert "`noeviction` would reject writes" in blocked.reason
     assert "resources.limits.memory" in blocked.remedy
 

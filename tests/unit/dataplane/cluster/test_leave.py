@@ -90,7 +90,7 @@ def test_leaving_member_with_stray_keys_blocks() -> None:
     leaving.data |= {(0, "stray key")}
     next_plan = finish(world)
     assert isinstance(next_plan, Blocked)
-    assert "s2-0 is being removed and owns no slots, but still holds 1 keys" in next_plan.reason
+    assert "s2-0 is being removed and owns no slots, but still holds 1 key" in next_plan.reason
     assert "FLUSHALL on t-s2-0" in next_plan.remedy
     assert world.at(leaving.member) is leaving, "the node must not be reset"
 

@@ -46,7 +46,7 @@ def test_misplaced_slots_are_migrated_to_match_layout() -> None:
     to_id = world.at(S10).node_id
     assert views.actions(desired, world.view()) == (MigrateSlots(S00, S10, to_id, SlotSet.span(100, 5460)),)
     no_migration = replace(desired, allow_migration=False)
-    assert "5361 slots are not on their desired shard" in views.blocked(no_migration, world.view()).reason
+    assert "5,361 slots must move to another shard" in views.blocked(no_migration, world.view()).reason
     assert report_of(desired, formed().view()).condition("SlotsCovered").reason == "SlotsMisplaced"
 
 

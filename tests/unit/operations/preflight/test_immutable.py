@@ -110,7 +110,7 @@ def test_current_layout_is_accepted_as_explicit_slots() -> None:
 @pytest.mark.parametrize(
     ("slots", "message"),
     [
-        ({"0": "0-16383"}, "entries for 1 shards, but `shards` is 3"),
+        ({"0": "0-16383"}, "entries for 1 shard, but `shards` is 3"),
         ({"0": "0-1", "1": "2-3", "2": "5-16383"}, "slots 4 are not assigned"),
         ({"a": "0-16383"}, "must be shard numbers"),
     ],

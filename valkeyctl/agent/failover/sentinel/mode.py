@@ -33,7 +33,7 @@ from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.agent.status.replication import ReplicationStatusReporter
 from valkeyctl.dataplane.auth.acl import OPERATOR
-from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.model import Address, Member, pluralize
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected
 from valkeyctl.kube.records.desired_state import SentinelConfig
 
@@ -430,7 +430,7 @@ class SentinelMode:
             elif self._deps.desired.member_at(reply.primary.host) != env.member:
                 yield f"Sentinel {at} reports {reply.primary} as the primary"
             elif reply.others != len(desired.sentinel_config.addresses) - 1:
-                yield f"Sentinel {at} knows {reply.others} other Sentinels"
+                yield f"Sentinel {at} knows {pluralize(reply.others, 'other Sentinel')}"
             elif reply.rejected:
                 yield f"Sentinel {at} is rejected by a replica or another Sentinel"
 

@@ -165,7 +165,7 @@ def capacity_warning(shards: Sequence[OverfullShard]) -> str:
 def describe_overfull(shards: Sequence[OverfullShard]) -> str:
     """Return the usage and the `maxmemory` of the first few shards."""
     lines = [
-        f"shard {entry.shard} would need {format_bytes(entry.needed, of=entry.limit)} of `maxmemory`"
+        f"shard {entry.shard} would need {format_bytes(entry.needed)} (`maxmemory` is {format_bytes(entry.limit)})"
         for entry in shards[:_MAX_SHOWN]
     ]
     return ", ".join(lines) + (f", and {len(shards) - _MAX_SHOWN} more" if len(shards) > _MAX_SHOWN else "")

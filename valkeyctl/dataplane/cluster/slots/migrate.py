@@ -27,7 +27,7 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.connection.client import Client, Command, Reply, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool, fan_out
-from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
+from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint, pluralize
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 
 Move = MigrateSlots | MigrateKeys
@@ -143,7 +143,8 @@ class _MigrationPass:
             occupied = [slot for slot, count in zip(move.slots - move.begun, slot_counts, strict=True) if count]
             if occupied:
                 self.failed[move] = errors.ReplyError(
-                    f"the target holds keys of {len(occupied)} slots that it does not own, starting at {occupied[0]}",
+                    f"the target holds keys of {pluralize(len(occupied), 'slot')} that it does not own, starting at "
+                    f"{occupied[0]}",
                     where=describe_endpoint(self.endpoints[move.to]),
                     remedy="Back up the keys if you need them, and then delete them (CLUSTER GETKEYSINSLOT, DEL).",
                 )

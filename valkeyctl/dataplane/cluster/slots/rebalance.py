@@ -33,7 +33,7 @@ from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterS
 from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots, format_slots
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import minor_version
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.reconcile.plan import Blocked, PlanBuilder
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import NodeView
@@ -91,7 +91,7 @@ def migrate_slots(state: ClusterState, shards: Sequence[Shard], builder: PlanBui
         if not roles.allow(transfer.source, transfer.target, state.spec.migration.max_parallel):
             builder.symptom(
                 transfer.target.member,
-                f"{transfer.source.member} can start migrating {len(transfer.slots)} slots to it",
+                f"{transfer.source.member} can start migrating {pluralize(len(transfer.slots), 'slot')} to it",
             )
             continue
         step = _migration_step(
@@ -118,7 +118,7 @@ def _block_on_misplaced_slots(transfers: Sequence[Transfer], builder: PlanBuilde
     summary = ", ".join(f"{len(t.slots)} from {t.source.member} to {t.target.member}" for t in transfers[:4])
     more = f" and {len(transfers) - 4} more" if len(transfers) > 4 else ""
     builder.block(
-        f"{sum(len(t.slots) for t in transfers)} slots are not on their desired shard: {summary}{more}",
+        f"{pluralize(sum(len(t.slots) for t in transfers), 'slot')} must move to another shard: {summary}{more}",
         "Run `pulumi up` to migrate them.",
         *dict.fromkeys(t.source.member for t in transfers),
     )
