@@ -14,7 +14,6 @@ import sys
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -25,7 +24,6 @@ from rich.text import Text
 from valkeyctl.backup.manifest import LATEST, NAME_PATTERN
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT
-from valkeyctl.dataplane.wait import Poll
 
 if TYPE_CHECKING:
     from valkeyctl.cli.collect import FoundInstance, Overview
@@ -381,7 +379,8 @@ def _exit_on_error(code: int = 1) -> Generator[None]:
 
 def _repeat(action: Callable[[], object]) -> None:
     """Run `action` periodically until the user interrupts it. Errors are printed, because they may be temporary."""
-    for _ in islice(Poll("the next refresh", float("inf"), _WATCH_INTERVAL_S), 1, None):  # The caller ran the first.
+    while True:
+        time.sleep(_WATCH_INTERVAL_S)
         try:
             action()
         except ValkeyctlError as error:

@@ -73,7 +73,7 @@ def _source_line(source: SourceOverview) -> str:
     facts = [f"link {source.link}", *([] if source.lag is None else [f"lag {source.lag:,} B"])]
     if source.server:
         writes = f"no writes for {source.idle_seconds} s" if source.idle_seconds else "accepting writes"
-        facts += [source.server, f"{pluralize(source.keys, 'key')}", writes]
+        facts += [source.server, pluralize(source.keys or 0, "key"), writes]
     return f"read-only copy of {source.address}: {', '.join(facts)}"
 
 

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.model import MAX_REPLICAS, Endpoint, Member, Spec, member_of_host
+from valkeyctl.dataplane.model import MAX_REPLICAS, Member, Spec, member_of_host
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.observe import observe as observe_group
 from valkeyctl.dataplane.view import View
@@ -111,11 +111,6 @@ class LiveGroup:
     spec: ReplicationSpec
     sentinels: SentinelAccess | None
     uses_lease: bool
-
-    @property
-    def endpoints(self) -> Mapping[Member, Endpoint]:
-        """Return the members' current endpoints. Raises KubeError."""
-        return self.discovery()
 
     @property
     def last_primary(self) -> int | None:

@@ -11,7 +11,6 @@ from typing import Generic, TypeVar
 
 import valkey
 
-from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
 from valkeyctl.dataplane.errors import AuthFailedError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
@@ -138,16 +137,6 @@ class Session(Generic[SpecT]):
     def members(self) -> Sequence[Member]:
         """Return the desired members."""
         return self.spec.members
-
-    @property
-    def live_settings(self) -> Mapping[str, str]:
-        """Return the directives that every running server must have, in the form that `CONFIG GET` returns."""
-        return self.desired.live_settings
-
-    @property
-    def users(self) -> Sequence[UserSpec]:
-        """Return the ACL users that every running server must have, except the system users."""
-        return self.desired.users
 
 
 ClusterSession = Session[Spec]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any, cast
 from unittest.mock import Mock
 
@@ -71,8 +72,12 @@ class LargeCluster(Rollout[Spec, View, Action]):
         monkeypatch.setattr(evict, "evict", self._evict)
         monkeypatch.setattr(evict, "delete_pod", self._delete)
         self.deadline = deadline.Deadline.after(TIMEOUT_S)
-        session = Mock(
-            api=Mock(find=self._find_pod), ref=InstanceRef("valkey", "t", "owner"), spec=SPEC, members=SPEC.members
+        session = SimpleNamespace(
+            discovery=None,
+            api=Mock(find=self._find_pod),
+            ref=InstanceRef("valkey", "t", "owner"),
+            spec=SPEC,
+            members=SPEC.members,
         )
         self.replacer = PodReplacer(session, SILENT, Mock(deadline=self.deadline), Mock())
         self.replacer.refresh()

@@ -212,7 +212,7 @@ def instance_ref(fake: FakeApi) -> InstanceRef:
 
 def run_guard(ref: InstanceRef) -> None:
     """Run the deletion guard of shard 2 once, without retries."""
-    require_shard_drained(ref, 2, None, ProgressLog(pytest.fail), timeout_s=0)
+    require_shard_drained(ref, 2, None, SILENT, timeout_s=0)
 
 
 def put_formed_status(fake: FakeApi, **data: str) -> None:

@@ -43,7 +43,6 @@ def job_from(
     name: str,
     args: Sequence[str] | None = None,
     *,
-    env: Mapping[str, str] | None = None,
     annotations: Mapping[str, str] | None = None,
 ) -> Object:
     """Return the manifest of a Job made from a CronJob's template, like `kubectl create job --from`. Pure.
@@ -53,16 +52,11 @@ def job_from(
 
     Args:
         args: The subcommand and its arguments, or None to keep those of the template.
-        env: Additional environment variables of the Job's container.
         annotations: Additional annotations of the Job. They count for `is_same_job`.
     """
     owner, template = cron_job["metadata"], copy.deepcopy(cron_job["spec"]["jobTemplate"])
-    container = main_container(template)
     if args is not None:
-        container["args"] = list(args)
-    if env:
-        kept = [variable for variable in container.get("env") or [] if variable["name"] not in env]
-        container["env"] = [*kept, *({"name": key, "value": value} for key, value in env.items())]
+        main_container(template)["args"] = list(args)
     inherited = {key: value for key, value in (owner.get("annotations") or {}).items() if key == OWNER_ANNOTATION}
     metadata: Object = {
         "name": name,

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from typing import Protocol
 
 from valkeyctl.backup.bootstrap import refusal, treatment_of_existing_keys
 from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, format_keys
@@ -24,6 +23,7 @@ from valkeyctl.kube.records.status import BootstrapRecord, BootstrapState, read_
 from valkeyctl.operations.bootstrap.estimate import NotReadableError, estimate
 from valkeyctl.operations.bootstrap.spec import BootstrapSpec
 from valkeyctl.operations.live_instance import find_instance
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S
@@ -31,19 +31,7 @@ from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S
 _CHECKED_LATER = "`pulumi up` checks the origin and its size before it writes a key"
 
 
-class PreviewLog(Protocol):
-    """The part of the Pulumi engine that a preview uses."""
-
-    def log_planned(self, line: str, *, warn: bool = False) -> None:
-        """Log a planned change."""
-        ...
-
-    def warn(self, message: str) -> None:
-        """Log a warning."""
-        ...
-
-
-def preview_bootstrap(desired: AssignmentInputs, log: PreviewLog) -> None:
+def preview_bootstrap(desired: AssignmentInputs, log: Engine) -> None:
     """Log what the next update does about the `bootstrap` key. Raises PermanentError if the instance has data."""
     spec, record = desired.bootstrap, None
     if spec is None or desired.paused:
@@ -63,7 +51,7 @@ def preview_bootstrap(desired: AssignmentInputs, log: PreviewLog) -> None:
     _preview_origin(desired, spec, log, action=action, capacity=_capacity(desired))
 
 
-def preview_first_sync(desired: AssignmentInputs, source: SourceConfig, log: PreviewLog) -> None:
+def preview_first_sync(desired: AssignmentInputs, source: SourceConfig, log: Engine) -> None:
     """Log the size of a source that the instance is about to follow, and whether it fits."""
     # A replica does not evict keys, whatever its policy.
     capacity = replace(_capacity(desired), policy="noeviction")
@@ -72,7 +60,7 @@ def preview_first_sync(desired: AssignmentInputs, source: SourceConfig, log: Pre
 
 
 def _preview_existing_keys(
-    desired: AssignmentInputs, spec: BootstrapSpec, record: BootstrapRecord | None, log: PreviewLog
+    desired: AssignmentInputs, spec: BootstrapSpec, record: BootstrapRecord | None, log: Engine
 ) -> None:
     existing = treatment_of_existing_keys(record, spec.origin, allow_data_loss=desired.allow_data_loss)
     if existing is Existing.OVERWRITE:
@@ -109,7 +97,7 @@ def _count_keys(desired: AssignmentInputs) -> int:
 
 
 def _preview_origin(
-    desired: AssignmentInputs, spec: BootstrapSpec, log: PreviewLog, *, action: str, capacity: Capacity
+    desired: AssignmentInputs, spec: BootstrapSpec, log: Engine, *, action: str, capacity: Capacity
 ) -> None:
     try:
         found = estimate(kube_client(desired.ref), desired.namespace, spec)

@@ -18,13 +18,7 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.labels import (
-    NAME_LABEL,
-    NO_MESH_ANNOTATIONS,
-    NO_MESH_LABELS,
-    OWNER_ANNOTATION,
-    instance_labels,
-)
+from valkeyctl.kube.labels import NAME_LABEL, NO_MESH_ANNOTATIONS, NO_MESH_LABELS, OWNER_ANNOTATION, instance_labels
 from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, exit_message_of, pod_state_of
 
 #: Seconds to wait for the dry-run Pod: long enough to pull the image without delaying the update too much.

@@ -8,10 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol, cast
+from typing import Any, cast
 
-from valkeyctl.dataplane.auth.users import UserSpec
-from valkeyctl.dataplane.connection.client import Client, Dialer
+from valkeyctl.dataplane.connection.client import Client
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -23,15 +22,12 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import path_of
-from valkeyctl.kube.labels import (
-    REFUSED_REASON,
-)
-from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.labels import REFUSED_REASON
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.secrets import read_user_secret
 from valkeyctl.operations.auth.user_check import user_differences
 from valkeyctl.operations.memory.limits import PodLimits, is_lower, read_limits
-from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.session import AnySession
 
 VERIFY_TIMEOUT_S = 20.0
 """Seconds that the agents have to apply the directives."""
@@ -43,45 +39,6 @@ _AGENT_LOGS_REMEDY = "Check the agent logs of these Pods with `kubectl logs <pod
 
 class ConfigMismatchError(ValkeyctlError):
     """Members lack the desired directives. The message gives the members, their values and the servers' errors."""
-
-
-class VerifySession(Protocol):
-    """The part of a session that verification needs, for any topology."""
-
-    @property
-    def live_settings(self) -> Mapping[str, str]:
-        """Return the directives that every running server must have, in the form that `CONFIG GET` returns."""
-        ...
-
-    @property
-    def users(self) -> Sequence[UserSpec]:
-        """Return the ACL users that every running server must have, except the system users."""
-        ...
-
-    @property
-    def members(self) -> Sequence[Member]:
-        """Return the desired members."""
-        ...
-
-    @property
-    def api(self) -> Api:
-        """Return the Kubernetes client."""
-        ...
-
-    @property
-    def ref(self) -> InstanceRef:
-        """Return the instance's location."""
-        ...
-
-    @property
-    def dialer(self) -> Dialer:
-        """Return the dialer for the servers."""
-        ...
-
-    @property
-    def discovery(self) -> MemberDiscovery:
-        """Return the discovery of the members' endpoints."""
-        ...
 
 
 @dataclass(frozen=True)
@@ -99,14 +56,14 @@ class Difference:
         return self.text
 
 
-def verify_config(session: VerifySession, deadline: Deadline, operation: Operation) -> list[str]:
+def verify_config(session: AnySession, deadline: Deadline, operation: Operation) -> list[str]:
     """Wait until every member has the desired live directives and users. Leaves the servers unchanged.
 
     Waits at most `VERIFY_TIMEOUT_S` seconds, and not beyond `deadline`. Returns one warning for each
     mismatch that remains on an outdated Pod or `is_capped`. Raises ConfigMismatchError for any other mismatch,
     KubeError, or the errors of `operation`.
     """
-    if not session.live_settings and not session.users:
+    if not session.desired.live_settings and not session.desired.users:
         return []
     diffs: list[Difference] = []
     poll = Poll(
@@ -122,17 +79,17 @@ def verify_config(session: VerifySession, deadline: Deadline, operation: Operati
     return _report_mismatches(session, diffs)
 
 
-def _endpoints(session: VerifySession) -> dict[Member, Endpoint]:
+def _endpoints(session: AnySession) -> dict[Member, Endpoint]:
     endpoints = session.discovery()
     return {member: endpoints[member] for member in session.members if member in endpoints}
 
 
-def _setting_differences(session: VerifySession, pool: ConnectionPool) -> list[Difference]:
+def _setting_differences(session: AnySession, pool: ConnectionPool) -> list[Difference]:
     """Run `CONFIG GET` on every member, and return the directives that differ from those for its Pod's memory limit."""
     limits = read_limits(session.discovery)
 
     def config_get(connection: Client) -> Mapping[str, str]:
-        reply = connection.execute([("CONFIG", "GET", *{*session.live_settings, *DIRECTIVES})])[0]
+        reply = connection.execute([("CONFIG", "GET", *{*session.desired.live_settings, *DIRECTIVES})])[0]
         if isinstance(reply, ValkeyctlError):
             raise reply
         return parse_config_get(reply) if isinstance(reply, list) else {}
@@ -143,16 +100,16 @@ def _setting_differences(session: VerifySession, pool: ConnectionPool) -> list[D
         result = replies.get(member, {})
         actual = {} if isinstance(result, ValkeyctlError) else result
         limit = limits.get(member, PodLimits())
-        for name, value in changed_settings(limit.fit(session.live_settings), actual).items():
+        for name, value in changed_settings(limit.fit(session.desired.live_settings), actual).items():
             found = repr(actual[name]) if name in actual else "not reported"
             capped = name == MAXMEMORY and bool(limit.actual) and is_lower(int(actual.get(name, 0)), int(value))
             mismatches.append(Difference(member, f"{name} on {member} is {found}, expected {value!r}", capped))
     return mismatches
 
 
-def _user_differences(session: VerifySession, pool: ConnectionPool) -> list[Difference]:
+def _user_differences(session: AnySession, pool: ConnectionPool) -> list[Difference]:
     """Compare the users of every member with the desired ones, and with the current contents of their Secrets."""
-    users, namespace = session.users, session.ref.namespace
+    users, namespace = session.desired.users, session.ref.namespace
     if not users:
         return []
     hashes = {user.name: read_user_secret(session.api, namespace, user) for user in users if user.secret}
@@ -165,7 +122,7 @@ def _user_differences(session: VerifySession, pool: ConnectionPool) -> list[Diff
     return mismatches
 
 
-def verify_modules(session: VerifySession, paths: Sequence[str]) -> None:
+def verify_modules(session: AnySession, paths: Sequence[str]) -> None:
     """Check with `MODULE LIST` that every member has loaded the modules at `paths`. Read-only.
 
     Raises ConfigMismatchError if a module is missing or a member does not respond, or KubeError.
@@ -199,7 +156,7 @@ def verify_modules(session: VerifySession, paths: Sequence[str]) -> None:
         )
 
 
-def _report_mismatches(session: VerifySession, found: list[Difference]) -> list[str]:
+def _report_mismatches(session: AnySession, found: list[Difference]) -> list[str]:
     states = {pod_state.member: pod_state for pod_state in read_pod_states(session.discovery, session.members)}
     deferred = [diff for diff in found if diff.member in states and states[diff.member].outdated]
     wrong = [diff for diff in found if diff not in deferred and not diff.is_capped]

@@ -71,7 +71,7 @@ class _Preparation:
         self._session, self._pool, self._shrinking = session, pool, shrinking
         self._deadline = context.reporter.deadline
         self._loadable = MemoryBudget(limit).throttle_at
-        maxmemory = maxmemory_of(session.live_settings) or limit
+        maxmemory = maxmemory_of(session.desired.live_settings) or limit
         self._evicted_at = min(self._loadable, int(OVERFULL_RATIO * maxmemory))
         self._rewrite_started: set[Member] = set()
         #: The members that have responded and still have work to do. One missed reply must not end the wait for them.
@@ -99,7 +99,7 @@ class _Preparation:
         # A replica follows its primary's deletions, and its own overhead differs.
         if memory.used <= (self._evicted_at if server.is_primary else self._loadable):
             return False
-        policy = self._session.live_settings.get(MAXMEMORY_POLICY) or DEFAULT_POLICY
+        policy = self._session.desired.live_settings.get(MAXMEMORY_POLICY) or DEFAULT_POLICY
         if server.is_primary and not memory.can_evict(policy):
             raise BlockedError(
                 self.failure,

@@ -17,3 +17,7 @@ class Engine(Operation, ABC):
     @abstractmethod
     def info(self, message: str) -> None:
         """Log a line that stays in the output."""
+
+    @abstractmethod
+    def log_planned(self, line: str, *, warn: bool = False) -> None:
+        """Log a change that a preview has found."""

@@ -19,9 +19,7 @@ from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.state import (
-    PodState,
-)
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.pods.workloads import kind_of, name_of, replicas_of, scale, shard_of
 
 

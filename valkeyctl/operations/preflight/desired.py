@@ -7,14 +7,7 @@ from typing import Any
 
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
-from valkeyctl.kube.labels import (
-    CLUSTER,
-    FAILOVER,
-    REPLICA,
-    SENTINEL,
-    WorkloadKind,
-    selector,
-)
+from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA, SENTINEL, WorkloadKind, selector
 from valkeyctl.kube.ownership import ObjectRef
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of

@@ -106,9 +106,12 @@ class LeaseStrategy:
                 lambda spec, view: decide(replace(spec, external_election=False), view), SWITCHOVER_TIMEOUT_S, wanted=to
             )
             self.last_primary = to.ordinal
-            loop.on_primary_changed(to)
-            return
-        requested_of = current
+        else:
+            self._switch_over_through_agent(to, current, loop)
+        loop.on_primary_changed(to)
+
+    def _switch_over_through_agent(self, to: Member, current: Member, loop: GroupLoop) -> None:
+        ref, requested_of = self.ref, current
         for _ in Poll("the switchover", loop.remaining_s(SWITCHOVER_TIMEOUT_S), _POLL_S):
             self._read_lease()
             # The former holder may accept writes until it has finished yielding.
@@ -129,7 +132,6 @@ class LeaseStrategy:
                 f"{pod_name(ref.instance, requested_of)} -c agent`.",
             )
         loop.operation.record_step(CompletedStep(f"{current}: switch over to {to} (primary Lease)"))
-        loop.on_primary_changed(to)
 
     def _resolve_stalled_election(self, planned: Steps[Action]) -> Steps[Action]:
         """Handle a primary that has been undecided for `STALLED_LEASE_DURATIONS` Lease durations.

@@ -22,9 +22,7 @@ from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_st
 from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
 from valkeyctl.operations.pods.watch import PodStartDeadline, has_failing_sidecar
-from valkeyctl.operations.rollout.model import (
-    Replace,
-)
+from valkeyctl.operations.rollout.model import Replace
 from valkeyctl.operations.session import Session
 
 EVICTION_TIMEOUT_S = 120.0

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, TypeVar
 
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
@@ -206,23 +206,7 @@ def _describe_pod_wait(missing: Sequence[Member]) -> str:
     return f"Pods are missing: {', '.join(map(str, missing))}" if missing else "Pods are being replaced"
 
 
-class VersionedServer(Protocol):
-    """An observed server of any topology."""
-
-    @property
-    def member(self) -> Member:
-        """Return the member that runs the server."""
-        ...
-
-    @property
-    def role(self) -> Role:
-        """Return the role that the server reports."""
-        ...
-
-    @property
-    def version(self) -> str:
-        """Return the server's version, such as "9.1.2"."""
-        ...
+VersionedServer = NodeView | ServerView
 
 
 NodeT = TypeVar("NodeT", bound=VersionedServer)

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
-from typing import Protocol
 
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_scale_in
@@ -103,24 +102,9 @@ def _scale_in_blocked(ref: InstanceRef, replicas: int, cause: str) -> BlockedErr
     )
 
 
-class _ScaleInTopology(Protocol):
-    """The topology-specific part of removing replicas."""
-
-    @property
-    def api(self) -> Api:
-        """Return the Kubernetes client."""
-        ...
-
-    def switchovers(self) -> Mapping[Member, Member | None]:
-        """Return each primary on a departing member, with its successor if that is known already. Read-only."""
-        ...
-
-    def move_primaries(self, operation: Operation) -> None:
-        """Switch over until every primary is a remaining member. Raises DeadlineExceededError or BlockedError."""
-        ...
-
-
-def _connect(ref: InstanceRef, desired: ReplicaScaleIn, *, api_retry_s: float = 0.0) -> _ScaleInTopology | None:
+def _connect(
+    ref: InstanceRef, desired: ReplicaScaleIn, *, api_retry_s: float = 0.0
+) -> _ClusterScaleIn | _GroupScaleIn | None:
     """Return the existing instance, or None if it has no workload."""
     keep = 1 + desired.replicas
     if desired.is_cluster:
@@ -132,13 +116,14 @@ def _connect(ref: InstanceRef, desired: ReplicaScaleIn, *, api_retry_s: float = 
 
 @dataclass(frozen=True)
 class _ClusterScaleIn:
-    """The `_ScaleInTopology` of a cluster. The first `keep` members of each shard remain."""
+    """The removal of replicas from a cluster. The first `keep` members of each shard remain."""
 
     api: Api
     cluster: LiveInstance
     keep: int
 
     def switchovers(self) -> Mapping[Member, Member | None]:
+        """Return the primaries on departing members. Their successors are not known in advance."""
         primaries = leaving_primaries(self.cluster.spec, self.cluster.observe(), keep=self.keep)
         return dict.fromkeys(primary.member for primary in primaries)
 
@@ -156,13 +141,14 @@ class _ClusterScaleIn:
 
 @dataclass(frozen=True)
 class _GroupScaleIn:
-    """The `_ScaleInTopology` of a replication group. The first `keep` members remain."""
+    """The removal of replicas from a replication group. The first `keep` members remain."""
 
     api: Api
     group: LiveGroup
     keep: int
 
     def switchovers(self) -> Mapping[Member, Member | None]:
+        """Return the primary, if it is a departing member, with its successor."""
         observed = self.group.observe()
         state = ReplicationState(observed.spec, observed.view)
         primary = decide_primary(state).primary

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.reconcile.plan import Blocked, Done, PlanLine
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanLine
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -111,16 +111,7 @@ class Observation:
         return not (self.up_to_date and self.published and outputs.get("phase") == self.outputs.get("phase"))
 
 
-class PartialPlan(Protocol):
-    """A plan with steps to execute, from any planner."""
-
-    @property
-    def blocked(self) -> Blocked | None:
-        """Return the problem that needs the user after these steps, if there is one."""
-        ...
-
-
-def data_loss_blocker(plan: Callable[[bool], Done | Blocked | PartialPlan]) -> Blocked | None:
+def data_loss_blocker(plan: Callable[[bool], Plan[Any]]) -> Blocked | None:
     """Return the blocker that `allowDataLoss` would lift, or None. See `Observation.data_loss`.
 
     `plan` returns the plan for a given value of `allowDataLoss`.
@@ -129,7 +120,7 @@ def data_loss_blocker(plan: Callable[[bool], Done | Blocked | PartialPlan]) -> B
     return None if if_refused == if_allowed else if_refused
 
 
-def _blocker(plan: Done | Blocked | PartialPlan) -> Blocked | None:
+def _blocker(plan: Plan[Any]) -> Blocked | None:
     return None if isinstance(plan, Done) else plan if isinstance(plan, Blocked) else plan.blocked
 
 

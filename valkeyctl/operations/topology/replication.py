@@ -18,30 +18,15 @@ from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState, read_pod_states
 from valkeyctl.kube.records.status import InstanceStatus, write_status
-from valkeyctl.kube.replication import (
-    ReplicationObservation,
-)
+from valkeyctl.kube.replication import ReplicationObservation
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
-from valkeyctl.operations.rollout.model import (
-    ObservedGroup,
-    rollout_pods,
-)
+from valkeyctl.operations.rollout.model import ObservedGroup, rollout_pods
 from valkeyctl.operations.rollout.plan import preview_rollout
 from valkeyctl.operations.session import ReplicationSession, kube_client, open_session
-from valkeyctl.operations.teardown import (
-    last_primary,
-    leave_shared_sentinels,
-    recorded_sentinels,
-)
-from valkeyctl.operations.topology.base import (
-    DriftQuery,
-    Observation,
-    UpdateContext,
-    data_loss_blocker,
-    health_outputs,
-)
+from valkeyctl.operations.teardown import last_primary, leave_shared_sentinels, recorded_sentinels
+from valkeyctl.operations.topology.base import DriftQuery, Observation, UpdateContext, data_loss_blocker, health_outputs
 from valkeyctl.operations.topology.replication_update import ReplicationUpdater, best_replica, observe_group
 
 

@@ -56,14 +56,8 @@ from valkeyctl.operations.rollout.model import (
 )
 from valkeyctl.operations.rollout.plan import restart_warning
 from valkeyctl.operations.session import ReplicationSession
-from valkeyctl.operations.teardown import (
-    leave_previous_sentinels,
-)
-from valkeyctl.operations.topology.base import (
-    UpdateContext,
-    Updater,
-    UpdateResult,
-)
+from valkeyctl.operations.teardown import leave_previous_sentinels
+from valkeyctl.operations.topology.base import UpdateContext, Updater, UpdateResult
 from valkeyctl.operations.topology.source import SourceUpdate
 
 if TYPE_CHECKING:

@@ -63,11 +63,8 @@ def caller(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Caller:
 
 def test_job_keeps_the_template_and_is_deleted_with_the_cron_job(fake: FakeApi) -> None:
     template = cron_job(fake)
-    job = job_from(template, NAME, ["verify", "latest"], env={"A": "1"})
-    assert (main_container(job)["args"], main_container(job)["env"]) == (
-        ["verify", "latest"],
-        [{"name": "A", "value": "1"}],
-    )
+    job = job_from(template, NAME, ["verify", "latest"])
+    assert main_container(job)["args"] == ["verify", "latest"]
     assert main_container(job_from(template, NAME))["args"] == ["create", "--keep", "7"]
     (owner,) = job["metadata"]["ownerReferences"]
     assert (owner["uid"], owner.get("controller")) == (template["metadata"]["uid"], None)

@@ -26,12 +26,16 @@ def preview(spec: MemorySpec, server: Memory = SERVER, limit: int | None = 256 *
 @pytest.mark.parametrize(
     ("spec", "cause", "remedy"),
     [
-        (LOWER, "140 of 94 MB", "Set `resources.limits.memory` to at least 192Mi, or"),
+        (LOWER, "140 MB (`maxmemory` is about 94 MB)", "Set `resources.limits.memory` to at least 192Mi, or"),
         (replace(LOWER, policy="volatile-lru"), "TTL", "192Mi"),
         (replace(LOWER, policy="allkeys-lru", eviction_blocker="paused"), "paused", "192Mi"),
-        (MemorySpec(256 * MIB, 100 * MB), "140 of 100 MB", "Set `config.maxmemory` to at least 134mb, or"),
-        (MemorySpec(128 * MIB, None, "allkeys-lru"), "140 of 134 MB", "192Mi"),
-        (MemorySpec(128 * MIB, 130 * MB, "allkeys-lru"), "130 of 134 MB", "lower `config.maxmemory`"),
+        (
+            MemorySpec(256 * MIB, 100 * MB),
+            "140 MB (`maxmemory` is about 100 MB)",
+            "Set `config.maxmemory` to at least 134mb, or",
+        ),
+        (MemorySpec(128 * MIB, None, "allkeys-lru"), "140 MB, which leaves no room", "192Mi"),
+        (MemorySpec(128 * MIB, 130 * MB, "allkeys-lru"), "130 MB, which leaves no room", "lower `config.maxmemory`"),
     ],
     ids=["limit", "few keys expire", "pause", "maxmemory", "unlimited maxmemory", "maxmemory near the limit"],
 )
@@ -43,7 +47,7 @@ def test_data_that_cannot_fit_is_refused_with_the_numbers(spec: MemorySpec, caus
 
 
 def test_first_limit_is_checked_too() -> None:
-    with pytest.raises(ChangeRefusedError, match="140 of 94 MB"):
+    with pytest.raises(ChangeRefusedError, match=r"140 MB .* 94 MB"):
         preview(LOWER, replace(SERVER, limit=0), None)
 
 
