@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import base64
 import binascii
-import time
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
+from valkeyctl.dataplane.model import join_names
 from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundError, OwnershipError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, terminating
@@ -249,19 +250,20 @@ def wait_for_deletion(
     The API server accepts an update to a terminating object and still deletes it. A StatefulSet that is waiting for its
     Pods to stop would appear to be created, and disappear a moment later.
     """
-    deadline = time.monotonic() + timeout_s
-    while remaining := terminating_objects(found):
-        listing = ", ".join(f"{ref.kind} {ref.name}" for ref in remaining[:4]) + (" …" if len(remaining) > 4 else "")
-        if time.monotonic() >= deadline:
-            raise ApiError(
-                f"cannot recreate objects that are still terminating after {timeout_s:.0f} s: {listing}",
-                where=f"namespace {namespace}",
-                remedy=f"Find the Pods that do not stop with `kubectl -n {namespace} get pods -o wide`. If their node "
-                "is permanently lost, run `kubectl delete node`. Then run `pulumi up` again.",
-            )
-        operation.keep_waiting(f"terminating objects to be deleted: {listing}")
-        time.sleep(_POLL_S)
-        found = find_objects(api, namespace, list(found))
+    if not terminating_objects(found):
+        return
+    poll, listing = Poll("terminating objects to be deleted", timeout_s, _POLL_S, operation), ""
+    for _ in poll:
+        if not (remaining := terminating_objects(find_objects(api, namespace, list(found)))):
+            return
+        listing = join_names([f"{ref.kind} {ref.name}" for ref in remaining], 4)
+        poll.description = f"terminating objects to be deleted: {listing}"
+    raise ApiError(
+        f"cannot recreate objects that are still terminating after {timeout_s:.0f} s: {listing}",
+        where=f"namespace {namespace}",
+        remedy=f"Find the Pods that do not stop with `kubectl -n {namespace} get pods -o wide`. If their node "
+        "is permanently lost, run `kubectl delete node`. Then run `pulumi up` again.",
+    )
 
 
 _ATTEMPTS = 3

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import ClassVar
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -90,6 +90,12 @@ def test_loop_applies_steps_until_done_and_returns_last_view() -> None:
     assert events[-1].done == ("add one",) * 3
     assert events[0].text == "it is 0; 1 step"
     assert [one.ready for one in events] == [False, False, False, True]
+
+
+def test_progress_counts_pods_instead_of_waits() -> None:
+    waits = tuple(Wait(member, condition) for member in (M, N) for condition in ("it runs", "it is in sync"))
+    _, events = reconcile(Counter(Mock(side_effect=[Steps((), waits), Done()])))
+    assert events[0].text.endswith("it runs (and 1 more Pod)")
 
 
 def test_timeout_carries_pending_waits_as_fields() -> None:

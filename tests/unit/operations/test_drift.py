@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
-from valkeyctl.dataplane.reconcile.plan import Plan, Blocked, Done, PlanLine, Steps
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanLine, Steps
 from valkeyctl.operations.topology.base import Observation, data_loss_blocker
 
 DATA_LOSS, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: true`."), Blocked("a foreign node", "")
@@ -20,7 +22,7 @@ DATA_LOSS, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: tr
     ],
 )
 def test_blocker_is_data_loss_only_if_consent_removes_it(
-    without_consent: Done | Blocked | with_consent: Done | Blocked | expected: Blocked | None
+    without_consent: Plan[Any], with_consent: Plan[Any], expected: Blocked | None
 ) -> None:
     assert data_loss_blocker(lambda consent: with_consent if consent else without_consent) == expected
 

@@ -95,7 +95,7 @@ def test_up_stores_the_pod_problems_of_a_failure_separately(reporter: Any) -> No
 
 
 def test_the_agent_warns_about_a_takeover(agent_reporter: Any) -> None:
-    agent_reporter.progress(Progress(TEXT, new=(CompletedStep("TAKE OVER"), CompletedStep(TEXT, step_type=TakeOver))))
+    agent_reporter.report(Progress(TEXT, new=(CompletedStep("TAKE OVER"), CompletedStep(TEXT, step_type=TakeOver))))
     agent_reporter.context.runtime.log.info.assert_called_once_with("leader", "TAKE OVER")
     agent_reporter.context.runtime.log.warning.assert_called_once_with("leader", TEXT)
 

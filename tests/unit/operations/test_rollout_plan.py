@@ -338,7 +338,7 @@ def test_preview_includes_switchovers_to_pinned_primaries() -> None:
     )
     loses = replace(no_replicas.spec, persistent=False, accept_data_loss=True)
     output = preview_rollout(ObservedCluster(loses, no_replicas.world.view()), no_replicas.pods)
-    assert all(line.endswith(" keys)") and "DATA LOSS" in line for line in output), output
+    assert all(line.endswith(" 1 key)") and "DATA LOSS" in line for line in output), output
 
 
 def with_spare(spec: Spec, spare: int | None) -> Spec:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -172,7 +173,10 @@ def wait_for_pods(fake: FakeApi, *, stopping: int, stuck: int = 0) -> list[str]:
 
     fake.fault = stop_one
     ref = InstanceRef(NAMESPACE, INSTANCE, OWNER, kubeconfig=fake.kubeconfig)
-    wait_for_pods_to_stop(ref, PulumiEngine(None), timeout_s=0.0)
+    sleeps: list[float] = []
+    clock = Mock(monotonic=lambda: sum(sleeps), sleep=sleeps.append)
+    with patch("valkeyctl.dataplane.wait.time", clock), patch("valkeyctl.dataplane.deadline.time", clock):
+        wait_for_pods_to_stop(ref, PulumiEngine(None), timeout_s=0.125)  # Shorter than one poll.
     return paths
 
 
