@@ -53,9 +53,13 @@ def test_lease_group_reports_status_renewals_drift_and_promotions() -> None:
         form(pods)
         eventually(lambda: metrics(pods, FIRST).value("valkey_agent_lease_renewals_total") > 0, pods)
         assert metrics(pods, SECOND).value("valkey_agent_lease_renewals_total") == 0
-        eventually(lambda: total(pods, "instance_phase") == 3, pods)
-        write_status(pods.api, NAMESPACE, INSTANCE, OWNER, InstanceStatus("Rebalancing", formed=True))
-        eventually(lambda: total(pods, "instance_phase", phase="Rebalancing") == 3, pods)
+
+        def is_phase_reported() -> bool:
+            # If the group was slow to form, an agent's reconcile writes the status too, so repeat the change.
+            write_status(pods.api, NAMESPACE, INSTANCE, OWNER, InstanceStatus("Rebalancing", formed=True))
+            return total(pods, "instance_phase") == total(pods, "instance_phase", phase="Rebalancing") == 3
+
+        eventually(is_phase_reported, pods)
 
         def is_drift_counted() -> bool:
             # The first pass of the config sync does not count a difference as drift, so repeat the change.
