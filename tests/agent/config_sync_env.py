@@ -20,6 +20,7 @@ from components import ClusterArgs
 from components.config.render import config_data
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
+from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.files import USERS, AppliedConfig
@@ -28,10 +29,10 @@ from valkeyctl.agent.config.passwords import RotationTimeouts
 from valkeyctl.agent.config.sync import ConfigSync
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.server.files import ServerFiles
 from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.acl import ADMIN, DEFAULT, OPERATOR
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import Member
@@ -128,25 +129,18 @@ class SyncPod:
     def start_sync(self, fake: FakeApi) -> None:
         """Start `ConfigSync` in a thread."""
         others = {member: address for member, address in self.addresses.items() if member != self.member}
-        stubs: Any = SimpleNamespace(
-            server=self,
-            peers=SimpleNamespace(addresses=lambda: others),
-        )
-        runtime = Runtime(
+        local = fake_local(
             environment=self.environment,
             log=Log(to=self.log),
-            stopping=self.stopping,
-            server=stubs.server,
-            peers=stubs.peers,
-            password=lambda: b"",
+            monitor=self,
             connect=lambda: connect_authenticated(
                 *self.environment.local_server, ServerFiles(self.environment).passwords(), 2.0
             ),
-            beat=lambda _name: None,
+            api=lambda: connect(fake.kubeconfig, None),
         )
         config_sync = ConfigSync(
-            runtime,
-            api=lambda: connect(fake.kubeconfig, None),
+            local,
+            SimpleNamespace(addresses=lambda: others),
             variables={"PASSWORD_SECRET": "sessions-auth"},
             timeouts=ROTATION,
             check_s=0.5,
@@ -154,7 +148,7 @@ class SyncPod:
 
         def run() -> None:
             try:
-                config_sync.run()
+                config_sync.run(Worker(self.stopping))
             except BaseException as error:
                 self.errors.append(error)
                 raise

@@ -9,6 +9,7 @@ from dataclasses import dataclass, field
 from hashlib import sha1
 from pathlib import Path
 from tempfile import mkdtemp
+from types import SimpleNamespace
 
 from valkey import Valkey
 
@@ -18,6 +19,7 @@ from tests.dataplane.sentinels import TMPFS
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.desired_states import group_state
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
+from tests.unit.agent.fakes import fake_local
 from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses
@@ -195,7 +197,8 @@ def sentinel_group(
 def _monitor(pods: GroupPods) -> Callable[[Member], None]:
     def monitor(primary: Member) -> None:
         environment = read_environment(pods.pods[primary].environment)
-        reconciler = SentinelReconciler(environment, SYSTEM_PASSWORDS[OPERATOR].encode, lambda: primary)
+        local = fake_local(environment=environment, password=SYSTEM_PASSWORDS[OPERATOR].encode)
+        reconciler = SentinelReconciler(local, SimpleNamespace(primary=primary))
         reconciler.reconcile(pods.desired, pods.directory, deadline_s=60, operation=SILENT)
 
     return monitor

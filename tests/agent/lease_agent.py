@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import os
 import signal
-import threading
 import time
-from collections.abc import Callable
+from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
@@ -26,7 +25,7 @@ from valkeyctl.agent.server import client
 from valkeyctl.agent.server.monitor import REPLICATION_POLL, ServerPoller
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.status.member import MemberStatus
-from valkeyctl.agent.threads import Threads
+from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -56,9 +55,8 @@ class Gate:
             self.start_ipc.revoke()
             self.start_ipc.wake_agent()
 
-    def run(self, failover: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        while not stopping.is_set():
-            beat()
+    def run(self, failover: LeaseFailover, worker: Worker) -> None:
+        while worker.keep_running():
             token = self.start_ipc.pending_token()
             if token and self.monitor.state.phase is not ServerPhase.DOWN:
                 self.monitor.request_poll()
@@ -78,9 +76,8 @@ class Gate:
                     self.start_ipc.wake_script()
                 self.start_ipc.wait(0.5)
 
-    def serve_prestop(self, failover: LeaseFailover, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        while not stopping.is_set():
-            beat()
+    def serve_prestop(self, failover: LeaseFailover, worker: Worker) -> None:
+        while worker.keep_running():
             if token := self.prestop_ipc.pending_token():
                 self.prestop_ipc.answer(token, failover.switch_over(time.monotonic() + 10.0))
             self.prestop_ipc.wait(0.5)
@@ -120,18 +117,21 @@ def main() -> None:
         peers=SimpleNamespace(addresses=lambda: agents),
     )
     gate: Any = Gate(environment, monitor, group)
-    failover = LeaseFailover(local, gate, group, int(os.environ["VALKEY_AUTOMATIC_FAILOVER"]))
+    failover = LeaseFailover(local, gate, group)
     monitor.listeners += [gate.on_poll, failover.on_poll]
-    paths = {"/alive": probe(threads.alive), "/started": probe(lambda: (monitor.state.serving, "")), **failover.paths}
+    paths = {
+        "/alive": probe(threads.alive),
+        "/started": probe(lambda: (monitor.state.serving, "")),
+        **failover.routes(),
+    }
     http_server = AgentHttpServer(environment.address, environment.agent_port, paths, log)
-    stopping = threads.stopping
-    threads.start("monitor", 10.0, lambda beat: monitor.run(stopping, beat))
-    threads.start("gate", 10.0, lambda beat: gate.run(failover, stopping, beat))
-    threads.start("prestop", 30.0, lambda beat: gate.serve_prestop(failover, stopping, beat))
-    threads.start("http", 10.0, lambda beat: http_server.run(stopping, beat))
-    threads.start("lease", 30.0, lambda beat: failover.run(stopping, beat))
-    stopping.wait()
-    threads.join("lease", 1.0)
+    threads.start("monitor", 10.0, monitor.run)
+    threads.start("gate", 10.0, partial(gate.run, failover))
+    threads.start("prestop", 30.0, partial(gate.serve_prestop, failover))
+    threads.start("http", 10.0, http_server.run)
+    failover.start(threads)
+    threads.stopping.wait()
+    threads.join("failover", 1.0)
     os._exit(1 if threads.failed else 0)
 
 

@@ -14,6 +14,7 @@ from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.monitor import REPLICATION_POLL, ServerPoller
 from valkeyctl.agent.server.state import ServerPhase, replication_state
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.acl import OPERATOR, server_rules
 from valkeyctl.dataplane.model import Endpoint
 
@@ -35,7 +36,7 @@ def test_info_is_parsed_despite_arbitrary_bytes_in_errorstats(error: bytes) -> N
             ServerPoller(address, PORT, lambda: (b"x",), Log(to=io.StringIO()), REPLICATION_POLL),
             threading.Event(),
         )
-        thread = threading.Thread(target=poller.run, args=(stopping, lambda: None))
+        thread = threading.Thread(target=poller.run, args=(Worker(stopping),))
         thread.start()
         try:
             deadline = time.monotonic() + 10

@@ -16,7 +16,7 @@ from tests.agent.test_lease_failover import LEASE_STATE, form
 from tests.agent.test_prestop import run_prestop_hook
 from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.shutdown.teardown import TEARDOWN_OUTCOME
+from valkeyctl.agent.shutdown.prestop import TEARDOWN_OUTCOME
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, write_status

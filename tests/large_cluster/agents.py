@@ -2,30 +2,29 @@
 
 from __future__ import annotations
 
-import io
 import json
 import threading
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
 from tests.large_cluster.instance import Instance
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, Node, formed, with_failed
-from tests.unit.agent.fakes import FakeMonitor, FakeReporter
+from tests.unit.agent.fakes import FakeMonitor, FakeReporter, fake_local
 from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
 from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
-from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics.collector import AgentCollector
 from valkeyctl.agent.reconcile.health import check_cluster
 from valkeyctl.agent.reconcile.leader import Leader
-from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.reconcile.policy import ClusterReconcilePolicy
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.startup.cluster import ClusterStartPolicy
 from valkeyctl.agent.status.cluster import ClusterStatusReporter
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
-from valkeyctl.agent.topology.cluster import cluster_hooks
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import status_name
@@ -66,12 +65,10 @@ def api_traffic(instance: Instance, *, minutes: int, rollout: bool) -> list[Traf
     healthy, traffic = formed(spec.members, spec.layout), list[Traffic]()
 
     def leader_of(member: Member) -> Leader:
-        environment = instance.environment(member)
-        runtime: Any = Runtime(
-            environment, Log(to=io.StringIO()), threading.Event(), None, _Peers(instance), None, None, None
-        )
-        hooks = replace(cluster_hooks(environment), check_health=lambda *_: health, labels_own_pod=False)
-        return Leader(runtime, lambda: instance.api, hooks)
+        local = fake_local(environment=instance.environment(member), api=lambda: instance.api)
+        policy = ClusterReconcilePolicy(local.environment)
+        policy.check_health, policy.labels_own_pod = lambda *_: health, False
+        return Leader(local, _Peers(instance), policy)
 
     def clock() -> float:
         return now
@@ -96,7 +93,7 @@ def api_traffic(instance: Instance, *, minutes: int, rollout: bool) -> list[Traf
                 for leader in leaders:
                     # A poll with an unchanged result has no effect before the next attempt is due.
                     if step == 0 or now >= leader._debouncer._due_at:
-                        leader._process(poll)
+                        leader._process(poll, Worker(threading.Event()))
             traffic.append(Traffic(fake.requests, fake.response_bytes))
     instance.servers.set_nodes(healthy)
     return traffic
@@ -105,10 +102,9 @@ def api_traffic(instance: Instance, *, minutes: int, rollout: bool) -> list[Traf
 def status_events(instance: Instance) -> Traffic:
     """Return the watch events that one write of the status causes, if Prometheus scrapes all agents."""
     watch = mock.Mock(return_value=None)
-    poll = ServerState(0, ServerPhase.DOWN, 0.0, 0.0)
     for member in instance.spec.members:
-        environment = instance.environment(member)
-        list(AgentCollector(environment, server=lambda: poll, held_since=lambda: None, status=watch).collect())
+        local = fake_local(environment=instance.environment(member))
+        list(AgentCollector(local, SimpleNamespace(held_since=None), SimpleNamespace(current=watch)).collect())
     status = instance.fake.objects[path_of("v1", "configmaps", NAMESPACE, status_name(INSTANCE))]
     return Traffic(watch.call_count, watch.call_count * len(json.dumps(status)))
 
@@ -122,11 +118,12 @@ def peer_traffic_of_replaced_pod(instance: Instance, folder: Path) -> Traffic:
 
     They cover its startup gate, and one check of its takeover loop while the replica has not finished its sync.
     """
-    member, peers, log = Member(1, 1), _Peers(instance), Log(to=io.StringIO())
+    member, peers = Member(1, 1), _Peers(instance)
     running = peers.status_of(member)
     stopped: Any = FakeReporter(replace(running, server=ProcessState.DOWN, held=True))
     environment = replace(instance.environment(member), run=folder, data=folder)
-    decision = ClusterStartPolicy(environment, stopped, peers, Timeouts, mock.Mock(), log=log).decide(0.0)
+    local = fake_local(environment=environment, files=SimpleNamespace(startup_rules=Timeouts))
+    decision = ClusterStartPolicy(local, stopped, peers, mock.Mock()).decide(0.0)
     assert decision.prepare is not None, decision.message
     _takeover_loop(running, peers)._evaluate()
     return Traffic(peers.requests, peers.response_bytes)
@@ -140,9 +137,9 @@ def peer_traffic_of_takeover(instance: Instance) -> Traffic:
 
 
 def _takeover_loop(status: MemberStatus, peers: Any) -> TakeoverLoop:
-    monitor: Any = FakeMonitor()
+    local = fake_local(connect=mock.Mock(), files=SimpleNamespace(startup_rules=Timeouts))
     reporter: Any = FakeReporter(status)
-    return TakeoverLoop(monitor, reporter, peers, Log(to=io.StringIO()), connect=mock.Mock(), timeouts=Timeouts)
+    return TakeoverLoop(local, reporter, peers)
 
 
 @dataclass
@@ -163,6 +160,8 @@ class _Peers:
 
     def status_of(self, member: Member) -> MemberStatus:
         (node,) = formed([member], self.instance.spec.layout)
-        monitor: Any = FakeMonitor(poll_of(self.instance, node))
-        status = ClusterStatusReporter(self.instance.environment(member), monitor, mock.Mock(), bool).current()
+        local = fake_local(
+            environment=self.instance.environment(member), monitor=FakeMonitor(poll_of(self.instance, node))
+        )
+        status = ClusterStatusReporter(local).current()
         return replace(status, server=ProcessState.DOWN, held=True) if member == self.down else status

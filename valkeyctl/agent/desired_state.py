@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from functools import lru_cache
 
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.peers.client import Peers
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desired_state
@@ -31,10 +32,9 @@ class DesiredStateCache:
     changes. The last state is kept if the file disappears, so that failover continues after an interrupted destroy.
     """
 
-    def __init__(self, environment: Environment, addresses: Callable[[], Mapping[Member, str]]) -> None:
-        """Create an empty cache. `addresses` returns the known addresses of the other members."""
+    def __init__(self, environment: Environment, peers: Peers) -> None:
         self._environment = environment
-        self._addresses = addresses
+        self._peers = peers
         self._from_api: DesiredState | None = None
         self._mounted: DesiredState | None = None
         self._mounted_at_read: DesiredState | None = None
@@ -89,7 +89,8 @@ class DesiredStateCache:
             return named
         if host == self._environment.address:
             return self._environment.member
-        hosts = (*self._addresses().items(), *((member, address.host) for member, address in self.external.items()))
+        external = ((member, address.host) for member, address in self.external.items())
+        hosts = (*self._peers.addresses().items(), *external)
         return next((member for member, known in hosts if known == host), None)
 
     def _read_mounted(self) -> DesiredState | None:

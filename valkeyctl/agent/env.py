@@ -12,6 +12,7 @@ from valkeyctl.dataplane.model import (
     BUS_PORT,
     CLIENT_PORT,
     Address,
+    Endpoint,
     Member,
     is_external_host,
     member_of_host,
@@ -123,6 +124,11 @@ class Environment:
     def may_patch_pods(self) -> bool:
         """Return whether RBAC lets the agent patch Pods. It cannot limit that to Pods with random names."""
         return self.workload_kind is WorkloadKind.STATEFULSET
+
+    @property
+    def endpoint(self) -> Endpoint:
+        """Return the local member's endpoint."""
+        return Endpoint(self.member, self.pod, self.host, self.address, self.client_port, self.bus_port)
 
     def discovery(self, api: Api, members: Sequence[Member], *, skip_forbidden: bool = False) -> NamedMemberDiscovery:
         """Return a discovery of these members that sends only the requests that the agent's Role allows."""

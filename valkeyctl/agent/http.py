@@ -16,6 +16,7 @@ from http.client import HTTPConnection, HTTPException, parse_headers
 from typing import Any, TypeVar, cast
 
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.threads import Worker
 
 MAX_MESSAGE_BYTES = 1 << 20
 """The limit for a message including its headers. The status of a member of the largest cluster has about 30 KiB."""
@@ -156,11 +157,10 @@ class AgentHttpServer(socketserver.ThreadingTCPServer):
         super().__init__((address, port), _Handler)
         self.socket.settimeout(_POLL_S)
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Serve until `stopping` is set, calling `beat` at least every two seconds."""
+    def run(self, worker: Worker) -> None:
+        """Serve until the agent stops, calling `beat` at least every two seconds."""
         with self:
-            while not stopping.is_set():
-                beat()
+            while worker.keep_running():
                 # Only this thread acquires, so a connection that is free now is still free in get_request.
                 if self._free_connections.acquire(timeout=_POLL_S):
                     self._free_connections.release()

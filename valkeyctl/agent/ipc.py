@@ -13,7 +13,6 @@ import os
 import select
 import stat
 import threading
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
@@ -69,15 +68,6 @@ class IpcChannel:
     def _write(self, line: str) -> None:
         with self._write_lock:  # The monitor's thread revokes while the gate's thread may answer.
             replace_file(self._folder / "permit", f"{line}\n".encode())
-
-    def keepalive(self, beat: Callable[[], None]) -> Callable[[], None]:
-        """Return a heartbeat for a slow request, which calls `beat` and signals the script to keep waiting."""
-
-        def heartbeat() -> None:
-            beat()
-            self.wake_script()
-
-        return heartbeat
 
     def wake_script(self) -> None:
         """Wake the script so that it reads `permit`. Does nothing if no script is waiting."""

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+from copy import copy
 from functools import cached_property
 from typing import TYPE_CHECKING
 
+from valkeyctl.agent.config.render import START_DIR
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.recovery.reserve import ReservedConnection
 from valkeyctl.agent.server import client
@@ -13,6 +16,7 @@ from valkeyctl.agent.server.files import ServerFiles
 from valkeyctl.agent.server.monitor import PollQuery, ServerPoller
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.server.tls import tls_handshake
+from valkeyctl.agent.startup.failsafe import GUARANTEE_FILE, Failsafe
 from valkeyctl.dataplane.info import disk_problem
 
 if TYPE_CHECKING:
@@ -26,11 +30,14 @@ class LocalMember:
     """The Pod in which the agent runs: its identity and log, its server, and its access to the API server."""
 
     def __init__(self, environment: Environment, log: Log, query: PollQuery) -> None:
-        """Create the monitor, which polls the local server with `query`, without starting it."""
+        """Create the monitor, which polls the local server with `query`, without starting it. Raises OSError."""
         self.environment, self.log = environment, log
         self.files = ServerFiles(environment)
         self.monitor = ServerPoller(*environment.local_server, self.files.passwords, log, query)
         self.reserve = ReservedConnection(self.monitor, self.open)
+        self.start_channel = IpcChannel(environment.run / START_DIR)
+        # After an agent restart, a previously permitted server may be running or about to start.
+        self.failsafe = Failsafe(environment.run / GUARANTEE_FILE, permitted=bool(self.start_channel.answered_token()))
 
     def password(self) -> bytes:
         """Return the password with which to authenticate to the servers as `_operator`."""
@@ -61,6 +68,12 @@ class LocalMember:
     def api(self) -> Api:
         """Return the Kubernetes API client, which is created on first use. Raises KubeError."""
         return self._api
+
+    def with_own_api(self) -> LocalMember:
+        """Return this member with a separate API client, whose failures cannot make a Lease renewal fail fast."""
+        member = copy(self)
+        vars(member).pop("_api", None)
+        return member
 
     @cached_property
     def _api(self) -> Api:

@@ -10,7 +10,6 @@ import os
 import sys
 import threading
 import time
-from typing import TYPE_CHECKING
 
 from valkeyctl.agent import connectivity
 from valkeyctl.agent.config.users import initialize_users
@@ -20,13 +19,9 @@ from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics.endpoint import StatusWatch, metrics_server
 from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
 from valkeyctl.agent.readiness import Readiness
-from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.server.state import ServerPhase
-from valkeyctl.agent.threads import Beat, ShutdownSignal, Threads
+from valkeyctl.agent.threads import API_HEARTBEAT_S, ShutdownSignal, Threads, Worker
 from valkeyctl.agent.topology.create import create_topology
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.metrics.collector import AgentCollector
 
 LONG_HOLD_S = 1.0
 """Seconds after which a held start loads the Kubernetes client, because the gate may need new peer addresses."""
@@ -36,8 +31,6 @@ CONFIG_SYNC_DELAY_S = 10.0
 """Seconds by which the config sync starts after the reconcile loop. A new server's settings are already current."""
 HEARTBEAT_S = 10.0
 """The heartbeat timeout, in seconds, of the monitor, the startup gate and the HTTP server."""
-API_HEARTBEAT_S = 120.0
-"""The heartbeat timeout, in seconds, of the threads that use the API server."""
 STARTUP_CHECK_S = 0.1
 """Seconds between checks for parts to start, until the server is serving and the reconcile loop runs."""
 FAILURE_CHECK_S = 1.0
@@ -65,16 +58,6 @@ class Agent:
             # A port-forward connects to the Pod's loopback address.
             address = "::" if ":" in address else "0.0.0.0"  # noqa: S104 - the Pod has its own network namespace
         self._http = AgentHttpServer(address, environment.agent_port, routes, log)
-        self._runtime = Runtime(
-            environment=environment,
-            log=log,
-            stopping=self._threads.stopping,
-            server=self._local.monitor,
-            peers=self._topology.peers,
-            password=self._local.password,
-            connect=self._local.connect,
-            beat=self._threads.beat,
-        )
 
     def run(self) -> bool:
         """Run until SIGTERM or until a thread fails, and return whether none failed. Call it in the main thread."""
@@ -88,7 +71,7 @@ class Agent:
         pause_s = STARTUP_CHECK_S
         while not shutdown.wait(pause_s):
             if config_sync_at is None and (lacks_passwords or self._needs_api_parts()):
-                self._start_reconcile_parts()
+                self._topology.start_reconcile(self._threads)
                 config_sync_at = time.monotonic() + (0.0 if lacks_passwords else CONFIG_SYNC_DELAY_S)
             if config_sync_at is not None and (time.monotonic() >= config_sync_at or self._appendonly_differs()):
                 self._start_config_sync()
@@ -103,49 +86,32 @@ class Agent:
 
     def _start_server_parts(self) -> None:
         """Start the threads that the server needs in order to start, fail over and stop."""
-        self._threads.start_loop("monitor", HEARTBEAT_S, self._local.monitor.run)
-        self._threads.start_loop("gate", HEARTBEAT_S, self._topology.gate.run)
-        self._threads.start_loop("http", HEARTBEAT_S, self._http.run)
-        self._threads.start_loop("reserve", HEARTBEAT_S, self._local.reserve.run)
-        self._threads.start_loop("memory", HEARTBEAT_S, self._guard_memory)
+        self._threads.start("monitor", HEARTBEAT_S, self._local.monitor.run)
+        self._threads.start("gate", HEARTBEAT_S, self._topology.gate.run)
+        self._threads.start("http", HEARTBEAT_S, self._http.run)
+        self._threads.start("reserve", HEARTBEAT_S, self._local.reserve.run)
+        self._threads.start("memory", HEARTBEAT_S, self._guard_memory)
         self._topology.start(self._threads)
 
-    def _guard_memory(self, stopping: threading.Event, beat: Beat) -> None:
+    def _guard_memory(self, worker: Worker) -> None:
         """Run the memory guard from the time at which a server first listens."""
-        while self._local.monitor.state.phase is ServerPhase.DOWN and not stopping.wait(STARTUP_CHECK_S):
-            beat()
+        while self._local.monitor.state.phase is ServerPhase.DOWN and not worker.stopping.wait(STARTUP_CHECK_S):
+            worker.beat()
         from valkeyctl.agent.memory.guard import MemoryGuard  # noqa: PLC0415 - slow import
 
-        MemoryGuard(self._environment, self._topology, self._log).run(stopping, beat)
+        MemoryGuard(self._topology).run(worker)
 
     def _start_metrics(self) -> None:
-        status = StatusWatch(self._environment, self._local.api, self._log)
-
-        def gauges() -> AgentCollector:
-            from valkeyctl.agent.metrics.collector import AgentCollector  # noqa: PLC0415 - slow import
-
-            return AgentCollector(
-                self._environment,
-                server=lambda: self._local.monitor.state,
-                held_since=lambda: self._topology.gate.held_since,
-                status=status.current,
-            )
-
-        if (server := metrics_server(self._environment, gauges, self._log)) is not None:
-            self._threads.start_loop("metrics", HEARTBEAT_S, server.run)
-
-    def _start_reconcile_parts(self) -> None:
-        for name, part in self._topology.reconcile_parts(self._runtime).items():
-            self._threads.start(name, API_HEARTBEAT_S, lambda _beat, part=part: part.run())
+        if (server := metrics_server(self._local, self._topology.gate, StatusWatch(self._local))) is not None:
+            self._threads.start("metrics", HEARTBEAT_S, server.run)
 
     def _start_config_sync(self) -> None:
         from valkeyctl.agent.config.sync import ConfigSync  # noqa: PLC0415 - slow import
 
-        config_sync = ConfigSync(self._runtime)
-        self._threads.start("config", API_HEARTBEAT_S, lambda _beat: config_sync.run())
+        self._threads.start("config", API_HEARTBEAT_S, ConfigSync(self._local.with_own_api(), self._topology.peers).run)
         if (file := self._environment.exporter_password_file) is not None:
             exporter = ExporterPasswordSync(self._environment, file, self._log)
-            self._threads.start_loop("exporter", API_HEARTBEAT_S, exporter.run)
+            self._threads.start("exporter", API_HEARTBEAT_S, exporter.run)
 
     def _needs_api_parts(self) -> bool:
         held_since, now = self._topology.gate.held_since, time.monotonic()

@@ -11,6 +11,9 @@ from collections.abc import Callable
 
 from valkeyctl.agent.log import Log
 
+API_HEARTBEAT_S = 120.0
+"""The heartbeat timeout, in seconds, of the threads that use the API server."""
+
 
 class ShutdownSignal:
     """A handler that sets `stopping` on SIGTERM and SIGINT. Create it once, in the main thread."""
@@ -29,9 +32,23 @@ class ShutdownSignal:
         return self._stopping.is_set()
 
 
-Beat = Callable[[], None]
-Loop = Callable[[threading.Event, Beat], None]
-"""A thread's body: runs until the event is set, and calls the second argument as its heartbeat."""
+class Worker:
+    """A thread's link to its supervisor: the request to stop, and the heartbeat that the liveness probe checks."""
+
+    def __init__(self, stopping: threading.Event) -> None:
+        self.stopping = stopping
+        self.beat_at = time.monotonic()
+
+    def beat(self) -> None:
+        """Record a heartbeat."""
+        self.beat_at = time.monotonic()
+
+    def keep_running(self, pause_s: float = 0.0) -> bool:
+        """Pause for `pause_s` seconds and record a heartbeat. Return False as soon as the thread must stop."""
+        if self.stopping.wait(pause_s):
+            return False
+        self.beat()
+        return True
 
 
 class Threads:
@@ -42,29 +59,19 @@ class Threads:
         self.failed = False
         self._log = log
         self._threads: dict[str, threading.Thread] = {}
-        self._heartbeat_timeouts: dict[str, float] = {}
-        self._beats: dict[str, float] = {}
+        self._workers: dict[str, tuple[Worker, float]] = {}
 
-    def start(self, name: str, heartbeat_timeout_s: float, run: Callable[[Beat], None]) -> None:
-        """Run `run(beat)` in a new thread, which must call `beat` at least every `heartbeat_timeout_s` seconds."""
-        self._heartbeat_timeouts[name] = heartbeat_timeout_s
-        self.beat(name)
-        thread = threading.Thread(target=self._run, args=(name, run), name=name, daemon=True)
-        self._threads[name] = thread
-        thread.start()
-
-    def start_loop(self, name: str, heartbeat_timeout_s: float, loop: Loop) -> None:
-        """Run `loop(stopping, beat)` in a new thread. See `start`."""
-        self.start(name, heartbeat_timeout_s, lambda beat: loop(self.stopping, beat))
-
-    def beat(self, name: str) -> None:
-        """Record a heartbeat of the named thread."""
-        self._beats[name] = time.monotonic()
+    def start(self, name: str, heartbeat_timeout_s: float, run: Callable[[Worker], None]) -> None:
+        """Call `run` in a new thread, which must record a heartbeat at least every `heartbeat_timeout_s` seconds."""
+        worker = Worker(self.stopping)
+        self._workers = {**self._workers, name: (worker, heartbeat_timeout_s)}  # `alive` may be iterating over it.
+        self._threads[name] = threading.Thread(target=self._run, args=(name, run, worker), name=name, daemon=True)
+        self._threads[name].start()
 
     def alive(self) -> tuple[bool, str]:
         """Return whether all heartbeats are on time, and a message that names the late threads."""
         now = time.monotonic()
-        late = [name for name, timeout_s in self._heartbeat_timeouts.items() if now - self._beats[name] > timeout_s]
+        late = [name for name, (worker, timeout_s) in self._workers.items() if now - worker.beat_at > timeout_s]
         return not late, f"no heartbeat from: {', '.join(late)}" if late else "all threads are running"
 
     def join(self, name: str, timeout_s: float) -> None:
@@ -73,9 +80,9 @@ class Threads:
         if thread is not None:
             thread.join(timeout_s)
 
-    def _run(self, name: str, run: Callable[[Beat], None]) -> None:
+    def _run(self, name: str, run: Callable[[Worker], None], worker: Worker) -> None:
         try:
-            run(lambda: self.beat(name))
+            run(worker)
             if self.stopping.is_set():
                 return
             self._log.error("agent", f"exiting: thread {name} ended unexpectedly")

@@ -12,7 +12,7 @@ from tests.e2e.harness.group_pair import NAMES
 from tests.e2e.harness.kube import GROUPS, Kube, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
-from valkeyctl.agent.shutdown.teardown import TEARDOWN_OUTCOME
+from valkeyctl.agent.shutdown.prestop import TEARDOWN_OUTCOME
 
 DESTROY_TIMEOUT_S = 60.0
 

@@ -1,4 +1,4 @@
-"""Test environment for the agent's reconcile leader: real servers, a fake API server and a stub runtime."""
+"""Test environment for the agent's reconcile leader: real servers, a fake API server and a stub monitor."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from dataclasses import dataclass, field
 
 from tests.dataplane.servers import BUS_PORT, PORT, Fleet, Server
 from tests.desired_states import cluster_state
+from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
 from valkeyctl.agent.reconcile.leader import Leader
-from valkeyctl.agent.reconcile.lock import ReconcileLock
-from valkeyctl.agent.runtime import Runtime
-from valkeyctl.agent.server.client import connect_authenticated
+from valkeyctl.agent.reconcile.lock import ReconcileLock, ReconcileResult
+from valkeyctl.agent.reconcile.policy import ClusterReconcilePolicy
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.status.member import MemberStatus
-from valkeyctl.agent.topology.cluster import cluster_hooks
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.leases.reconcile import ensure_lease
@@ -95,7 +95,7 @@ class StubPeers:
 
 
 class Agent:
-    """The reconcile leader of one member, with its runtime and thread."""
+    """The reconcile leader of one member, with its thread."""
 
     def __init__(self, env: LeaderEnv, member: Member) -> None:
         server = env.fleet.servers[member]
@@ -110,26 +110,25 @@ class Agent:
             bus_port=BUS_PORT,
         )
         self.text, self.peers, self.stopping = io.StringIO(), StubPeers(), threading.Event()
-        self.beats: list[str] = []
-        self.runtime = Runtime(
+        api = connect(env.fake.kubeconfig, None)
+        self.local = fake_local(
             environment=self.environment,
             log=Log(to=self.text),
-            stopping=self.stopping,
-            server=StubMonitor(env.fleet, member),
-            peers=self.peers,
+            monitor=StubMonitor(env.fleet, member),
             password=PASSWORD.encode,
-            connect=lambda: connect_authenticated(*self.environment.local_server, (PASSWORD.encode(),), 2.0),
-            beat=self.beats.append,
+            api=lambda: api,
         )
-        api = connect(env.fake.kubeconfig, None)
-        self.leader = Leader(self.runtime, lambda: api, cluster_hooks(self.environment))
-        self._thread = threading.Thread(target=self.leader.run, daemon=True)
+        self.worker, self._policy = Worker(self.stopping), ClusterReconcilePolicy(self.environment)
+        self.created_at = time.monotonic()
+        leader = Leader(self.local, self.peers, self._policy)
+        self._thread = threading.Thread(target=leader.run, args=(self.worker,), daemon=True)
 
-    def reconcile_lock(self, api: Api) -> ReconcileLock:
-        return ReconcileLock(self.runtime, api, cluster_hooks(self.environment))
+    def reconcile_once(self, missing_since: Mapping[Member, float] | None = None) -> ReconcileResult:
+        lock = ReconcileLock(self.local, self.peers, self._policy)
+        return lock.try_reconcile(self.worker, after_others=True, missing_since=missing_since or {})
 
     def health(self) -> HealthResult:
-        return check_cluster(self.environment, self.runtime.server.state)
+        return check_cluster(self.environment, self.local.monitor.state)
 
     def start(self) -> None:
         self._thread.start()

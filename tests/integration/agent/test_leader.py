@@ -21,7 +21,6 @@ from tests.integration.agent.leader_env import (
     OWNER,
     PASSWORD,
     STATUS,
-    Agent,
     LeaderEnv,
     PodFleet,
     eventually,
@@ -66,10 +65,6 @@ def formed(env: LeaderEnv) -> LeaderEnv:
     return env
 
 
-def reconcile_once(env: LeaderEnv, agent: Agent) -> ReconcileResult:
-    return agent.reconcile_lock(env.api).try_reconcile(after_others=True, missing_since={})
-
-
 def ready(env: LeaderEnv, spec: Spec = FORMED) -> bool:
     return plan(spec, observe_once(env.fleet, spec)) == Done()
 
@@ -100,7 +95,7 @@ def test_idle_agent_only_labels_its_pod_once(formed: LeaderEnv, monkeypatch: pyt
     pod = "/api/v1/namespaces/valkey/pods/sessions-s0-0"
     assert formed.fake.seen == [("PATCH", pod)]
     assert formed.fake.objects[pod]["metadata"]["labels"][ROLE_LABEL] == "primary"
-    assert set(agent.beats) == {"leader"}
+    assert agent.worker.beat_at > agent.created_at
 
 
 def test_role_label_follows_failover_despite_api_errors(formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -127,10 +122,10 @@ def test_role_label_follows_failover_despite_api_errors(formed: LeaderEnv, monke
 
 def test_healthy_cluster_is_unchanged_and_status_is_written_once(formed: LeaderEnv) -> None:
     agent = formed.agent()
-    assert reconcile_once(formed, agent).outcome is Outcome.UNCHANGED
+    assert agent.reconcile_once().outcome is Outcome.UNCHANGED
     assert (formed.status["phase"], formed.status["observer"]) == ("Ready", "agent sessions-s0-0")
     formed.fake.seen.clear()
-    assert reconcile_once(formed, agent).outcome is Outcome.UNCHANGED
+    assert agent.reconcile_once().outcome is Outcome.UNCHANGED
     assert {path for _, path in writes(formed)} == {LEASE}
 
 
@@ -138,16 +133,16 @@ def test_status_keeps_slots_of_shard_after_interrupted_scale_in(
     formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cluster, "CLUSTER_TIMEOUT_S", 1.0)
-    reconcile_once(formed, formed.agent())
+    formed.agent().reconcile_once()
     formed.publish_state(replace(FORMED, shards=2, layout=planned_layout(2, SPEC.layout)))
-    assert reconcile_once(formed, formed.agent()).outcome is Outcome.FAILED
+    assert formed.agent().reconcile_once().outcome is Outcome.FAILED
     assert json.loads(formed.status["layout"]) == describe_layout(SPEC.layout)
 
 
 @pytest.mark.core
 def test_reset_node_is_healed_and_reported(formed: LeaderEnv) -> None:
     agents = [formed.agent(member) for member in (LOCAL, REPLICA)]
-    reconcile_once(formed, agents[0])
+    agents[0].reconcile_once()
     formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "HARD")
     for agent in agents:
         agent.start()
@@ -186,7 +181,7 @@ def test_loss_of_all_volumes_is_reported_and_not_healed(formed: LeaderEnv) -> No
     formed.fleet.stop(*SPEC.members)
     formed.fleet.start()
     formed.publish_pods()
-    result = reconcile_once(formed, formed.agent())
+    result = formed.agent().reconcile_once()
     assert result.outcome is Outcome.FAILED
     assert "all its volumes are empty" in result.cause
     assert "allowDataLoss" in formed.status["failure"]
@@ -218,7 +213,7 @@ def test_takeover_delay_counts_from_when_primaries_went_missing(
     formed.publish_pods()
     agent = formed.agent(successors[0])
     long_ago = dict.fromkeys(lost, time.monotonic() - 60)
-    result = agent.reconcile_lock(formed.api).try_reconcile(after_others=True, missing_since=long_ago)
+    result = agent.reconcile_once(missing_since=long_ago)
     assert result.outcome is Outcome.FAILED, "two Pods are still missing"
     assert sorted(m for m, node in observe_once(formed.fleet).nodes.items() if node.slots)[:2] != sorted(lost)
     assert all(observe_once(formed.fleet).nodes[successor].slots for successor in successors), agent.log
@@ -258,7 +253,7 @@ def test_missing_pod_is_reported_and_retried_with_backoff(formed: LeaderEnv, mon
 @pytest.mark.core
 def test_nothing_is_changed_without_desired_state(env: LeaderEnv) -> None:
     agent = env.agent()
-    assert reconcile_once(env, agent).outcome is Outcome.NO_DESIRED_STATE
+    assert agent.reconcile_once().outcome is Outcome.NO_DESIRED_STATE
     assert [(m, p) for m, p in writes(env) if "leases" in p and m == "PUT"] == []
     assert "cluster_known_nodes:1" in str(env.fleet.execute(LOCAL, "CLUSTER", "INFO"))
 
@@ -266,9 +261,9 @@ def test_nothing_is_changed_without_desired_state(env: LeaderEnv) -> None:
 def test_instance_being_destroyed_is_not_healed(formed: LeaderEnv) -> None:
     mark_destroying(formed.api, "valkey", "sessions", OWNER)
     formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
-    assert reconcile_once(formed, formed.agent()).outcome is Outcome.NO_DESIRED_STATE
+    assert formed.agent().reconcile_once().outcome is Outcome.NO_DESIRED_STATE
     formed.publish_state(FORMED)
-    result = reconcile_once(formed, formed.agent())
+    result = formed.agent().reconcile_once()
     assert result.outcome is Outcome.DESTROYING
     assert formed.status["destroying"] == "true"
     assert not ready(formed)
@@ -277,7 +272,7 @@ def test_instance_being_destroyed_is_not_healed(formed: LeaderEnv) -> None:
 def test_paused_instance_is_not_healed(formed: LeaderEnv) -> None:
     formed.publish_state(FORMED, paused=True)
     formed.fleet.stop(REPLICA)
-    assert reconcile_once(formed, formed.agent()).outcome is Outcome.PAUSED
+    assert formed.agent().reconcile_once().outcome is Outcome.PAUSED
     assert Outcome.PAUSED.settled, "a paused instance needs no retry"
     assert [(m, p) for m, p in writes(formed) if "leases" in p and m == "PUT"] == []
 
@@ -285,7 +280,7 @@ def test_paused_instance_is_not_healed(formed: LeaderEnv) -> None:
 def test_agent_does_not_heal_when_self_healing_is_disabled(formed: LeaderEnv) -> None:
     formed.publish_state(FORMED, self_heal=False)
     formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
-    assert reconcile_once(formed, formed.agent()).outcome is Outcome.DISABLED
+    assert formed.agent().reconcile_once().outcome is Outcome.DISABLED
     assert [(m, p) for m, p in writes(formed) if "leases" in p and m == "PUT"] == []
     assert not ready(formed)
 
@@ -329,7 +324,7 @@ def test_agent_yields_to_other_lease_holder(formed: LeaderEnv) -> None:
     assert "taken over by bob@desk" in result.cause
     assert formed.fake.objects[LEASE]["spec"]["holderIdentity"] == "bob@desk"
     before = dict(formed.status)
-    assert reconcile_once(formed, formed.agent()).outcome is Outcome.LEASE_HELD
+    assert formed.agent().reconcile_once().outcome is Outcome.LEASE_HELD
     assert formed.status == before
 
 
@@ -346,7 +341,7 @@ def test_agent_releases_lease_on_shutdown(formed: LeaderEnv) -> None:
 def _during_reconcile(env: LeaderEnv, action: object) -> ReconcileResult:
     """Call `action` while a reconcile is waiting for a missing Pod, and return the result of the reconcile."""
     agent, result = env.agent(), list[ReconcileResult]()
-    thread = threading.Thread(target=lambda: result.append(reconcile_once(env, agent)))
+    thread = threading.Thread(target=lambda: result.append(agent.reconcile_once()))
     thread.start()
     eventually(lambda: env.status.get("observer") == "agent sessions-s0-0")
     action()  # type: ignore[operator]
@@ -387,7 +382,7 @@ def test_failed_status_write_does_not_block_healing(formed: LeaderEnv) -> None:
     formed.fake.fault = lambda method, path: 403 if "events" in path or method == "POST" else None
     formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     agent = formed.agent()
-    assert reconcile_once(formed, agent).outcome is Outcome.HEALED
+    assert agent.reconcile_once().outcome is Outcome.HEALED
     assert STATUS not in formed.fake.objects
     assert "cannot write the instance's status" in agent.log
 
@@ -395,7 +390,7 @@ def test_failed_status_write_does_not_block_healing(formed: LeaderEnv) -> None:
 def test_deleted_lease_is_recreated(formed: LeaderEnv) -> None:
     del formed.fake.objects[LEASE]
     formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
-    assert reconcile_once(formed, formed.agent()).outcome is Outcome.HEALED
+    assert formed.agent().reconcile_once().outcome is Outcome.HEALED
     assert formed.fake.objects[LEASE]["metadata"]["annotations"]["valkeyctl/owner"] == OWNER
 
 
@@ -437,7 +432,7 @@ def test_remaining_shards_are_healed_after_interrupted_scale_in(
     before = observe_once(formed.fleet)
     _, formed.fake.fault = rbac_enforcer(shards=2)
     formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
-    result = reconcile_once(formed, formed.agent())
+    result = formed.agent().reconcile_once()
     assert result.outcome is Outcome.FAILED
     assert "s2-0, s2-1 may be healthy" in formed.status["failure"]
     after = observe_once(formed.fleet)
@@ -493,14 +488,14 @@ def test_peer_addresses_are_refreshed_during_reconcile(formed: LeaderEnv) -> Non
 def test_forbidden_lease_update_raises_api_error(formed: LeaderEnv) -> None:
     formed.fake.fault = lambda method, _path: 403 if method == "PUT" else None
     with pytest.raises(ApiError):
-        reconcile_once(formed, formed.agent())
+        formed.agent().reconcile_once()
 
 
 @pytest.mark.core
 def test_leader_import_does_not_load_cluster_reconciler() -> None:
     """Agents that wait for `pulumi up` to create the instance must not spend CPU time on heavy imports."""
     script = (
-        "import sys; import valkeyctl.agent.reconcile.leader, valkeyctl.agent.topology.cluster; "
+        "import sys; import valkeyctl.agent.reconcile.leader, valkeyctl.agent.reconcile.policy; "
         "print(sorted({'valkeyctl.dataplane.cluster.reconcile', 'valkeyctl.dataplane.cluster.conditions'}"
         " & set(sys.modules)))"
     )

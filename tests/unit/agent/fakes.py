@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import io
 import threading
 import time
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
 
 from tests.passwords import mount_secret
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.status.member import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
@@ -110,6 +115,11 @@ class FakeMonitor:
         return self.state
 
 
+def fake_local(**attributes: object) -> Any:
+    """Return a stand-in for `LocalMember` that has a silent log, a `FakeMonitor` and the given attributes."""
+    return SimpleNamespace(**{"log": Log(to=io.StringIO()), "monitor": FakeMonitor(), **attributes})
+
+
 @dataclass
 class FakeReporter:
     """A fake `MemberStatus` provider that returns `status`, or raises it if it is an exception."""
@@ -149,14 +159,14 @@ class FakePeers:
 class Running:
     """A context manager that runs a component in a thread, and asserts on exit that it stopped without an error."""
 
-    def __init__(self, run: Callable[[threading.Event], None]) -> None:
+    def __init__(self, run: Callable[[Worker], None]) -> None:
         self.stopping = threading.Event()
         self._failure: BaseException | None = None
         self._thread = threading.Thread(target=self._run, args=(run,))
 
-    def _run(self, run: Callable[[threading.Event], None]) -> None:
+    def _run(self, run: Callable[[Worker], None]) -> None:
         try:
-            run(self.stopping)
+            run(Worker(self.stopping))
         except BaseException as error:  # noqa: BLE001 - reported on exit
             self._failure = error
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -25,7 +26,7 @@ def mount(tmp_path: Path) -> Path:
 @pytest.fixture
 def cache(mount: Path) -> DesiredStateCache:
     environment = Environment("t-s0-0", "n", "t", "10.0.0.1", "t-s0-0.t-headless.n.svc", Member(0, 0))
-    return DesiredStateCache(replace(environment, desired_state_file=mount), dict)
+    return DesiredStateCache(replace(environment, desired_state_file=mount), Mock(addresses=dict))
 
 
 def test_copy_from_api_server_wins_until_the_mount_changes(cache: DesiredStateCache, mount: Path) -> None:

@@ -15,6 +15,7 @@ import pytest
 from valkeyctl.agent import http
 from valkeyctl.agent.http import MAX_MESSAGE_BYTES, AgentHttpServer, Request, Response, probe, send_all
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.threads import Worker
 
 Address = tuple[str, int]
 WAIT_S = 20.0
@@ -39,7 +40,9 @@ class Server:
         }
         server = AgentHttpServer("127.0.0.1", 0, routes, Log(to=self.log))
         self.address: Address = server.socket.getsockname()
-        self.thread = threading.Thread(target=server.run, args=(self.stopping, self._beat))
+        worker = Worker(self.stopping)
+        worker.beat = self._beat
+        self.thread = threading.Thread(target=server.run, args=(worker,))
         self.thread.start()
 
     def _beat(self) -> None:

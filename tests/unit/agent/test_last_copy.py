@@ -2,23 +2,22 @@
 
 from __future__ import annotations
 
-import io
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, cast
+from pathlib import Path
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
+from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.pod_builders import deployment, deployment_pod, pod
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.shutdown import last_copy
 from valkeyctl.agent.shutdown.last_copy import LastCopyGuard
-from valkeyctl.agent.shutdown.teardown import TeardownShutdown
+from valkeyctl.agent.shutdown.prestop import PreStop
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiUnreachableError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import DATA_VOLUME, STILL_SERVING_ANNOTATION, status_name
@@ -98,7 +97,8 @@ def count_polls(kubernetes: FakeKubernetes, *infos: tuple[str, ...], env: Enviro
             polls, ServerPhase.SERVING if lines else ServerPhase.UNRESPONSIVE, 0, 0, info="\n".join(lines).encode()
         )
 
-    LastCopyGuard(env, poll, lambda: cast("Api", kubernetes), Log(to=io.StringIO())).wait(lambda: None)
+    local = fake_local(environment=env, monitor=Mock(refresh=poll), api=lambda: kubernetes)
+    LastCopyGuard(local, Mock(), Mock()).wait()
     return polls
 
 
@@ -218,7 +218,7 @@ def test_initially_unresponsive_primary_still_waits(
 
 @pytest.mark.parametrize(("workload", "skips"), [("kept", False), ("terminating", True), ("deleted", True)])
 def test_destroy_mark_skips_the_switchover_only_once_the_workload_is_deleted(
-    kubernetes: FakeKubernetes, workload: str, *, skips: bool
+    kubernetes: FakeKubernetes, workload: str, tmp_path: Path, *, skips: bool
 ) -> None:
     """An interrupted or targeted destroy leaves the mark on an instance that keeps serving."""
     kubernetes.objects[status_name(ENV.instance)] = {"metadata": {}, "data": {"destroying": "true"}}
@@ -226,7 +226,6 @@ def test_destroy_mark_skips_the_switchover_only_once_the_workload_is_deleted(
         terminating(kubernetes.objects[WORKLOAD])
     elif workload == "deleted":
         del kubernetes.objects[WORKLOAD]
-    prepare_server = Mock()
-    teardown = TeardownShutdown(ENV, lambda: cast("Api", kubernetes), prepare_server, Log(to=io.StringIO()))
-    assert teardown.prepare() is skips
-    assert prepare_server.called is skips
+    local, shutdown = fake_local(environment=replace(ENV, run=tmp_path), api=lambda: kubernetes), Mock()
+    assert PreStop(local, shutdown).prepare_if_destroyed() is skips
+    assert shutdown.prepare_teardown.called is skips

@@ -10,12 +10,14 @@ import threading
 import time
 from dataclasses import replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from prometheus_client import generate_latest
 
 from tests.certificates import Authority
 from tests.metrics import Scrape
+from tests.unit.agent.fakes import FakeMonitor, fake_local
 from valkeyctl.agent.config.files import AppliedConfig, Passwords
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.http import AgentHttpServer, Request, Response
@@ -26,6 +28,7 @@ from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.metrics.endpoint import metrics_server
 from valkeyctl.agent.metrics.promotions import PromotionCounter, Silence, bus_silence_s, link_silence_s
 from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.records.status import InstanceStatus, LastBackup
@@ -62,9 +65,8 @@ def collector(
     status: InstanceStatus | None = None,
     tls: Path | None = None,
 ) -> AgentCollector:
-    return AgentCollector(
-        replace(ENVIRONMENT, tls=tls), server=lambda: state, held_since=lambda: held_since, status=lambda: status
-    )
+    local = fake_local(environment=replace(ENVIRONMENT, tls=tls), monitor=FakeMonitor(state))
+    return AgentCollector(local, Mock(held_since=held_since), Mock(current=lambda: status))
 
 
 def gauges(*args: object, **options: object) -> Scrape:
@@ -181,13 +183,14 @@ def test_occupied_metrics_port_does_not_stop_the_agent() -> None:
     log = io.StringIO()
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
-        assert metrics_server(replace(ENVIRONMENT, metrics_port=port), collector, Log(to=log)) is None
+        local = fake_local(environment=replace(ENVIRONMENT, metrics_port=port), log=Log(to=log))
+        assert metrics_server(local, Mock(), Mock()) is None
     assert str(port) in log.getvalue()
 
 
 def test_reference_lists_exactly_the_served_metrics(tmp_path: Path) -> None:
-    gauges = collector(status=InstanceStatus(""), tls=tmp_path)
-    server = metrics_server(replace(ENVIRONMENT, metrics_port=0), lambda: gauges, Log())
+    local = fake_local(environment=replace(ENVIRONMENT, metrics_port=0, tls=tmp_path))
+    server = metrics_server(local, Mock(held_since=None), Mock(current=lambda: InstanceStatus("")))
     assert server is not None
     with server:
         text = server.dispatch(Request("GET", "/metrics")).body.decode()
@@ -209,7 +212,7 @@ def test_exporter_reloads_once_per_password_and_after_a_failure(
     server = AgentHttpServer("127.0.0.1", 0, {"/-/reload": reload}, log)
     monkeypatch.setattr(exporter, "EXPORTER_PORT", server.server_address[1])
     monkeypatch.setattr(exporter, "RELOAD_TIMEOUT_S", 60)
-    threading.Thread(target=server.run, args=(stopping, lambda: None), daemon=True).start()
+    threading.Thread(target=server.run, args=(Worker(stopping),), daemon=True).start()
     sync = exporter.ExporterPasswordSync(replace(ENVIRONMENT, run=tmp_path), file, log)
     for password in (b"one", b"one", b"two", b"two", b"two"):
         AppliedConfig(tmp_path).write_passwords("_exporter", Passwords(password, (), password))

@@ -16,6 +16,7 @@ from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.monitor import ServerPoller
 from valkeyctl.agent.server.state import FAILOVER_S, ServerPhase, ServerState, is_unattached_primary
+from valkeyctl.agent.threads import Worker
 
 NODES = b"a 127.0.0.1:1@2,h myself,master - 0 0 1 connected 0-16383\n"
 CLUSTER = b"cluster_state:ok\r\ncluster_size:3\r\ncluster_current_epoch:1\r\n"
@@ -41,7 +42,9 @@ class Harness:
         self.poller = ServerPoller("127.0.0.1", self.server.port, lambda: (b"x",), Log(to=self.log))
         self.seen: list[ServerState] = []
         self.poller.listeners.append(self.seen.append)
-        self.thread = threading.Thread(target=self.poller.run, args=(self.stopping, self._beat))
+        worker = Worker(self.stopping)
+        worker.beat = self._beat
+        self.thread = threading.Thread(target=self.poller.run, args=(worker,))
 
     def _answer(self, request: bytes) -> bytes:
         return self.auth_reply if b"AUTH" in request or b"NO-EVICT" in request else self.reply

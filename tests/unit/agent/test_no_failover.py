@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import io
 import time
-from unittest.mock import Mock
+from functools import partial
 
 import pytest
 
-from tests.unit.agent.fakes import FakeMonitor, eventually
+from tests.unit.agent.fakes import FakeMonitor, eventually, fake_local
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import ServerConnection
@@ -37,13 +37,8 @@ def test_switchover_skips_replica_with_failover_disabled(answer: bytes, attempte
         ServerPhase.SERVING,
         info=b"role:master\r\nslave0:ip=127.0.0.1,port=%d,state=online,offset=1,lag=0\r\n" % replica.port,
     )
-    switchover = ClusterShutdown(
-        monitor,  # type: ignore[arg-type]
-        Mock(),
-        lambda address, port: ServerConnection(address, port, 5.0),
-        Log(to=log),
-    )
-    switchover.to_best_replica(deadline=time.monotonic() + 5.0)
+    local = fake_local(monitor=monitor, connect_to=partial(ServerConnection, timeout_s=5.0), log=Log(to=log))
+    ClusterShutdown(local).switch_over(deadline=time.monotonic() + 5.0)
     eventually(lambda: bool(replica.received))
     assert (b"FAILOVER" in b"".join(replica.received)) is attempted
     assert ("cluster-replica-no-failover" in log.getvalue()) is not attempted

@@ -17,6 +17,7 @@ from valkeyctl.agent.peers import api as agent_peers
 from valkeyctl.agent.peers.api import InvalidMessageError, PeerApi
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
 
 ONE, OTHER, THIRD = Member(0, 0), Member(0, 1), Member(1, 0)
@@ -128,7 +129,7 @@ class PeerServer:
         self._api, self._status = own, status
         self.stopping = threading.Event()
         web = AgentHttpServer(address, PORT, {agent_peers.PATH: self._respond}, Log(to=io.StringIO()))
-        self.thread = threading.Thread(target=web.run, args=(self.stopping, lambda: None))
+        self.thread = threading.Thread(target=web.run, args=(Worker(self.stopping),))
         self.thread.start()
 
     def _respond(self, request: http.Request) -> http.Response:

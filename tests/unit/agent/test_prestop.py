@@ -2,22 +2,21 @@
 
 from __future__ import annotations
 
-import io
 import time
 from unittest.mock import Mock
 
 import pytest
 
-from valkeyctl.agent.log import Log
+from tests.unit.agent.fakes import fake_local
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.shutdown.cluster import ClusterShutdown
-from valkeyctl.agent.shutdown.sentinel import SentinelShutdown
+from valkeyctl.agent.shutdown.sentinel import SentinelSwitchover
 from valkeyctl.dataplane.model import Member
 
 
 def candidates(polled: ServerState) -> list[tuple[str, int, int]]:
     """Return the address, port and offset of each switchover candidate of a cluster primary."""
-    switchover = ClusterShutdown(Mock(), Mock(), Mock(), Log(to=io.StringIO()))
+    switchover = ClusterShutdown(fake_local())
     return [(one.at.host, one.at.port, one.offset) for one in switchover.candidates(polled)]
 
 
@@ -49,8 +48,7 @@ def test_replication_group_tries_each_member_once_and_skips_foreign_replicas() -
     entries = (f"slave{at}:ip={host},port=6379,state=online,offset={offsets[host]}" for at, host in enumerate(offsets))
     monitor, reconcile = Mock(), Mock()
     monitor.refresh.return_value = state(*entries)
-    switchover = SentinelShutdown(
-        monitor, members.get, Log(to=io.StringIO()), reconcile=reconcile, reported_primary=lambda: None
-    )
-    assert "failed" in switchover.to_best_replica(time.monotonic() + 60)
+    switchover = SentinelSwitchover(fake_local(monitor=monitor), Mock(desired=Mock(member_at=members.get)), Mock())
+    switchover._reconcile = reconcile
+    assert "failed" in switchover.switch_over(time.monotonic() + 60)
     assert [call.args[0] for call in reconcile.call_args_list] == [members["two"], members["one"]]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 import socket
 import threading
 import time
@@ -14,14 +13,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.agent.fakes import ONE, OTHER, FakeMonitor, primary_status, promoted_status, replica_status
-from valkeyctl.agent.log import Log
+from tests.unit.agent.fakes import ONE, OTHER, FakeMonitor, fake_local, primary_status, promoted_status, replica_status
 from valkeyctl.agent.recovery import busy
 from valkeyctl.agent.recovery.busy import BUSY_LIMIT_S, ONLY_COPY_FILE, BusyServerGuard, cluster_copy, has_group_copy
 from valkeyctl.agent.recovery.reserve import ReservedConnection
 from valkeyctl.agent.server.client import Command, RawErrorReply, Reply, ServerConnection
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
@@ -55,6 +54,17 @@ def test_successor_in_a_group_must_continue_the_history() -> None:
     assert not has_group_copy(MemberStatus(ONE), was_empty, was_replica=False)
     assert has_group_copy(me, was_empty, was_replica=True)
     assert not has_group_copy(me, replace(was_empty, role=Role.REPLICA), was_replica=True)
+
+
+class Guard(BusyServerGuard):
+    """A guard whose peers always report `copy` as the other copy. `local` is passed to `fake_local`."""
+
+    def __init__(self, run: Path, copy: Member | None, **local: object) -> None:
+        super().__init__(fake_local(environment=Mock(run=run), **local), Mock(), Mock())
+        self._copy = copy
+
+    def _other_copy(self) -> Member | None:
+        return self._copy
 
 
 class ScriptedServer:
@@ -93,7 +103,7 @@ def test_busy_server_is_shut_down_only_as_a_last_resort(
     now = time.monotonic()
     monitor: Any = FakeMonitor(ServerState(1, ServerPhase.UNRESPONSIVE, now, now - blocked_s))
     server: Any = ScriptedServer(replies)
-    BusyServerGuard(monitor, lambda: server, lambda: copy, tmp_path, Log(to=io.StringIO())).check()
+    Guard(tmp_path, copy, monitor=monitor, connect=lambda: server).check()
     assert server.received[-1:] == last_command
 
 
@@ -110,7 +120,7 @@ def test_unresponsive_server_is_exempt_from_the_liveness_probe_only_if_a_restart
     info: bytes, copy: Member | None, tmp_path: Path, *, exempt: bool
 ) -> None:
     monitor: Any = FakeMonitor()
-    guard = BusyServerGuard(monitor, Mock(side_effect=TimeoutError), lambda: copy, tmp_path, Log(to=io.StringIO()))
+    guard = Guard(tmp_path, copy, monitor=monitor, connect=Mock(side_effect=TimeoutError))
     guard.on_poll(ServerState(1, ServerPhase.SERVING, 0, 0, info=info))
     for phase, expected in ((ServerPhase.UNRESPONSIVE, exempt), (ServerPhase.DOWN, False)):
         guard.on_poll(monitor.set_phase(phase))
@@ -124,7 +134,7 @@ def test_busy_guard_checks_only_while_the_server_is_unresponsive(
     monkeypatch.setattr(busy, "CHECK_INTERVAL_S", 0.0)
     monkeypatch.setattr(busy, "HEARTBEAT_INTERVAL_S", 0.0)
     monitor: Any = FakeMonitor()
-    guard = BusyServerGuard(monitor, Mock(), Mock(), tmp_path, Log(to=io.StringIO()))
+    guard = Guard(tmp_path, None, monitor=monitor)
     monkeypatch.setattr(guard, "check", check := Mock())
     polls = [ServerPhase.SERVING, ServerPhase.UNRESPONSIVE, ServerPhase.UNRESPONSIVE, ServerPhase.SERVING]
     stopping, checks = threading.Event(), list[int]()
@@ -136,7 +146,9 @@ def test_busy_guard_checks_only_while_the_server_is_unresponsive(
         else:
             stopping.set()
 
-    guard.run(stopping, next_poll)
+    worker = Worker(stopping)
+    worker.beat = next_poll
+    guard.run(worker)
     assert checks == [0, 0, 1, 2, 2]
 
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.agent.fakes import ONE, ONE_ID, OTHER, OTHER_ID, FakeMonitor, make_environment
+from tests.unit.agent.fakes import ONE, ONE_ID, OTHER, OTHER_ID, FakeMonitor, fake_local, make_environment
 from valkeyctl.agent.server.datadir import NodeTableError
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.status.cluster import ClusterStatusReporter
@@ -40,9 +40,10 @@ class Harness:
             ONE, node_id=ONE_ID, role=Role.REPLICA, primary_id=OTHER_ID, data=LOADED
         )
         self.held = True
-        self.reporter = ClusterStatusReporter(make_environment(folder), self.monitor, self._read, lambda: self.held)  # type: ignore[arg-type]
+        local = fake_local(environment=make_environment(folder), monitor=self.monitor, files=self, failsafe=self)
+        self.reporter = ClusterStatusReporter(local)
 
-    def _read(self) -> MemberStatus:
+    def status_on_disk(self) -> MemberStatus:
         if isinstance(self.disk, Exception):
             raise self.disk
         return self.disk

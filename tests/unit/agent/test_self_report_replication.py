@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.agent.fakes import FakeMonitor, make_environment
+from tests.unit.agent.fakes import FakeMonitor, fake_local, make_environment
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
 from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.agent.status.replication import ReplicationStatusReporter
@@ -29,16 +30,11 @@ class Harness:
         self.monitor = FakeMonitor()
         self.held = False
         self.disk: DataState | OSError = DataState()
-        self.reporter = ReplicationStatusReporter(
-            make_environment(folder),
-            self.monitor,  # type: ignore[arg-type]
-            self._read,
-            held=lambda: self.held,
-            primary=lambda: None,
-            member_at=lambda _host: None,
-        )
+        local = fake_local(environment=make_environment(folder), monitor=self.monitor, files=self, failsafe=self)
+        self.reporter = ReplicationStatusReporter(local, Mock(member_at=lambda _host: None))
+        self.reporter.mode = Mock(primary=None)
 
-    def _read(self) -> DataState:
+    def data(self) -> DataState:
         if isinstance(self.disk, OSError):
             raise self.disk
         return self.disk

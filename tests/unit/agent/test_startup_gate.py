@@ -6,6 +6,7 @@ import io
 import time
 from collections.abc import Mapping
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -29,14 +30,16 @@ from tests.unit.agent.fakes import (
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.env import SOCKET
 from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.recovery import failed_starts
 from valkeyctl.agent.recovery.failed_starts import RETRY, SET_ASIDE, SET_ASIDE_AFTER
 from valkeyctl.agent.server.datadir import AOF_DIRECTORY, NODE_TABLE, NodeTableError
+from valkeyctl.agent.server.monitor import CLUSTER_POLL
 from valkeyctl.agent.server.state import ServerPhase
 from valkeyctl.agent.startup.cluster import STATUS_MAX_AGE_S, ClusterStartPolicy
-from valkeyctl.agent.startup.failsafe import GUARANTEE_S
-from valkeyctl.agent.startup.gate import GUARANTEE_FILE, StartupGate
+from valkeyctl.agent.startup.failsafe import GUARANTEE_FILE, GUARANTEE_S
+from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
@@ -61,11 +64,11 @@ class Harness:
 
     def new_gate(self) -> StartupGate:
         """Replace the gate, as an agent restart does."""
-        log = Log(to=self.log)
-        self.policy = ClusterStartPolicy(
-            self.environment, self.reporter, self.peers, lambda: self.timeouts, self, log=log
-        )  # type: ignore[arg-type]
-        self.gate = StartupGate(self.environment, self.monitor, self.policy, log)  # type: ignore[arg-type]
+        local = LocalMember(self.environment, Log(to=self.log), CLUSTER_POLL)
+        local.monitor, local.files = self.monitor, Mock(startup_rules=lambda: self.timeouts)
+        self.failsafe = local.failsafe
+        self.policy = ClusterStartPolicy(local, self.reporter, self.peers, self)  # type: ignore[arg-type]
+        self.gate = StartupGate(local, self.policy)
         return self.gate
 
     def check_before_start(self, table: str) -> None:
@@ -73,10 +76,10 @@ class Harness:
         self.tables.append(table)
 
     def running(self) -> Running:
-        return Running(lambda stopping: self.gate.run(stopping, lambda: None))
+        return Running(self.gate.run)
 
     def status_for(self, me: MemberStatus, peer: MemberStatus) -> MemberStatus:
-        return self.policy.status_for(me, peer, self.gate.failsafe)
+        return self.policy.status_for(me, peer)
 
     def request(self, token: str) -> None:
         (self.environment.run / "start" / "request").write_text(f"{token}\n")
@@ -92,10 +95,10 @@ class Harness:
 def test_new_member_starts_without_querying_peers(tmp_path: Path) -> None:
     harness = Harness(tmp_path, MemberStatus(ONE))
     with harness.running():
-        assert harness.gate.held
+        assert harness.failsafe.held
         harness.request("t1")
         eventually(lambda: harness.permit == "t1")
-        assert not harness.gate.held
+        assert not harness.failsafe.held
     assert harness.peers.queries == []
     assert 'cluster-announce-ip "127.9.0.1"' in (harness.environment.run / "valkey.conf").read_text()
     assert harness.monitor.poll_requests > 0
@@ -107,7 +110,7 @@ def test_empty_primary_waits_for_replica_promotion(tmp_path: Path) -> None:
         harness.request("t1")
         eventually(lambda: len(harness.peers.queries) > 5)
         assert harness.permit == ""
-        assert harness.gate.held
+        assert harness.failsafe.held
         assert "s0-1 (server up)" in harness.gate.hold_reason
         harness.statuses[OTHER] = promoted_status()
         eventually(lambda: harness.permit == "t1")
@@ -158,7 +161,7 @@ def test_start_waits_until_guarantee_expires(tmp_path: Path) -> None:
         guaranteed_at = time.monotonic()
         harness.status_for(primary_status(), replica_status())
         harness.request("t1")
-        eventually(lambda: not harness.gate.held)
+        eventually(lambda: not harness.failsafe.held)
         assert harness.permit == "", "the start is intended but not permitted yet"
         eventually(lambda: harness.permit == "t1")
         assert time.monotonic() - guaranteed_at >= GUARANTEE_S
@@ -169,7 +172,7 @@ def test_promotion_during_guarantee_is_detected(tmp_path: Path) -> None:
     with harness.running():
         harness.status_for(primary_status(), replica_status())
         harness.request("t1")
-        eventually(lambda: not harness.gate.held)
+        eventually(lambda: not harness.failsafe.held)
         harness.statuses[OTHER] = promoted_status()
         eventually(lambda: harness.permit == "t1")
     assert "s0-1 now owns its slots" in harness.log.getvalue()
@@ -193,10 +196,10 @@ def test_server_exit_notifies_replicas_and_revokes_permit(tmp_path: Path) -> Non
         harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.SERVING))
         harness.reporter.status = primary_status()
         harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
-        assert harness.gate.held
+        assert harness.failsafe.held
         eventually(lambda: harness.peers.queries == [{OTHER}])
         time.sleep(0.2)
-        assert harness.gate.held, "the old request must not permit a new start"
+        assert harness.failsafe.held, "the old request must not permit a new start"
 
 
 def test_request_is_not_evaluated_until_previous_exit_is_detected(tmp_path: Path) -> None:
@@ -213,7 +216,7 @@ def test_request_is_not_evaluated_until_previous_exit_is_detected(tmp_path: Path
         assert harness.permit == ""
         harness.statuses = {OTHER: promoted_status()}
         eventually(lambda: harness.permit == "t2")
-        assert not harness.gate.held
+        assert not harness.failsafe.held
 
 
 def test_permit_is_kept_until_server_has_been_up(tmp_path: Path) -> None:
@@ -223,7 +226,7 @@ def test_permit_is_kept_until_server_has_been_up(tmp_path: Path) -> None:
         harness.request("t1")
         eventually(lambda: harness.permit == "t1")
         harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
-        assert not harness.gate.held
+        assert not harness.failsafe.held
         assert harness.permit == "t1"
 
 
@@ -245,7 +248,7 @@ def test_empty_password_refuses_start_with_reason(tmp_path: Path) -> None:
         harness.request("t1")
         eventually(lambda: harness.permit)
         assert harness.permit == f"t1 the password is empty: {harness.environment.secret}"
-        eventually(lambda: harness.gate.held)
+        eventually(lambda: harness.failsafe.held)
         harness.environment.secret.write_bytes(b"secret")
         harness.request("t2")
         eventually(lambda: harness.permit == "t2")
@@ -507,7 +510,7 @@ def test_only_copy_of_data_is_held_for_a_repair_and_never_set_aside(
         fail_starts(harness, MAX_FAILED_STARTS)
         harness.request("held")
         eventually(lambda: "repair.sh" in harness.gate.hold_reason)
-        assert harness.gate.held
+        assert harness.failsafe.held
         if ended_by == "repair":
             retry.touch()
         else:

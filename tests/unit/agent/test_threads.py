@@ -9,7 +9,7 @@ import time
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.fakes import eventually
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.threads import Threads
+from valkeyctl.agent.threads import Threads, Worker
 
 
 def test_thread_exception_stops_agent() -> None:
@@ -62,9 +62,10 @@ def test_missing_heartbeat_names_the_thread() -> None:
     threads = Threads(Log(to=io.StringIO()))
     threads.start("watch", 60.0, lambda _: threads.stopping.wait() and None)
     assert threads.alive() == (True, "all threads are running")
-    threads.start("leader", 0.1, lambda _: threads.stopping.wait() and None)
-    eventually(lambda: not threads.alive()[0])
+    workers: list[Worker] = []
+    threads.start("leader", 0.1, lambda worker: workers.append(worker) or threads.stopping.wait())
+    eventually(lambda: workers and not threads.alive()[0])
     assert threads.alive() == (False, "no heartbeat from: leader")
-    threads.beat("leader")
+    workers[0].beat()
     assert threads.alive()[0]
     threads.stopping.set()

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, read_system_secret, replace_file
 from valkeyctl.agent.config.users import with_application_users
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.acl import (
     SENTINEL,
     SENTINEL_RULES_ON_SERVERS,
@@ -21,6 +20,10 @@ from valkeyctl.dataplane.auth.acl import (
     server_rules,
 )
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.failover.sentinel.mode import SentinelMode
+    from valkeyctl.agent.local_member import LocalMember
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The server's ACL file. It contains only hashes of passwords.
@@ -120,29 +123,13 @@ SENTINEL_USER_POLL_S = 2.0
 class SentinelUserSync:
     """The loop that keeps the local server accessible to the Sentinels while their password changes."""
 
-    def __init__(
-        self,
-        environment: Environment,
-        connect_local: Callable[[], ServerConnection],
-        finish_on_sentinels: Callable[[], bool],
-        log: Log,
-    ) -> None:
-        """Create the loop.
+    def __init__(self, local: LocalMember, sentinels: SentinelMode) -> None:
+        self._local, self._environment, self._log = local, local.environment, local.log
+        self._sentinels = sentinels
 
-        Args:
-            connect_local: Returns an authenticated connection, or raises OSError or MalformedReplyError.
-            finish_on_sentinels: Removes the expired passwords from the Sentinels, and returns whether every Sentinel in
-                the spec has the mounted password.
-        """
-        self._environment = environment
-        self._connect_local = connect_local
-        self._finish_on_sentinels = finish_on_sentinels
-        self._log = log
-
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `sync` periodically until `stopping` is set."""
-        while not stopping.wait(SENTINEL_USER_POLL_S):
-            beat()
+    def run(self, worker: Worker) -> None:
+        """Call `sync` periodically until the agent stops."""
+        while worker.keep_running(SENTINEL_USER_POLL_S):
             with suppress(OSError):  # A transient volume error is retried on the next pass.
                 self.sync()
 
@@ -161,7 +148,7 @@ class SentinelUserSync:
                         "sentinels",
                         "added the new Sentinel password; the previous ones stay valid until all Sentinels use it",
                     )
-        elif 0 < len(mounted) < len(applied) and self._finish_on_sentinels():
+        elif 0 < len(mounted) < len(applied) and self._sentinels.finish_rotation():
             # Record first, because the ACL file is rendered from the recorded hashes.
             record_sentinel_hashes(self._environment, mounted)
             if self._reload_acl():
@@ -172,7 +159,7 @@ class SentinelUserSync:
     def _reload_acl(self) -> bool:
         """Render the ACL file, run `ACL LOAD`, and return whether both succeeded."""
         try:
-            with self._connect_local() as link:
+            with self._local.connect() as link:
                 write_acl_file(self._environment)
                 reply = link.execute(("ACL", "LOAD"))[0]
         except (OSError, MalformedReplyError, ValueError):

@@ -9,23 +9,29 @@ password may have leaked.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Collection
+from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
-from functools import partial
+from http import HTTPStatus
 
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.files import SERVER_USERS, AppliedConfig, Passwords
-from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, connect_authenticated
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR, listed_hashes, password_hash
 from valkeyctl.dataplane.auth.system_secret import GRACE_S, SystemSecret
 from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The rotation of one user's password.
 
+SOURCE = "passwords"
+API_TIMEOUT_S = 1.0
+CONFIRM_TIMEOUT_S = 1.0
 CHECK_INTERVAL_S = 1.0
 """Seconds between checks of the members that do not accept the new password yet."""
 
@@ -48,46 +54,24 @@ class RotationTimeouts:
 class Rotation:
     """The password rotation of one user on one server. Not thread-safe."""
 
-    def __init__(
-        self,
-        applied: Passwords,
-        *,
-        apply: Callable[[Passwords], bool],
-        members_without: Callable[[bytes], Collection[str]],
-        log: Callable[[str], None],
-        timeouts: RotationTimeouts = RotationTimeouts(),
-        now: Callable[[], float] = time.monotonic,
-    ) -> None:
-        """Resume from the passwords that were last applied.
-
-        Args:
-            applied: The passwords that were last applied to the server.
-            apply: Applies and stores passwords, and returns whether that succeeded.
-            members_without: Returns the names of the members that lack a password or are unreachable.
-            log: Logs a line.
-            timeouts: The time limits.
-            now: A monotonic clock in seconds.
-        """
-        self._applied, self._apply_to_server, self._missing, self._log = applied, apply, members_without, log
-        self._timeouts, self._now = timeouts, now
-        self._began_at = now()
+    def __init__(self, user: str, applied: Passwords, servers: PasswordSync, log: Log) -> None:
+        """Resume from the passwords that were last `applied` to the server."""
+        self._user, self._servers, self._log = user, servers, log
+        self._timeouts = servers.timeouts
+        self.applied = applied
+        self._began_at = time.monotonic()
         self._agreed_at: float | None = None
         self._pending: Collection[str] = ()
         self._checked_at = float("-inf")
 
     @property
-    def applied(self) -> Passwords:
-        """Return the passwords that were last applied to the server."""
-        return self._applied
-
-    @property
     def in_progress(self) -> bool:
         """Return whether a rotation is in progress."""
-        return bool(self._applied.previous) or self._applied.outgoing != self._applied.current
+        return bool(self.applied.previous) or self.applied.outgoing != self.applied.current
 
     def change(self, password: bytes, staged: bytes = b"") -> None:
         """Start a rotation to `password`, and also accept `staged`. Does nothing if neither has changed."""
-        applied = self._applied
+        applied = self.applied
         if (password, staged) == (applied.current, applied.staged):
             return
         # A formerly staged password stays valid: the update of the Secret that makes it current may arrive later.
@@ -95,58 +79,57 @@ class Rotation:
         if not self._apply(Passwords(password, previous, applied.outgoing, staged)):
             return
         if password != applied.current or previous != applied.previous:
-            self._began_at, self._agreed_at, self._checked_at = self._now(), None, float("-inf")
+            self._began_at, self._agreed_at, self._checked_at = time.monotonic(), None, float("-inf")
         if password != applied.current:
-            self._log("password rotation started: the server accepts the new and the previous password")
+            self._report("password rotation started: the server accepts the new and the previous password")
 
     def advance(self) -> None:
         """Take the next step of the rotation if it is due. Call it about once a second while `in_progress`."""
         if not self.in_progress:
             return
-        applied, now = self._applied, self._now()
+        applied, now = self.applied, time.monotonic()
         waited_s = now - self._began_at
         pending = self._pending_members(applied.current, now)
         if applied.outgoing != applied.current:
             if (not pending or waited_s >= self._timeouts.switch_s) and self._apply(
                 replace(applied, outgoing=applied.current)
             ):
-                self._log("password rotation: outgoing connections use the new password")
+                self._report("password rotation: outgoing connections use the new password")
             return
         agreed_s = None if self._agreed_at is None else now - self._agreed_at
         if (agreed_s is not None and agreed_s >= self._timeouts.grace_s) or waited_s >= self._timeouts.deadline_s:
             unconfirmed = f"; {', '.join(pending)} never confirmed the new one" if pending else ""
             if self._apply(replace(applied, previous=())):
-                self._log(f"password rotation finished: removed the previous password{unconfirmed}")
+                self._report(f"password rotation finished: removed the previous password{unconfirmed}")
 
     def _pending_members(self, password: bytes, now: float) -> Collection[str]:
         """Return the members that do not accept the password yet. Stops checking once all have accepted it."""
         if self._agreed_at is None and now - self._checked_at >= CHECK_INTERVAL_S:
-            self._checked_at, self._pending = now, self._missing(password)
+            self._checked_at, self._pending = now, self._servers.members_without(self._user, password)
             if not self._pending:
                 self._agreed_at = now
         return self._pending
 
+    def _report(self, line: str) -> None:
+        self._log.info(SOURCE, line, user=self._user)
+
     def _apply(self, passwords: Passwords) -> bool:
-        if not self._apply_to_server(passwords):
+        if not self._servers.apply(self._user, passwords):
             return False
-        self._applied = passwords
+        self.applied = passwords
         return True
 
 
 # ----------------------------------------------------------------------------------------------------------------------
 # The rotations of all users, applied to the local server.
 
-SOURCE = "passwords"
-CONFIRM_TIMEOUT_S = 1.0
-
 
 class PasswordSync:
     """The part of `ConfigSync` that applies the passwords in the Secrets to the local server. Not thread-safe."""
 
-    def __init__(self, runtime: Runtime, is_removed: Callable[[Member], bool], timeouts: RotationTimeouts) -> None:
-        """Store the dependencies. A rotation does not wait for a member if `is_removed` reports its Pod as gone."""
-        self._runtime, self._environment = runtime, runtime.environment
-        self._is_removed, self._timeouts = is_removed, timeouts
+    def __init__(self, local: LocalMember, peers: Peers, timeouts: RotationTimeouts) -> None:
+        self._local, self._environment = local, local.environment
+        self._peers, self.timeouts = peers, timeouts
         self._applied = AppliedConfig(self._environment.run)
         self._rotations: dict[str, Rotation] = {}
         self._listed: dict[tuple[Member, str], frozenset[tuple[str, str]]] = {}  # By member and address.
@@ -182,24 +165,18 @@ class PasswordSync:
 
     def _rotation(self, user: str) -> Rotation:
         if user not in self._rotations:
-            self._rotations[user] = Rotation(
-                self._applied.passwords(user),
-                apply=partial(self._apply, user),
-                members_without=partial(self._members_without, user),
-                log=lambda line: self._runtime.log.info(SOURCE, line, user=user),
-                timeouts=self._timeouts,
-            )
+            self._rotations[user] = Rotation(user, self._applied.passwords(user), self, self._local.log)
         return self._rotations[user]
 
-    def _apply(self, user: str, passwords: Passwords) -> bool:
+    def apply(self, user: str, passwords: Passwords) -> bool:
         """Apply a user's passwords, and return whether the server accepted them. Otherwise roll the files back."""
         before = self._applied.passwords(user)
-        with self._runtime.connect() as link:
+        with self._local.connect() as link:
             refusal = self._load(link, user, passwords)
             if refusal is None:
                 return True
             self._load(link, user, before)
-        self._runtime.log.warning(SOURCE, f"the server rejected a new password: {refusal.text}")
+        self._local.log.warning(SOURCE, f"the server rejected a new password: {refusal.text}")
         return False
 
     def _load(self, link: ServerConnection, user: str, passwords: Passwords) -> RawErrorReply | None:
@@ -208,10 +185,10 @@ class PasswordSync:
         replies = link.execute(("ACL", "LOAD"), self._applied.replication_auth_command)
         return next((reply for reply in replies if isinstance(reply, RawErrorReply)), None)
 
-    def _members_without(self, user: str, password: bytes) -> Collection[str]:
+    def members_without(self, user: str, password: bytes) -> Collection[str]:
         """Return the members that do not accept the user's password. Those that did before are not queried again."""
         wanted = (user, password_hash(password))
-        peers = self._runtime.peers.addresses().items()
+        peers = self._peers.addresses().items()
         self._listed = {peer: self._listed.get(peer, frozenset()) for peer in peers}
         unconfirmed = [peer for peer, listed in self._listed.items() if wanted not in listed]
         with ThreadPoolExecutor(max_workers=8) as pool:
@@ -233,3 +210,15 @@ class PasswordSync:
                 return listed_hashes(link.execute(("ACL", "LIST"))[0])
         except (OSError, MalformedReplyError):
             return frozenset()
+
+    def _is_removed(self, member: Member) -> bool:
+        """Return whether the member's Pod is gone, as after a scale-in. The agent still knows its last address.
+
+        A Pod that is recreated starts with the new password, so it does not need the old one either.
+        """
+        try:
+            return not self._environment.discovery(self._local.api().with_timeout(API_TIMEOUT_S), [member]).pods()
+        except ApiForbiddenError as error:  # The agent's Role names only the Pods in the spec.
+            return error.status == HTTPStatus.FORBIDDEN
+        except KubeError:
+            return False

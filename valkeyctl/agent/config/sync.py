@@ -12,7 +12,6 @@ import os
 import threading
 import time
 from collections.abc import Callable, Collection, Mapping
-from http import HTTPStatus
 from typing import Any
 
 from valkeyctl.agent.config import render
@@ -32,14 +31,15 @@ from valkeyctl.agent.config.live import (
 from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
 from valkeyctl.agent.config.user_sync import UserSync
 from valkeyctl.agent.events import PodEvents
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.metrics.counters import counters
-from valkeyctl.agent.runtime import Runtime
+from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
-from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.settings import changed_settings
-from valkeyctl.kube.api.client import Api, connect
-from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import CLUSTER, DRIFT_REASON, REFUSED_REASON, config_name, system_secret_name
@@ -83,7 +83,6 @@ RETRY_S = 60.0
 """Seconds before rejected directives are retried. Whether they are valid may depend on other changes."""
 RECONNECT_S = 30.0
 DEFAULT_TIMEOUTS = RotationTimeouts()
-API_TIMEOUT_S = 1.0
 
 
 class ConfigSync:
@@ -94,26 +93,26 @@ class ConfigSync:
 
     def __init__(
         self,
-        runtime: Runtime,
+        local: LocalMember,
+        peers: Peers,
         *,
-        api: Callable[[], Api] = lambda: connect(None, None),
         variables: Mapping[str, str] = os.environ,
         timeouts: RotationTimeouts = DEFAULT_TIMEOUTS,
         check_s: float = CHECK_S,
     ) -> None:
-        self._runtime, self._connect_api, self._check_s = runtime, api, check_s
+        self._local, self._check_s = local, check_s
         self._api: Api | None = None
-        self._environment = runtime.environment
+        self._environment = local.environment
         self._secret = variables.get("PASSWORD_SECRET", "")
         self._key = variables.get("PASSWORD_KEY", "password")
         self._applied = AppliedConfig(self._environment.run, self._environment.spec_memory_limit)
-        self._events = PodEvents(self._environment, lambda: self._api, runtime.log, SOURCE)
+        self._events = PodEvents(local, SOURCE)
         self._changed = threading.Event()
         self._config_map: dict[str, str] | None = None  # The ConfigMap's data.
         self._password = b""
         self._system_secret: SystemSecret | None = None
-        self._passwords = PasswordSync(runtime, self._is_removed, timeouts)
-        self._users = UserSync(self._environment, runtime.log, self._events.warn, self._changed.set)
+        self._passwords = PasswordSync(local, peers, timeouts)
+        self._users = UserSync(self._environment, local.log, self._events, self._changed)
         self._certificates = CertificateReloader()
         self._tried: dict[str, str] | None = None
         self._tried_at = self._checked_at = float("-inf")
@@ -122,17 +121,16 @@ class ConfigSync:
         self._process: tuple[str, int | None] | None = None  # The server's `run_id` and memory limit.
         self._last_logged: dict[str, str] = {}
 
-    def run(self) -> None:
+    def run(self, worker: Worker) -> None:
         """Apply changes until the agent stops."""
         watches: list[ObjectWatch] = []
         connect_at = float("-inf")
         try:
-            while not self._runtime.stopping.is_set():
-                self._runtime.beat(SOURCE)
+            while worker.keep_running():
                 if not watches and time.monotonic() >= connect_at:
                     connect_at = time.monotonic() + RECONNECT_S
                     watches = self._connect()
-                if self._runtime.server.state.serving:
+                if self._local.monitor.state.serving:
                     self._sync()
                 self._changed.wait(INTERVAL_S)
                 self._changed.clear()
@@ -144,7 +142,7 @@ class ConfigSync:
     def _connect(self) -> list[ObjectWatch]:
         """Start the watches and return them. Without API access, return none; the drift checks still run."""
         try:
-            self._api = self._connect_api()
+            self._api = self._local.api()
         except KubeError as error:
             self._log_once("api", f"cannot watch for configuration changes: {error.problem}", warning=True)
             return []
@@ -200,7 +198,7 @@ class ConfigSync:
     def _sync(self) -> None:
         now = time.monotonic()
         check_due = now - self._checked_at >= self._check_s
-        info = self._runtime.server.state.fields
+        info = self._local.monitor.state.fields
         process, in_sync = (info.get("run_id", ""), self._applied.actual_memory_limit), count_in_sync_replicas(info)
         try:
             self._passwords.sync(self._password, self._system_secret)
@@ -209,7 +207,7 @@ class ConfigSync:
             refused = bool(self._last_logged.get(LIVE)) and now - self._tried_at >= RETRY_S
             retry = self._config_map == self._tried and (refused or 0 < self._awaited_replicas <= in_sync)
             if spec_changed or retry or check_due or started:
-                with self._runtime.connect() as link:
+                with self._local.connect() as link:
                     if started:
                         self._revert_drift(link, started=True)
                         self._process = process
@@ -224,7 +222,7 @@ class ConfigSync:
                         self._report_drift(self._passwords.revert_replication_auth(link))
                         self._reload_certificates(link)
             if check_due or self._users.has_changes:
-                with self._runtime.connect() as link:
+                with self._local.connect() as link:
                     self._users.sync(link, self._api, periodic=check_due)
         except (OSError, MalformedReplyError) as error:
             # The server has exited or is busy. The monitor reports which, and the next pass retries.
@@ -260,7 +258,7 @@ class ConfigSync:
         self._tried, self._awaited_replicas = data, desired.awaited_replicas
         self._last_logged.pop(LIVE, None)
         if changed:
-            self._runtime.log.info(SOURCE, "applied: " + ", ".join(f"{n} {v!r}" for n, v in changed.items()))
+            self._local.log.info(SOURCE, "applied: " + ", ".join(f"{n} {v!r}" for n, v in changed.items()))
         else:
             self._log_once("up to date", "the server's settings are up to date")
         self._log_postponed(desired)
@@ -291,7 +289,7 @@ class ConfigSync:
                 if not started:
                     self._report_drift(restored)
                 elif restored:
-                    self._runtime.log.info(SOURCE, f"applied after a start or resize: {', '.join(restored)}")
+                    self._local.log.info(SOURCE, f"applied after a start or resize: {', '.join(restored)}")
             else:
                 self._drifted = bool(changed_settings(applied, config_get(link, applied)))
         except ConfigSetError as error:
@@ -306,7 +304,7 @@ class ConfigSync:
         """Discard the writes that the replica may have accepted while it was writable."""
         if self._needs_full_sync and force_full_sync(link):
             self._needs_full_sync = False
-            self._runtime.log.warning(
+            self._local.log.warning(
                 SOURCE, "replica-read-only was changed: a replica does a full sync to discard local writes"
             )
 
@@ -314,26 +312,12 @@ class ConfigSync:
         try:
             if self._certificates.reload_if_changed(link):
                 self._last_logged.pop("certificates", None)
-                self._runtime.log.info(SOURCE, "reloaded the changed TLS certificates")
+                self._local.log.info(SOURCE, "reloaded the changed TLS certificates")
         except ConfigSetError as error:
             text = f"{self._environment.member}: the server rejected the changed TLS certificates: {error}"
             self._report("certificates", text)
 
     # --- Members -------------------------------------------------------------------------------------------------
-
-    def _is_removed(self, member: Member) -> bool:
-        """Return whether the member's Pod is gone, as after a scale-in. The agent still knows its last address.
-
-        A Pod that is recreated starts with the new password, so it does not need the old one either.
-        """
-        if self._api is None:
-            return False
-        try:
-            return not self._environment.discovery(self._api.with_timeout(API_TIMEOUT_S), [member]).pods()
-        except ApiForbiddenError as error:  # The agent's Role names only the Pods in the spec.
-            return error.status == HTTPStatus.FORBIDDEN
-        except KubeError:
-            return False
 
     # --- Logs and Events -----------------------------------------------------------------------------------------
 
@@ -341,7 +325,7 @@ class ConfigSync:
         """Log a line, unless it repeats the last line for `topic`."""
         if self._last_logged.get(topic) != line:
             self._last_logged[topic] = line
-            (self._runtime.log.warning if warning else self._runtime.log.info)(SOURCE, line)
+            (self._local.log.warning if warning else self._local.log.info)(SOURCE, line)
 
     def _report(self, topic: str, line: str) -> None:
         """Log a warning and record it as a Pod Event for `pulumi up`. It may quote values, which are not secret."""

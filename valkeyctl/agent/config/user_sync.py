@@ -15,6 +15,7 @@ from valkeyctl.agent.config.files import read_shared
 from valkeyctl.agent.config.render import RenderError
 from valkeyctl.agent.config.users import SOURCE, AppliedUsers, parse_users
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.events import PodEvents
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, string_reply
@@ -27,10 +28,6 @@ from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import DRIFT_REASON, REFUSED_REASON, SECRET_MISSING_REASON
 
 _LIST = ("ACL", "LIST")
-
-
-Warn = Callable[[str, str], None]
-"""A function that logs a warning and records it as an Event on the Pod, given the Event's reason and the message."""
 
 
 class SecretWatches:
@@ -86,9 +83,9 @@ class _Loaded:
 class UserSync:
     """The part of `ConfigSync` that keeps the server's ACL equal to the desired one. `sync` is not thread-safe."""
 
-    def __init__(self, environment: Environment, log: Log, warn: Warn, wake: Callable[[], None]) -> None:
-        """Create the part. `wake` is called, from any thread, when `has_changes` becomes true."""
-        self._environment, self._log, self._warn, self._wake = environment, log, warn, wake
+    def __init__(self, environment: Environment, log: Log, events: PodEvents, wake: threading.Event) -> None:
+        """Create the part. `wake` is set, from any thread, when `has_changes` becomes true."""
+        self._environment, self._log, self._events, self._wake = environment, log, events, wake
         self._applied = AppliedUsers(environment)
         self._secrets = SecretWatches(environment.namespace, log, self._note_change)
         self._changed = threading.Event()
@@ -134,7 +131,7 @@ class UserSync:
 
     def _note_change(self) -> None:
         self._changed.set()
-        self._wake()
+        self._wake.set()
 
     def _store_specs(self, link: ServerConnection) -> None:
         """Store the desired users if the server accepts the rules of all of them."""
@@ -151,7 +148,7 @@ class UserSync:
             if not problem:
                 self._applied.write_specs(users)
         if problem:
-            self._warn(REFUSED_REASON, f"kept the previous users: {problem}")
+            self._events.warn(REFUSED_REASON, f"kept the previous users: {problem}")
         self._tried = text
 
     def _store_hashes(self, users: tuple[UserSpec, ...]) -> None:
@@ -176,7 +173,7 @@ class UserSync:
             if checks[user.name] == 2:
                 effect = "keeps its passwords" if user.name in self._applied.hashes else "cannot authenticate"
                 cause = f"cannot read {' or '.join(user.keys)} from Secret {user.secret}"
-                self._warn(SECRET_MISSING_REASON, f"user {user.name} {effect}: {cause}")
+                self._events.warn(SECRET_MISSING_REASON, f"user {user.name} {effect}: {cause}")
 
     def _load(self, link: ServerConnection) -> None:
         """Run `ACL LOAD` if the desired ACL or the server's has changed since the last one."""
@@ -189,7 +186,7 @@ class UserSync:
         listed_before, reply, listed_after = link.execute(_LIST, ("ACL", "LOAD"), _LIST)
         if isinstance(reply, RawErrorReply):
             if reply.text != self._load_error:
-                self._warn(REFUSED_REASON, f"ACL LOAD failed: {reply.text}")
+                self._events.warn(REFUSED_REASON, f"ACL LOAD failed: {reply.text}")
             self._load_error = reply.text
             return
         before, after = _by_name(listed_before), _by_name(listed_after)
@@ -209,7 +206,7 @@ class UserSync:
             self._log.info(SOURCE, f"applied the ACL: {_describe(planned, before, after)}")
         if drifted := changed - planned:
             counters.drift_reverted["acl"] += 1
-            self._warn(DRIFT_REASON, f"reverted a manual change to the ACL: {_describe(drifted, before, after)}")
+            self._events.warn(DRIFT_REASON, f"reverted a manual change to the ACL: {_describe(drifted, before, after)}")
 
 
 def _rejection(link: ServerConnection, user: UserSpec) -> str:

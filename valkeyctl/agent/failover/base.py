@@ -4,14 +4,22 @@ There are three modes: `manual` (the `replica` topology without automatic failov
 failover) and `sentinel` (the `failover` topology).
 """
 
+# ruff: noqa: B027 - the empty methods are optional for a mode
+
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable, Mapping
+from abc import ABC, abstractmethod
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
 
+from valkeyctl.agent import http
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.metrics.promotions import link_silence_s
+from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.status.member import MemberStatus
+from valkeyctl.agent.status.reporter import StatusReporter
+from valkeyctl.agent.threads import Threads
 from valkeyctl.dataplane.model import Member
 
 PeerStatuses = Mapping[Member, MemberStatus]
@@ -58,46 +66,83 @@ class DelayStart:
         return f"delaying server start for up to {self.until_s:g}s: {self.reason}"
 
 
-class FailoverMode(Protocol):
-    """A way of determining the primary of a replication group. All methods may be called from any thread."""
+class FailoverMode(ABC):
+    """A way of determining the primary of a replication group. All methods may be called from any thread.
+
+    Attributes:
+        changes_roles: Whether only this mode, and never a reconcile, may promote, demote or switch over a member.
+        is_automatic: Whether this mode records the primary and replaces a failed one. Otherwise, nothing stops an
+            unreachable primary from accepting writes.
+        problems: The problems that this mode has found and that need a reconcile.
+    """
+
+    changes_roles = False
+    is_automatic = True
+    problems: tuple[str, ...] = ()
+
+    def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
+        self._local, self._reporter, self._group = local, reporter, group
 
     @property
+    @abstractmethod
     def primary(self) -> Member | None:
         """Return the primary according to the latest known decision, or None if that is uncertain.
 
         If this is the local member and its server is a primary, the agent routes clients to it immediately.
         """
-        ...
 
+    @abstractmethod
     def confirm_primary(self, since: float) -> bool:
         """Return whether a decision made after `since` confirms the local primary.
 
         `since` is a `time.monotonic` value. May block on requests for up to two seconds.
         """
-        ...
 
+    @abstractmethod
     def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
         """Decide whether the stopped local server may start, and in which role.
 
         `waited_s` is the number of seconds since the start was requested. The server starts writable only if no other
         server can be writable and no member has newer data.
         """
-        ...
 
+    @abstractmethod
     def switch_over(self, deadline: float) -> str:
         """Switch over if the local server, which is about to stop, is the primary.
 
         Waits at most until `deadline`, a `time.monotonic` value, and returns the result as a log message. Never raises.
         """
-        ...
 
     def prepare_shutdown(self) -> None:
         """Prepare the local server to stop without a switchover. Never raises.
 
         The server does not respond while it saves its data, and fencing must not kill it during that time.
         """
-        ...
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Run the mode's background loop on the calling thread until `stopping` is set, calling `beat` regularly."""
-        ...
+    @property
+    def is_authoritative(self) -> bool:
+        """Return whether this mode currently selects the primary, rather than a reconcile."""
+        return self.is_automatic
+
+    def refresh_primary(self) -> Member | None:
+        """Return `primary`, after querying its source if the cached decision may predate a failover."""
+        return self.primary
+
+    def possible_primaries(self) -> Sequence[Member]:
+        """Return the members that may have succeeded the local server."""
+        primary = self.refresh_primary()
+        return [] if primary is None else [primary]
+
+    def primary_silence_s(self, state: ServerState) -> float:
+        """Return for how many seconds the local replica's primary has been silent. See `promotions.Silence`."""
+        return link_silence_s(state)
+
+    def on_poll(self, state: ServerState) -> None:
+        """Handle a poll of the local server."""
+
+    def routes(self) -> Mapping[str, http.Route]:
+        """Return the HTTP routes of this mode, by path."""
+        return {}
+
+    def start(self, threads: Threads) -> None:
+        """Start the threads of this mode."""

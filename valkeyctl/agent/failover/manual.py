@@ -5,10 +5,10 @@ A server starts writable only if it is the only member. Otherwise the reconciler
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable
+from collections.abc import Sequence
 
-from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
+from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs
+from valkeyctl.agent.shutdown.replication import ReplicationSwitchover
 from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
@@ -53,25 +53,10 @@ def _start_single_member(desired: DesiredState, me: MemberStatus) -> StartAs:
     return StartAs("it is the only member", writable=True)
 
 
-class ManualMode:
+class ManualMode(FailoverMode):
     """The `FailoverMode` without automatic failover."""
 
-    def __init__(
-        self,
-        desired: Callable[[], DesiredState | None],
-        was_replica: Callable[[], bool],
-        switch_over: Callable[[float], str],
-    ) -> None:
-        """Store the callbacks.
-
-        Args:
-            desired: Returns the desired state, or None while it is unknown.
-            was_replica: Returns whether this Pod's server was a replica when it was last observed.
-            switch_over: Switches over to the best replica; see `FailoverMode.switch_over`.
-        """
-        self._desired = desired
-        self._was_replica = was_replica
-        self._switch_over = switch_over
+    is_automatic = False
 
     @property
     def primary(self) -> Member | None:
@@ -85,16 +70,14 @@ class ManualMode:
 
     def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
         """Apply the module's `start_as` to the current desired state."""
-        return start_as(self._desired(), me, peers, waited_s, was_replica=self._was_replica())
+        was_replica = self._group.last_upstream is not None
+        return start_as(self._group.desired.current, me, peers, waited_s, was_replica=was_replica)
 
     def switch_over(self, deadline: float) -> str:
         """Switch over to the best replica; see `FailoverMode.switch_over`."""
-        return self._switch_over(deadline)
+        return ReplicationSwitchover(self._local, self._group).switch_over(deadline)
 
-    def prepare_shutdown(self) -> None:
-        """Do nothing, because this mode has no fencing."""
-
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `beat` every second until `stopping` is set."""
-        while not stopping.wait(1.0):
-            beat()
+    def possible_primaries(self) -> Sequence[Member]:
+        """Return the upstream of a replica. Nothing records the successor of a primary, so it may be any member."""
+        upstream = self._group.last_upstream
+        return self._group.desired.others if upstream is None else [upstream]

@@ -8,19 +8,18 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.env import Environment
 from valkeyctl.agent.events import PodEvents
-from valkeyctl.agent.log import Log
 from valkeyctl.agent.memory.container import ServerContainer, Usage
 from valkeyctl.agent.memory.fragmentation import FragmentationCap
 from valkeyctl.agent.memory.pause import WritePause
 from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, info_fields, string_reply
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget, buffer_limits
 from valkeyctl.kube.labels import CHILD_ENDED_REASON, FAILOVER, THROTTLED_REASON
@@ -75,13 +74,13 @@ def buffer_pressure(usage: Usage, info: Mapping[str, str], replica_limit: int) -
 class MemoryGuard:
     """The loop that keeps the local server below its container's memory limit."""
 
-    def __init__(self, environment: Environment, topology: AgentTopology, log: Log) -> None:
-        """Create the guard without starting it."""
+    def __init__(self, topology: AgentTopology) -> None:
+        environment, log = topology.local.environment, topology.local.log
         self._local, self._log = topology.local, log
         self._container = ServerContainer(environment.run)
         self._pause = WritePause(topology, has_sentinels=environment.architecture == FAILOVER)
         self._cap = FragmentationCap(AppliedConfig(environment.run, environment.spec_memory_limit), log)
-        self._events = PodEvents(environment, topology.local.api, log, SOURCE)
+        self._events = PodEvents(topology.local, SOURCE)
         self._link: ServerConnection | None = None
         self._throttled_since: float | None = None
         self._paused_at = self._backoff_until = 0.0
@@ -92,11 +91,10 @@ class MemoryGuard:
         self._gave_up = False
         """Whether writes have waited too long for the current pressure."""
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Check the container until `stopping` is set."""
+    def run(self, worker: Worker) -> None:
+        """Check the container until the agent stops."""
         interval_s = 0.0
-        while not stopping.wait(interval_s):
-            beat()
+        while worker.keep_running(interval_s):
             usage, interval_s = self._container.usage(), IDLE_INTERVAL_S
             if usage is None:
                 continue

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
-from valkeyctl.agent.env import Environment
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.metrics.counters import counters
+from valkeyctl.agent.metrics.endpoint import StatusWatch
 from valkeyctl.agent.server.state import ServerState, is_unattached_primary
+from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.dataplane.view import Phase, Role, Status
 
 if TYPE_CHECKING:
@@ -30,27 +32,20 @@ The status grows with the number of shards, so sending each change to every agen
 class AgentCollector(Collector):
     """The collector of all metrics. It sends no request to the server, so a hung server cannot delay a scrape."""
 
-    def __init__(
-        self,
-        environment: Environment,
-        *,
-        server: Callable[[], ServerState],
-        held_since: Callable[[], float | None],
-        status: Callable[[], InstanceStatus | None],
-    ) -> None:
-        """Store the sources: the latest poll, `StartupGate.held_since`, and the instance's status if it is known."""
-        self._environment, self._server, self._held_since, self._status = environment, server, held_since, status
+    def __init__(self, local: LocalMember, gate: StartupGate, status: StatusWatch) -> None:
+        self._environment, self._monitor = local.environment, local.monitor
+        self._gate, self._status = gate, status
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current values."""
         yield from _recorded_metrics()
         yield from self._member_gauges()
         yield from self._certificate_gauges()
-        if self._environment.member.shard < STATUS_SHARDS and (status := self._status()) is not None:
+        if self._environment.member.shard < STATUS_SHARDS and (status := self._status.current()) is not None:
             yield from _status_gauges(status)
 
     def _member_gauges(self) -> Iterator[GaugeMetricFamily]:
-        state, held_since = self._server(), self._held_since()
+        state, held_since = self._monitor.state, self._gate.held_since
         role = _role_of(state, self._environment.member_name)
         yield GaugeMetricFamily("valkey_agent_server_up", "Whether the local server answers commands.", state.serving)
         yield _gauge(

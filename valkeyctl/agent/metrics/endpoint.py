@@ -8,18 +8,14 @@ the server's start does not wait for it.
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.env import Environment
 from valkeyctl.agent.http import AgentHttpServer, Request, Response
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.kube.labels import status_name
 
 if TYPE_CHECKING:
-    from prometheus_client.registry import Collector
-
-    from valkeyctl.kube.api.client import Api
     from valkeyctl.kube.api.objects import Object
     from valkeyctl.kube.records.status import InstanceStatus
 
@@ -27,15 +23,18 @@ SOURCE = "metrics"
 PATH = "/metrics"
 
 
-def metrics_server(environment: Environment, gauges: Callable[[], Collector], log: Log) -> AgentHttpServer | None:
+def metrics_server(local: LocalMember, gate: StartupGate, status: StatusWatch) -> AgentHttpServer | None:
     """Return a server for the metrics, or None if the port is taken, which must not stop the agent."""
+    environment, log = local.environment, local.log
 
     def scrape(request: Request) -> Response:
         from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, REGISTRY, generate_latest  # noqa: PLC0415
 
+        from valkeyctl.agent.metrics.collector import AgentCollector  # noqa: PLC0415
+
         if request.method not in ("GET", "HEAD"):
             return Response(405, b"method not allowed: use GET\n", {"Allow": "GET"})
-        body = generate_latest(REGISTRY) + generate_latest(gauges())
+        body = generate_latest(REGISTRY) + generate_latest(AgentCollector(local, gate, status))
         return Response(200, body, {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4})
 
     try:
@@ -48,9 +47,8 @@ def metrics_server(environment: Environment, gauges: Callable[[], Collector], lo
 class StatusWatch:
     """The instance's status, from a watch that the first scrape starts. Unscraped agents send no request for it."""
 
-    def __init__(self, environment: Environment, api: Callable[[], Api], log: Log) -> None:
-        """Create the watch without starting it. `api` returns the API client, or raises KubeError."""
-        self._environment, self._api, self._log = environment, api, log
+    def __init__(self, local: LocalMember) -> None:
+        self._local = local
         self._running = threading.Lock()
         self._status: InstanceStatus | None = None
 
@@ -70,13 +68,13 @@ class StatusWatch:
             self._status = None if config_map is None else parse_status(config_map)
 
         def on_error(error: KubeError) -> None:
-            self._log.warning(SOURCE, f"cannot watch the instance's status: {error.problem}")
+            self._local.log.warning(SOURCE, f"cannot watch the instance's status: {error.problem}")
 
-        env = self._environment
+        env = self._local.environment
         try:
             collection = path_of("v1", "configmaps", env.namespace)
             ObjectWatch(
-                self._api(), collection, status_name(env.instance), on_change=on_change, on_error=on_error
+                self._local.api(), collection, status_name(env.instance), on_change=on_change, on_error=on_error
             ).run()
         except KubeError as error:
             on_error(error)

@@ -8,8 +8,6 @@ two containers mount.
 from __future__ import annotations
 
 import json
-import threading
-from collections.abc import Callable
 from http import HTTPStatus
 from pathlib import Path
 
@@ -17,6 +15,7 @@ from valkeyctl.agent.config.files import AppliedConfig, replace_file
 from valkeyctl.agent.env import EXPORTER_PORT, Environment
 from valkeyctl.agent.http import Request, send_all
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.acl import EXPORTER
 
 SOURCE = "exporter"
@@ -39,10 +38,9 @@ class ExporterPasswordSync:
         self._applied = AppliedConfig(environment.run)
         self._delivered = b""
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `sync` periodically until `stopping` is set."""
-        while not stopping.wait(INTERVAL_S):
-            beat()
+    def run(self, worker: Worker) -> None:
+        """Call `sync` periodically until the agent stops."""
+        while worker.keep_running(INTERVAL_S):
             self.sync()
 
     def sync(self) -> None:

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 
 from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerState, replication_state
+from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.labels import REPLICA
@@ -24,7 +26,7 @@ class ReplicationGroup:
     def __init__(self, local: LocalMember, peers: Peers) -> None:
         self._local = local
         self.peers = peers
-        self.desired = DesiredStateCache(local.environment, peers.addresses)
+        self.desired = DesiredStateCache(local.environment, peers)
         self.last_upstream: Member | None = None
 
     def on_poll(self, state: ServerState) -> None:
@@ -49,6 +51,10 @@ class ReplicationGroup:
         """Return whether the spec is known and has no Lease failover."""
         state = self.desired.current
         return state is not None and (state.automatic_failover_s is None or state.architecture != REPLICA)
+
+    def peer_statuses(self) -> Mapping[Member, MemberStatus]:
+        """Query the other members in the spec, and return the statuses of those that respond."""
+        return self.peers.query(self.desired.others, PEER_TIMEOUT_S)
 
     def endpoint_of(self, member: Member) -> Endpoint:
         """Return a member's endpoint: the host name for servers, and the IP address, if known, for agents."""

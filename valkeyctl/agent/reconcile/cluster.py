@@ -17,10 +17,7 @@ from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done
 from valkeyctl.dataplane.view import Phase, View
 from valkeyctl.kube.pods.state import mark_members_without_data
-from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.status import (
-    InstanceStatus,
-)
+from valkeyctl.kube.records.status import InstanceStatus
 
 CLUSTER_TIMEOUT_S = 90.0
 """Seconds after which a reconcile reports failure and is retried later. A `CLUSTER FORGET` ban lasts a minute."""
@@ -31,8 +28,9 @@ class ClusterHealer:
 
     _view: View
 
-    def __init__(self, state: DesiredState, reporter: ReconcileReporter, dialer: Dialer) -> None:
+    def __init__(self, reporter: ReconcileReporter, dialer: Dialer) -> None:
         self._reporter, self._dialer = reporter, dialer
+        state = reporter.state
         # No operator has previewed an agent's plan, so an agent only finishes slot migrations that have already begun.
         self._spec = replace(state.spec, formed=state.spec.formed or reporter.status.formed, allow_migration=False)
 

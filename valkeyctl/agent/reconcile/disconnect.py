@@ -6,10 +6,13 @@ is closed, but only after the Service has stopped selecting this Pod; otherwise 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Collection, Iterator
 
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.server.client import MalformedReplyError
+from valkeyctl.kube.endpointslices import pods_in, slice_path
+from valkeyctl.kube.labels import primary_service_name
 
 DISCONNECT_RETRY_S = 2.0
 """Seconds between rounds. Endpoint changes take about a second to propagate, so some clients reconnect here."""
@@ -22,21 +25,8 @@ CLIENT_TYPES = ("normal", "pubsub")
 class ClientDisconnector:
     """The part that closes client connections after the local server is demoted. Not thread-safe."""
 
-    def __init__(
-        self,
-        connect: Callable[[], ServerConnection],
-        selects_this_pod: Callable[[], bool],
-        members: Callable[[], Collection[str]],
-        log: Log,
-    ) -> None:
-        """Create the disconnector.
-
-        Args:
-            connect: Returns an authenticated connection, or raises OSError or MalformedReplyError.
-            selects_this_pod: Returns whether the primary Service selects this Pod. May raise KubeError.
-            members: Returns the IP addresses of the instance's Pods.
-        """
-        self._connect, self._selects_this_pod, self._members, self._log = connect, selects_this_pod, members, log
+    def __init__(self, local: LocalMember, peers: Peers) -> None:
+        self._local, self._peers = local, peers
         self._was_primary = False
         self._rounds = 0
         self._due_at = float("-inf")
@@ -50,7 +40,7 @@ class ClientDisconnector:
         if not self._rounds or now < self._due_at:
             return
         self._due_at = now + SELECTION_CHECK_S
-        if self._selects_this_pod():
+        if self._is_selected():
             return
         try:
             self._kill_clients()
@@ -58,15 +48,22 @@ class ClientDisconnector:
             return  # Either the server has exited and closed its connections, or a later call retries.
         self._rounds, self._due_at = self._rounds - 1, now + DISCONNECT_RETRY_S
 
+    def _is_selected(self) -> bool:
+        """Return whether the primary Service selects this Pod. Raises KubeError."""
+        env = self._local.environment
+        primary_slice = self._local.api().find(slice_path(env.namespace, primary_service_name(env.instance)))
+        return primary_slice is not None and pods_in(primary_slice) == (env.pod,)
+
     def _kill_clients(self) -> None:
-        with self._connect() as link:
+        members = (self._local.environment.address, *self._peers.addresses().values())
+        with self._local.connect() as link:
             replies = link.execute(*(("CLIENT", "LIST", "TYPE", kind) for kind in CLIENT_TYPES))
             lists = [entry.decode(errors="replace") for entry in replies if isinstance(entry, bytes)]
-            client_ids = [client for entry in lists for client in external_client_ids(entry, self._members())]
+            client_ids = [client for entry in lists for client in external_client_ids(entry, members)]
             if client_ids:
                 link.execute(*(("CLIENT", "KILL", "ID", entry) for entry in client_ids))
         if client_ids:
-            self._log.info(
+            self._local.log.info(
                 "routing", f"closed {len(client_ids)} client connections: this server is no longer the primary"
             )
 

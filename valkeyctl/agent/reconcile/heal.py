@@ -8,16 +8,16 @@ toward the state that `pulumi up` published. The flow is the same for all topolo
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Protocol
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.reconcile.lock import SOURCE, Outcome, ReconcileContext, ReconcileResult, skipped
+from valkeyctl.agent.reconcile.lock import SOURCE, Outcome, ReconcileContext, ReconcilePolicy, ReconcileResult, skipped
 from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.cluster.steps import TakeOver
-from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDialer
+from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pluralize
 from valkeyctl.dataplane.operation import Operation
@@ -60,9 +60,7 @@ class ReconcileReporter(Operation):
         be waiting for a peer whose address has just changed.
         """
         endpoints = self.discovery()
-        self.context.runtime.peers.update_addresses(
-            {member: endpoint.address for member, endpoint in endpoints.items()}
-        )
+        self.context.peers.update_addresses({member: endpoint.address for member, endpoint in endpoints.items()})
         return endpoints
 
     @property
@@ -73,12 +71,12 @@ class ReconcileReporter(Operation):
 
     def check_interrupted(self) -> None:
         """Raise if the reconcile must stop: on shutdown, a lost or requested Lease, or a changed desired state."""
-        self.context.runtime.beat(SOURCE)
-        if self.context.runtime.stopping.is_set():
+        self.context.worker.beat()
+        if self.context.worker.stopping.is_set():
             raise ReconcileInterruptedError("the agent is shutting down")
         self.context.lease.check()
         if time.monotonic() - self._checked_at >= DESIRED_STATE_CHECK_S:
-            current = self.context.read_desired_state()
+            current = self.context.lock.read_desired_state()
             self._checked_at = time.monotonic()
             if current != self.state:
                 raise ReconcileInterruptedError("the desired state has changed")
@@ -87,7 +85,7 @@ class ReconcileReporter(Operation):
     def report(self, progress: Progress) -> None:
         """Log the newly completed steps and record them as Events."""
         self.completed = progress.done
-        log = self.context.runtime.log
+        log = self.context.local.log
         for step in progress.new:
             (log.warning if step.discards_writes or step.step_type is TakeOver else log.info)(SOURCE, step.message)
             self._events().step(step.message, step.shards)
@@ -120,11 +118,11 @@ class ReconcileReporter(Operation):
             observer=self._observer,
         )
         changed = (status.phase, status.failure) != (self.status.phase, self.status.failure)
-        env = self.context.runtime.environment
+        env = self.context.local.environment
         try:
             write_observed_status(self.context.api, env.namespace, env.instance, status)
         except KubeError as error:
-            self.context.runtime.log.warning(SOURCE, f"cannot write the instance's status: {error.problem}")
+            self.context.local.log.warning(SOURCE, f"cannot write the instance's status: {error.problem}")
         if changed or self.completed:
             not_ready = status.phase != Phase.READY
             text = failure or (not_ready_reason if not_ready else self._summary())
@@ -133,11 +131,11 @@ class ReconcileReporter(Operation):
 
     def log(self, text: str) -> None:
         """Log an informational line."""
-        self.context.runtime.log.info(SOURCE, text)
+        self.context.local.log.info(SOURCE, text)
 
     @property
     def _observer(self) -> str:
-        return f"agent {self.context.runtime.environment.pod}"
+        return f"agent {self.context.local.environment.pod}"
 
     def _summary(self) -> str:
         steps = pluralize(len(self.completed), "step")
@@ -159,7 +157,7 @@ class ReconcileReporter(Operation):
                 workloads = self.discovery.workloads()
             except KubeError:
                 workloads = []
-            env = self.context.runtime.environment
+            env = self.context.local.environment
             self._recorder = EventRecorder(self.context.api, env.namespace, env.instance, workloads, create_only=True)
         return self._recorder
 
@@ -187,20 +185,16 @@ class Healer(Protocol):
         ...
 
 
-def heal(
-    context: ReconcileContext, create: Callable[[DesiredState, ReconcileReporter, Dialer], Healer]
-) -> ReconcileResult:
+def heal(context: ReconcileContext, policy: ReconcilePolicy) -> ReconcileResult:
     """Reconcile the instance and report the result, while the Lease is held.
-
-    `create` returns the topology's reconciler for the desired state.
 
     Raises:
         ReconcileInterruptedError: The reconcile was canceled.
         KubeError: The API server failed before the reconcile could begin.
     """
-    env = context.runtime.environment
+    env = context.local.environment
     # `pulumi up` may have changed the desired state before this agent acquired the Lease.
-    state = context.read_desired_state()
+    state = context.lock.read_desired_state()
     status = read_status(context.api, env.namespace, env.instance) or InstanceStatus("")
     if state is not None and status.destroying:
         return ReconcileResult(Outcome.DESTROYING)
@@ -210,8 +204,8 @@ def heal(
         return ReconcileResult(Outcome.OUTDATED)
     discovery = env.discovery(context.api, state.members, skip_forbidden=True)
     reporter = ReconcileReporter(context, discovery, state, status)
-    dialer = DirectDialer(Credentials(OPERATOR, context.runtime.password().decode(), mounted_certificates(env)))
-    return _run(create(state, reporter, dialer), reporter)
+    dialer = DirectDialer(Credentials(OPERATOR, context.local.password().decode(), mounted_certificates(env)))
+    return _run(policy.create_healer(reporter, dialer), reporter)
 
 
 def _has_desired_mode(environment: Environment, state: DesiredState) -> bool:

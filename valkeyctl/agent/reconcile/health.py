@@ -53,16 +53,8 @@ def check_cluster(environment: Environment, state: ServerState, desired: Collect
     """Check the latest poll of the local node. `desired` lists the members in the spec; empty if not known yet."""
     if not state.serving:
         return HealthResult()
-    endpoint = Endpoint(
-        environment.member,
-        environment.pod,
-        environment.host,
-        environment.address,
-        environment.client_port,
-        environment.bus_port,
-    )
     try:
-        node = parse.node_view(endpoint, (state.nodes, state.cluster_info, state.info))
+        node = parse.node_view(environment.endpoint, (state.nodes, state.cluster_info, state.info))
     except (parse.StillLoadingError, ValueError, LookupError):
         return HealthResult()
     alive = {environment.member}

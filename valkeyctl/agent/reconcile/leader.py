@@ -8,17 +8,23 @@ none gets the Lease. An API server outage prevents reconciles, but the servers k
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.metrics.counters import counters
+from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.reconcile.health import HealthDebouncer, HealthResult
-from valkeyctl.agent.reconcile.lock import SOURCE, Outcome, ReconcileHooks, ReconcileLock, ReconcileResult
+from valkeyctl.agent.reconcile.lock import (
+    SOURCE,
+    Outcome,
+    ReconcileLock,
+    ReconcilePolicy,
+    ReconcileResult,
+)
 from valkeyctl.agent.reconcile.role_labels import ClusterRoleLabel
-from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.server.state import ServerState
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.api.client import Api
 
 POLL_TIMEOUT_S = 0.5
 LEASE_RETRY_S = 2.0
@@ -39,39 +45,32 @@ def _count(outcome: Outcome) -> None:
 class Leader:
     """The reconcile loop. Every agent runs it; the one that acquires the Lease leads that reconcile."""
 
-    def __init__(self, runtime: Runtime, api: Callable[[], Api], hooks: ReconcileHooks) -> None:
-        """Create the loop. `api` returns the Kubernetes API client, the same one on every call."""
-        self._runtime = runtime
-        self._api = api
-        self._hooks = hooks
+    def __init__(self, local: LocalMember, peers: Peers, policy: ReconcilePolicy) -> None:
+        self._local, self._peers, self._policy = local, peers, policy
         self._cached_lock: ReconcileLock | None = None
         self._debouncer = HealthDebouncer()
-        self._label = ClusterRoleLabel(runtime.environment) if hooks.labels_own_pod else None
+        self._label = ClusterRoleLabel(local.environment) if policy.labels_own_pod else None
         self._missing_since: dict[Member, float] = {}
         self._looked_up_at, self._lookup_backoff_s = float("-inf"), LOOKUP_MIN_BACKOFF_S
         self._last_message = ""
 
-    def run(self) -> None:
+    def run(self, worker: Worker) -> None:
         """Process each poll of the local server until the agent stops."""
-        number = -1
-        while not self._runtime.stopping.is_set():
-            state = self._runtime.server.wait(after=number, timeout_s=POLL_TIMEOUT_S)
-            number = state.number
-            if self._runtime.stopping.is_set():
-                return
-            self._runtime.beat(SOURCE)
-            self._process(state)
+        state = self._local.monitor.state
+        while worker.keep_running():
+            self._process(state, worker)
+            state = self._local.monitor.wait(after=state.number, timeout_s=POLL_TIMEOUT_S)
 
-    def _process(self, state: ServerState) -> None:
+    def _process(self, state: ServerState, worker: Worker) -> None:
         """Check one poll of the local server, then update the label, reconcile and refresh addresses as due."""
-        health = self._hooks.check_health(state, self._desired_members())
+        health = self._policy.check_health(state, self._desired_members())
         self._track_missing(health, state)
         # Update the label first, because a reconcile may take long.
         if self._label is not None:
             self._update_label(self._label, health)
         now = time.monotonic()
-        if self._debouncer.is_due(health, self._runtime.environment.member, now):
-            self._reconcile(health)
+        if self._debouncer.is_due(health, self._local.environment.member, now):
+            self._reconcile(health, worker)
         self._refresh_addresses(health)
 
     def _desired_members(self) -> tuple[Member, ...]:
@@ -83,11 +82,11 @@ class Leader:
         if role is None:
             return
         try:
-            label.write(self._api(), role)
-            self._runtime.log.info(SOURCE, f"labeled this Pod as {role}")
+            label.write(self._local.api(), role)
+            self._local.log.info(SOURCE, f"labeled this Pod as {role}")
         except ValkeyctlError as error:
             label.back_off(time.monotonic())
-            self._runtime.log.warning(SOURCE, f"cannot write the role label: {error.problem}")
+            self._local.log.warning(SOURCE, f"cannot write the role label: {error.problem}")
 
     def _track_missing(self, health: HealthResult, state: ServerState) -> None:
         """Track since when each member has been unreachable. Reset while the local server is not serving."""
@@ -100,7 +99,7 @@ class Leader:
             if member not in health.alive
         }
 
-    def _reconcile(self, health: HealthResult) -> None:
+    def _reconcile(self, health: HealthResult, worker: Worker) -> None:
         if health.problems:
             self._log_once(f"health check failed: {'; '.join(health.problems[:5])}")
         try:
@@ -108,7 +107,7 @@ class Leader:
             # last attempt, because that process has reported the state.
             after_others = self._debouncer.first_attempt and bool(health.problems)
             result = self._reconcile_lock().try_reconcile(
-                after_others=after_others, missing_since=dict(self._missing_since)
+                worker, after_others=after_others, missing_since=dict(self._missing_since)
             )
         except ValkeyctlError as error:
             _count(Outcome.FAILED)
@@ -134,7 +133,7 @@ class Leader:
         A recreated Pod has a new address. A server that is held until such a peer responds cannot learn that address
         from its own node table.
         """
-        missing, now = self._runtime.peers.unresponsive, time.monotonic()
+        missing, now = self._peers.unresponsive, time.monotonic()
         if not missing or (health.role is not None and not health.problems):
             self._lookup_backoff_s = LOOKUP_MIN_BACKOFF_S
             return
@@ -143,19 +142,19 @@ class Leader:
         self._looked_up_at = now
         self._lookup_backoff_s = min(LOOKUP_MAX_BACKOFF_S, 1.5 * self._lookup_backoff_s)
         try:
-            endpoints = self._runtime.environment.discovery(self._api(), sorted(missing), skip_forbidden=True)()
+            endpoints = self._local.environment.discovery(self._local.api(), sorted(missing), skip_forbidden=True)()
         except ValkeyctlError as error:
             self._log_once(f"cannot look up the peers' addresses: {error.problem}")
             return
-        self._runtime.peers.update_addresses({member: endpoint.address for member, endpoint in endpoints.items()})
+        self._peers.update_addresses({member: endpoint.address for member, endpoint in endpoints.items()})
 
     def _log_once(self, text: str, *, warning: bool = True) -> None:
         """Log a message, unless it repeats the previous one."""
         if text != self._last_message:
             self._last_message = text
-            (self._runtime.log.warning if warning else self._runtime.log.info)(SOURCE, text)
+            (self._local.log.warning if warning else self._local.log.info)(SOURCE, text)
 
     def _reconcile_lock(self) -> ReconcileLock:
         if self._cached_lock is None:
-            self._cached_lock = ReconcileLock(self._runtime, self._api(), self._hooks)
+            self._cached_lock = ReconcileLock(self._local, self._peers, self._policy)
         return self._cached_lock

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
+from typing import TYPE_CHECKING, Protocol
 
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.reconcile.health import HealthResult
-from valkeyctl.agent.runtime import Runtime
 from valkeyctl.agent.server.state import ServerState
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError
 from valkeyctl.kube.leases.reconcile import AgentLock, Lease, ensure_lease
 from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.reconcile.heal import Healer, ReconcileReporter
+    from valkeyctl.dataplane.connection.client import Dialer
 
 SOURCE = "leader"
 
@@ -73,68 +80,74 @@ class ReconcileContext:
     """The context of a reconcile that holds the Lease.
 
     Attributes:
-        read_desired_state: Reads the current desired state from the API server.
         missing_since: The monotonic time since which each member has been unreachable.
     """
 
-    runtime: Runtime
+    local: LocalMember
+    peers: Peers
+    worker: Worker
     api: Api
+    lock: ReconcileLock
     lease: Lease
-    read_desired_state: Callable[[], DesiredState | None]
     missing_since: Mapping[Member, float]
 
 
-@dataclass(frozen=True)
-class ReconcileHooks:
-    """The topology-specific functions of the reconcile loop.
+class ReconcilePolicy(Protocol):
+    """The topology-specific part of the reconcile loop.
 
     Attributes:
-        check_health: Checks a poll of the local server, given the members in the spec (empty if not known yet).
-        heal: Reconciles. Raises ReconcileInterruptedError if canceled, and KubeError if the API server fails before it
-            begins.
         labels_own_pod: Whether the loop maintains the Pod's role label. In a replication group, `routing` does.
-        on_desired_state: Receives each desired state that is read from the API server. May raise KubeError.
     """
 
-    check_health: Callable[[ServerState, tuple[Member, ...]], HealthResult]
-    heal: Callable[[ReconcileContext], ReconcileResult]
     labels_own_pod: bool
-    on_desired_state: Callable[[Api, DesiredState | None], None] = lambda _api, _state: None
+
+    def check_health(self, state: ServerState, members: tuple[Member, ...]) -> HealthResult:
+        """Check a poll of the local server, given the members in the spec (empty if not known yet)."""
+        ...
+
+    def create_healer(self, reporter: ReconcileReporter, dialer: Dialer) -> Healer:
+        """Import and create the `Healer` of one reconcile. Raises KubeError."""
+        ...
+
+    def on_desired_state(self, api: Api, state: DesiredState | None) -> None:
+        """Handle a desired state that was read from the API server. May raise KubeError."""
 
 
 class ReconcileLock:
     """A runner of reconciles under the Lease. It remembers the Lease and the desired state between attempts."""
 
-    def __init__(self, runtime: Runtime, api: Api, hooks: ReconcileHooks) -> None:
-        """Create the lock without acquiring it."""
-        self._hooks = hooks
-        self._runtime = runtime
-        env = runtime.environment
+    def __init__(self, local: LocalMember, peers: Peers, policy: ReconcilePolicy) -> None:
+        """Create the lock without acquiring it. Raises KubeError."""
+        self._local, self._peers, self._policy = local, peers, policy
+        env, api = local.environment, local.api()
         self._api = api.with_retries(API_RETRY_TIMEOUT_S)
         self._lease = AgentLock(api, env.namespace, env.instance, pod=env.pod)
         self.desired_state: DesiredState | None = None
         """The desired state as it was last read."""
 
-    def try_reconcile(self, *, after_others: bool, missing_since: Mapping[Member, float]) -> ReconcileResult:
+    def try_reconcile(
+        self, worker: Worker, *, after_others: bool, missing_since: Mapping[Member, float]
+    ) -> ReconcileResult:
         """Acquire the Lease if it is free, reconcile, and release it. Never waits for another holder.
 
         `after_others` is as for `AgentLock.try_acquire`, and `missing_since` as for `ReconcileContext`. Raises
         KubeError if the API server fails before the reconcile begins.
         """
         # Check before acquiring the Lease, so that an instance without a desired state causes no write.
-        state = self._read_desired_state()
+        state = self.read_desired_state()
         if state is None or not state.may_heal:
             return skipped(state)
-        if self._runtime.environment.member not in state.members:
+        if self._local.environment.member not in state.members:
             # This member's shard is being added or removed. Leave it to `pulumi up` or the other agents.
             return ReconcileResult(Outcome.NOT_A_MEMBER)
         lease = self._acquire(state.owner, after_others=after_others)
         if lease is None:
             return ReconcileResult(Outcome.LEASE_HELD if self._lease.held_by_others else Outcome.ALREADY_HANDLED)
         try:
-            return self._hooks.heal(
-                ReconcileContext(self._runtime, self._api, lease, self._read_desired_state, missing_since)
-            )
+            from valkeyctl.agent.reconcile.heal import heal  # noqa: PLC0415 - slow import
+
+            context = ReconcileContext(self._local, self._peers, worker, self._api, self, lease, missing_since)
+            return heal(context, self._policy)
         except ReconcileInterruptedError as error:
             return ReconcileResult(Outcome.INTERRUPTED, error.problem)
         finally:
@@ -145,12 +158,13 @@ class ReconcileLock:
         try:
             return self._lease.try_acquire(after_others=after_others)
         except ApiNotFoundError:
-            env = self._runtime.environment
+            env = self._local.environment
             ensure_lease(self._api, env.namespace, env.instance, owner, architecture=env.architecture)
             return self._lease.try_acquire(after_others=after_others)
 
-    def _read_desired_state(self) -> DesiredState | None:
-        env = self._runtime.environment
+    def read_desired_state(self) -> DesiredState | None:
+        """Read the current desired state from the API server. Raises KubeError."""
+        env = self._local.environment
         self.desired_state = read_desired_state(self._api, env.namespace, env.instance)
-        self._hooks.on_desired_state(self._api, self.desired_state)
+        self._policy.on_desired_state(self._api, self.desired_state)
         return self.desired_state

@@ -7,17 +7,21 @@ is loaded on demand.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import replace
 
-from valkeyctl.agent.reconcile.heal import ReconcileReporter, heal
-from valkeyctl.agent.reconcile.lock import SOURCE, ReconcileContext, ReconcileResult
+from valkeyctl.agent.failover.base import FailoverMode
+from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.reconcile.heal import ReconcileReporter
+from valkeyctl.agent.reconcile.lock import SOURCE, ReconcileContext
 from valkeyctl.agent.reconcile.sentinels import SentinelReconciler
+from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import AOF_KINDS
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, Steps, merge_blocked
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.conditions import combine_reports as combined_report
@@ -32,6 +36,7 @@ from valkeyctl.dataplane.sentinel.conditions import SentinelReport
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints
+from valkeyctl.kube.labels import FAILOVER
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.kube.replication import EndpointUpdater, desired_endpoints_of, endpoints_condition
@@ -86,46 +91,14 @@ SHARD = "s0"
 """The key of the replication group in `InstanceStatus.primaries`."""
 
 
-@dataclass(frozen=True)
-class FailoverHooks:
-    """The behavior of a reconcile that depends on the failover mode.
-
-    Attributes:
-        primary: Returns the last known primary, or None if it is unknown or the mode does not track one.
-        refresh_primary: Like `primary`, but queries the Sentinels first. Returns None during their failover.
-        selects_primary: Returns whether a Lease or Sentinels select the primary, rather than the reconcile.
-        changes_roles: Whether only the failover mode may promote, demote or switch over a member.
-        unfenced: Whether nothing stops an unreachable primary from accepting writes.
-        required_offsets: Queries the agents for the offsets that replicas must have reached (see `ReplicationView`).
-        sentinels: The Sentinels, if there are any. They must match the spec for the replication group to be Ready.
-    """
-
-    primary: Callable[[], Member | None]
-    refresh_primary: Callable[[], Member | None]
-    selects_primary: Callable[[], bool]
-    changes_roles: bool
-    unfenced: bool
-    required_offsets: Callable[[], Mapping[str, int]]
-    sentinels: SentinelReconciler | None = None
-
-
-def heal_replication(context: ReconcileContext, failover: FailoverHooks) -> ReconcileResult:
-    """Reconcile the replication group and report the result. See `heal`."""
-    env = context.runtime.environment
-
-    def create(state: DesiredState, reporter: ReconcileReporter, dialer: Dialer) -> ReplicationHealer:
-        status = reporter.status
-        spec = state.replication_spec(state.instance, formed=state.formed or status.formed, empty=status.empty)
-        spec = replace(spec, last_primary=_last_primary(status, state), member_timeout_s=MEMBER_TIMEOUT_S)
-        family = "IPv6" if ":" in env.address else "IPv4"
-        for name in ensure_endpoints(
-            context.api, env.namespace, env.instance, state.owner, architecture=state.architecture, family=family
-        ):
-            context.runtime.log.warning(SOURCE, f"recreated EndpointSlice {name}: it was deleted")
-        endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter.log)
-        return ReplicationHealer(reporter, state, spec, dialer, failover, endpoint_updater)
-
-    return heal(context, create)
+def recreate_endpoints(context: ReconcileContext, state: DesiredState) -> None:
+    """Create the EndpointSlices if they were deleted. Raises KubeError."""
+    env = context.local.environment
+    family = "IPv6" if ":" in env.address else "IPv4"
+    for name in ensure_endpoints(
+        context.api, env.namespace, env.instance, state.owner, architecture=state.architecture, family=family
+    ):
+        context.local.log.warning(SOURCE, f"recreated EndpointSlice {name}: it was deleted")
 
 
 def _last_primary(status: InstanceStatus, state: DesiredState) -> int | None:
@@ -135,25 +108,35 @@ def _last_primary(status: InstanceStatus, state: DesiredState) -> int | None:
     return int(ordinal) if ordinal.isdigit() and int(ordinal) <= state.replicas else None
 
 
-@dataclass
 class ReplicationHealer:
     """The `Healer` of a replication group and its Sentinels."""
 
-    _reporter: ReconcileReporter
-    _state: DesiredState
-    _spec: ReplicationSpec
-    _dialer: Dialer
-    _failover: FailoverHooks
-    _endpoint_updater: EndpointUpdater
-    _view: ReplicationView = field(init=False)
-    _sentinel_report: SentinelReport | None = field(init=False, default=None)
+    _view: ReplicationView
+
+    def __init__(
+        self,
+        reporter: ReconcileReporter,
+        dialer: Dialer,
+        local_status: StatusReporter,
+        group: ReplicationGroup,
+        mode: FailoverMode,
+    ) -> None:
+        self._reporter, self._dialer = reporter, dialer
+        self._local_status, self._group, self._mode = local_status, group, mode
+        state, status, context = reporter.state, reporter.status, reporter.context
+        spec = state.replication_spec(state.instance, formed=state.formed or status.formed, empty=status.empty)
+        self._spec = replace(spec, last_primary=_last_primary(status, state), member_timeout_s=MEMBER_TIMEOUT_S)
+        env = context.local.environment
+        self._endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter.log)
+        self._sentinels = SentinelReconciler(context.local, mode) if env.architecture == FAILOVER else None
+        self._sentinel_report: SentinelReport | None = None
 
     def find_problems(self) -> Sequence[str] | None:
         """Observe the servers and the Sentinels, and describe the next pass. See `Healer`."""
         self._view = observe(self._spec, self._reporter.endpoints(), self._dialer)
         next_plan = self._plan(self._spec, self._view)
-        if self._failover.sentinels is not None:
-            self._sentinel_report = self._failover.sentinels.observe(self._state, self._reporter.endpoints())
+        if self._sentinels is not None:
+            self._sentinel_report = self._sentinels.observe(self._reporter.state, self._reporter.endpoints())
         sentinels = self._sentinel_report
         problems = [condition.message for condition in sentinels.conditions if condition.message] if sentinels else []
         if isinstance(next_plan, Done):
@@ -200,11 +183,11 @@ class ReplicationHealer:
         return status, observed.conditions[0].message
 
     def _reconcile_sentinels(self, timeout_s: float) -> None:
-        if self._failover.sentinels is None:
+        if self._sentinels is None:
             return
         elected = decide_primary(ReplicationState(self._with_current_primary(self._spec), self._view)).primary
-        self._sentinel_report = self._failover.sentinels.reconcile(
-            self._state,
+        self._sentinel_report = self._sentinels.reconcile(
+            self._reporter.state,
             self._reporter.endpoints,
             primary=None if elected is None else elected.member,
             deadline_s=timeout_s,
@@ -216,9 +199,9 @@ class ReplicationHealer:
         spec = self._with_current_primary(replace(spec, last_primary=self._spec.last_primary))
         if spec.external_election and len(ReplicationState(spec, view).primaries) > 1:
             # The cached primary may predate a failover. Refresh it, or the plan would demote the new primary.
-            spec = self._with_primary(spec, self._failover.refresh_primary())
-        if self._failover.unfenced and not ReplicationState(spec, view).primaries:
-            view = replace(view, baseline_offsets=self._failover.required_offsets())
+            spec = self._with_primary(spec, self._mode.refresh_primary())
+        if not self._mode.is_automatic and not ReplicationState(spec, view).primaries:
+            view = replace(view, baseline_offsets=self._required_offsets())
         primary = settled_primary(ReplicationState(spec, view))
         if primary is not None:
             # Adopt a manual promotion, so that the former primary returns as a replica.
@@ -228,25 +211,32 @@ class ReplicationHealer:
         forbidden = set(discovery.forbidden_members)
         # A Pod that this agent may not read may still exist and hold data, even without a PVC.
         next_plan = plan(replace(spec, persistent=spec.persistent or bool(forbidden)), view)
-        if self._failover.unfenced:
+        if not self._mode.is_automatic:
             return block_unfenced_promotion(next_plan, spec, view, discovery.terminating_members() | forbidden)
-        if not self._failover.changes_roles or not isinstance(next_plan, Steps):
+        if not self._mode.changes_roles or not isinstance(next_plan, Steps):
             return next_plan
         kept = tuple(step for step in next_plan.actions if not isinstance(step, Promote | Demote | Switchover))
         return replace(next_plan, actions=kept)
 
+    def _required_offsets(self) -> Mapping[str, int]:
+        """Query the agents for the offsets that replicas must have reached (see `ReplicationView`)."""
+        statuses = (self._local_status.current_or_placeholder(), *self._group.peer_statuses().values())
+        return {
+            status.data.replication_id: status.data.offset or 0 for status in statuses if status.data.kind in AOF_KINDS
+        }
+
     def _with_current_primary(self, spec: ReplicationSpec) -> ReplicationSpec:
         """Return the spec with the current primary, if a Lease or Sentinels select it."""
-        if not self._failover.selects_primary():
+        if not self._mode.is_authoritative:
             return spec
-        return self._with_primary(spec, self._failover.primary())
+        return self._with_primary(spec, self._mode.primary)
 
     def _with_primary(self, spec: ReplicationSpec, primary: Member | None) -> ReplicationSpec:
         ordinal = None if primary not in spec.members else primary.ordinal
         return replace(spec, external_election=True, last_primary=ordinal)
 
     def _endpoints_condition(self, spec: ReplicationSpec, view: ReplicationView) -> Condition | None:
-        env = self._reporter.context.runtime.environment
+        env = self._reporter.context.local.environment
         desired = desired_endpoints_of(spec, view, {member: node.endpoint for member, node in view.nodes.items()})
         try:
             return endpoints_condition(self._reporter.context.api, env.namespace, env.instance, desired)

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from contextlib import suppress
 
 from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.reconcile.health import HealthResult
 from valkeyctl.dataplane.model import pod_name
 from valkeyctl.dataplane.view import Role
@@ -76,13 +75,9 @@ class RoleLabels:
     labels the others first, so that two Pods never have the primary label. Each agent also repairs its own Pod's label.
     """
 
-    def __init__(
-        self, environment: Environment, desired_state: DesiredStateCache, api: Callable[[], Api], log: Log
-    ) -> None:
-        self._environment = environment
+    def __init__(self, local: LocalMember, desired_state: DesiredStateCache) -> None:
+        self._local, self._environment = local, local.environment
         self._desired_state = desired_state
-        self._api = api
-        self._log = log
         self._role: Role | None = None
         self._due_at = float("-inf")
 
@@ -106,8 +101,8 @@ class RoleLabels:
     def _label(self, pod: str, role: Role) -> None:
         """Set a Pod's role label, unless it is already correct or the Pod does not exist."""
         path = path_of("v1", "pods", self._environment.namespace, pod)
-        current = self._api().find(path)
+        current = self._local.api().find(path)
         if current is None or (current["metadata"].get("labels") or {}).get(ROLE_LABEL) == role:
             return
-        self._api().merge(path, {"metadata": {"labels": {ROLE_LABEL: str(role)}}})
-        self._log.info("routing", f"labeled Pod {pod} as {role}")
+        self._local.api().merge(path, {"metadata": {"labels": {ROLE_LABEL: str(role)}}})
+        self._local.log.info("routing", f"labeled Pod {pod} as {role}")

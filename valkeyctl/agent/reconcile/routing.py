@@ -9,33 +9,27 @@ demotion. An API server outage blocks these tasks but does not affect the server
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from valkeyctl.agent.desired_state import DesiredStateCache
-from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import FailoverMode
-from valkeyctl.agent.failover.manual import ManualMode
-from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.disconnect import ClientDisconnector
 from valkeyctl.agent.reconcile.role_labels import RoleLabels
-from valkeyctl.agent.runtime import Runtime
-from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replicas, replication_state
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.view import Role
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.endpointslices import (
     EndpointSlices,
     desired_endpoints,
-    pods_in,
     read_endpoints,
-    slice_path,
     update_slices,
 )
-from valkeyctl.kube.labels import primary_service_name
 from valkeyctl.kube.pods.discovery import endpoint_of
 from valkeyctl.kube.records.status import write_empty
 
@@ -53,10 +47,8 @@ class KeyPresenceReporter:
     writes it, because a server that starts empty may have lost its data.
     """
 
-    def __init__(self, environment: Environment, desired_state: DesiredStateCache, api: Callable[[], Api]) -> None:
-        self._environment = environment
-        self._desired_state = desired_state
-        self._api = api
+    def __init__(self, local: LocalMember, desired_state: DesiredStateCache) -> None:
+        self._local, self._desired_state = local, desired_state
         self._last_observed: tuple[str, bool] | None = None
         """The server's run ID, and whether it had keys, at the last poll."""
         self._changed = False
@@ -77,8 +69,8 @@ class KeyPresenceReporter:
         desired = self._desired_state.current
         if desired is None or not desired.persistent:
             return
-        env = self._environment
-        write_empty(self._api(), env.namespace, env.instance, empty=not has_keys)
+        env = self._local.environment
+        write_empty(self._local.api(), env.namespace, env.instance, empty=not has_keys)
         self._changed = False
 
 
@@ -87,7 +79,6 @@ ENDPOINTS_CHECK_S = 15.0
 RETRY_S = 1.0
 """Seconds before the next attempt after an error, or while the primary role is unconfirmed."""
 POLL_TIMEOUT_S = 0.5
-PEER_TIMEOUT_S = 0.5
 MAX_REPLICA_LAG_S = 10.0
 """Seconds without an acknowledgment after which a replica gets no more read traffic.
 
@@ -98,23 +89,9 @@ Replicas acknowledge once a second, but a primary keeps listing a replica on a l
 class ClientRouter:
     """The loop that routes clients to the primary and to the in-sync replicas."""
 
-    def __init__(
-        self,
-        runtime: Runtime,
-        desired_state: DesiredStateCache,
-        peers: Peers,
-        api: Callable[[], Api],
-        mode: FailoverMode,
-        *,
-        connect: Callable[[], ServerConnection],
-    ) -> None:
-        """Create the loop. `connect` returns an authenticated connection, or raises OSError or MalformedReplyError."""
-        self._runtime = runtime
-        self._desired_state = desired_state
-        self._peers = peers
-        self._api = api
-        self._mode = mode
-        self._manual = isinstance(mode, ManualMode)
+    def __init__(self, local: LocalMember, group: ReplicationGroup, mode: FailoverMode) -> None:
+        self._local, self._group, self._mode = local, group, mode
+        self._manual = not mode.is_automatic
         """In manual mode, a primary counts as confirmed only if the EndpointSlices already select it."""
         self._routed_replicas: tuple[Member, ...] | None = None
         """The in-sync replicas at the last write, or None unless this Pod is the confirmed, selected primary."""
@@ -122,22 +99,18 @@ class ClientRouter:
         """The version of the EndpointSlices, and the monotonic time at which it was first read."""
         self._due_at = float("-inf")
         self._last_warning = ""
-        self._key_presence = KeyPresenceReporter(runtime.environment, desired_state, api)
-        self._labels = RoleLabels(runtime.environment, desired_state, api, runtime.log)
-        env = runtime.environment
-        self._disconnector = ClientDisconnector(
-            connect, self._is_selected, lambda: (env.address, *peers.addresses().values()), runtime.log
-        )
+        self._key_presence = KeyPresenceReporter(local, group.desired)
+        self._labels = RoleLabels(local, group.desired)
+        self._disconnector = ClientDisconnector(local, group.peers)
         self.problems: tuple[str, ...] = ()
         """The problems that need a reconcile: an unconfirmed primary, or deleted EndpointSlices."""
 
-    def run(self) -> None:
+    def run(self, worker: Worker) -> None:
         """Process each poll of the local server until the agent stops."""
         number = -1
-        while not self._runtime.stopping.is_set():
-            state = self._runtime.server.wait(after=number, timeout_s=POLL_TIMEOUT_S)
+        while worker.keep_running():
+            state = self._local.monitor.wait(after=number, timeout_s=POLL_TIMEOUT_S)
             number = state.number
-            self._runtime.beat(SOURCE)
             live = replication_state(state)
             if live is None:
                 continue
@@ -158,13 +131,13 @@ class ClientRouter:
             self._routed_replicas, self._last_observed, self._due_at, self.problems = None, None, float("-inf"), ()
             self._labels.update(Role.REPLICA, now)
             return
-        if not self._manual and self._mode.primary != self._runtime.environment.member:
+        if not self._manual and self._mode.primary != self._local.environment.member:
             if self._routed_replicas is not None:
                 self._routed_replicas, self._due_at = None, float("-inf")
             if self._last_observed is None and now >= self._due_at:
                 self._read_slices()  # Read first, so that a later decision needs no second query.
             return
-        replicas = tuple(sorted(in_sync_replicas(live, self._desired_state.member_at, max_lag_s=MAX_REPLICA_LAG_S)))
+        replicas = tuple(sorted(in_sync_replicas(live, self._group.desired.member_at, max_lag_s=MAX_REPLICA_LAG_S)))
         if now >= self._due_at or (self._routed_replicas not in (None, replicas) and not self._last_warning):
             self._route_here(replicas, now)
         if self._routed_replicas is not None:
@@ -172,15 +145,14 @@ class ClientRouter:
 
     def _route_here(self, replicas: tuple[Member, ...], now: float) -> None:
         """Update the EndpointSlices and the labels, provided that the local server is still the primary."""
-        env = self._runtime.environment
-        me = Endpoint(env.member, env.pod, env.host, env.address, env.client_port)
-        desired = desired_endpoints(me, self._endpoints_of(replicas))
+        env = self._local.environment
+        desired = desired_endpoints(env.endpoint, self._endpoints_of(replicas))
         slices, since = self._read_slices()
         if not slices.points_to(env.pod) and (self._manual or not self._is_confirmed(since)):
             self._routed_replicas, self._due_at = None, now + (RETRY_S if self._manual else 0.0)
             return
-        for line in update_slices(self._api(), slices, desired):
-            self._runtime.log.info(SOURCE, f"updated EndpointSlice {line}")
+        for line in update_slices(self._local.api(), slices, desired):
+            self._local.log.info(SOURCE, f"updated EndpointSlice {line}")
         if replicas != self._routed_replicas:
             self._labels.label_all()
         self._labels.update(Role.PRIMARY, now)
@@ -189,14 +161,14 @@ class ClientRouter:
     def _is_confirmed(self, since: float) -> bool:
         """Return whether the local server is the primary by a decision made after the monotonic time `since`."""
         # The local server may have been demoted since the last poll.
-        live = replication_state(self._runtime.server.refresh(POLL_TIMEOUT_S))
+        live = replication_state(self._local.monitor.refresh(POLL_TIMEOUT_S))
         return live is not None and live.is_primary and live.at >= since and self._mode.confirm_primary(since)
 
     def _read_slices(self) -> tuple[EndpointSlices, float]:
         """Return the EndpointSlices, and the monotonic time at which their version was first read. Raises KubeError."""
-        env = self._runtime.environment
+        env = self._local.environment
         try:
-            slices = read_endpoints(self._api(), env.namespace, env.instance)
+            slices = read_endpoints(self._local.api(), env.namespace, env.instance)
         except ApiNotFoundError:
             self.problems = ("the EndpointSlices of the Services are missing",)
             raise
@@ -210,45 +182,39 @@ class ClientRouter:
 
     def route_to_new_primary(self) -> None:
         """Route clients to the new primary after a preStop switchover. Only the manual failover mode needs this."""
-        live = replication_state(self._runtime.server.state)
+        live = replication_state(self._local.monitor.state)
         if not self._manual or live is None or live.upstream is None:
             return
-        successor, env = self._desired_state.member_at(live.upstream.host), self._runtime.environment
+        successor, env = self._group.desired.member_at(live.upstream.host), self._local.environment
         try:
-            slices = read_endpoints(self._api(), env.namespace, env.instance)
-            statuses = self._peers.query(self._desired_state.others, PEER_TIMEOUT_S)
+            slices = read_endpoints(self._local.api(), env.namespace, env.instance)
+            statuses = self._group.peer_statuses()
             if successor is None or successor not in statuses or not statuses[successor].is_primary:
                 return
             others = [m for m, status in statuses.items() if status.linked and status.upstream == successor]
             update_slices(
-                self._api(),
+                self._local.api(),
                 slices,
                 desired_endpoints(next(iter(self._endpoints_of([successor])), None), self._endpoints_of(others)),
             )
         except ValkeyctlError as error:
             self._warn_once(f"cannot route clients to {successor}: {error.problem}")
 
-    def _is_selected(self) -> bool:
-        """Return whether the primary Service selects this Pod. Raises KubeError."""
-        env = self._runtime.environment
-        primary_slice = self._api().find(slice_path(env.namespace, primary_service_name(env.instance)))
-        return primary_slice is not None and pods_in(primary_slice) == (env.pod,)
-
     def _endpoints_of(self, members: Sequence[Member]) -> list[Endpoint]:
         """Look up the members' endpoints in the API server. Skips Pods to which a scale-in has revoked access."""
-        env, endpoints = self._runtime.environment, list[Endpoint]()
+        env, endpoints = self._local.environment, list[Endpoint]()
         for member in members:
             try:
-                pod = self._api().find(path_of("v1", "pods", env.namespace, pod_name(env.instance, member)))
+                pod = self._local.api().find(path_of("v1", "pods", env.namespace, pod_name(env.instance, member)))
             except ApiForbiddenError:
                 continue
             endpoint = None if pod is None else endpoint_of(pod, env.namespace, env.instance, env.client_port)
             if endpoint is not None:
                 endpoints.append(endpoint)
-        self._runtime.peers.update_addresses({endpoint.member: endpoint.address for endpoint in endpoints})
+        self._group.peers.update_addresses({endpoint.member: endpoint.address for endpoint in endpoints})
         return endpoints
 
     def _warn_once(self, text: str) -> None:
         if text != self._last_warning:
             self._last_warning = text
-            self._runtime.log.warning(SOURCE, text)
+            self._local.log.warning(SOURCE, text)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
 
 from valkeyctl.agent.dns import resolve
-from valkeyctl.agent.env import Environment
+from valkeyctl.agent.failover.base import FailoverMode
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
@@ -20,18 +20,11 @@ from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig
 
 
-@dataclass(frozen=True)
 class SentinelReconciler:
-    """An agent's client for the Sentinels of its replication group.
+    """An agent's client for the Sentinels of its replication group."""
 
-    Attributes:
-        password: Returns the `_operator` password of the servers.
-        primary: Returns the last known primary, or None.
-    """
-
-    environment: Environment
-    password: Callable[[], bytes]
-    primary: Callable[[], Member | None]
+    def __init__(self, local: LocalMember, mode: FailoverMode) -> None:
+        self._local, self._env, self._mode = local, local.environment, mode
 
     def observe(self, state: DesiredState, servers: Mapping[Member, Endpoint]) -> SentinelReport:
         """Observe the Sentinels without changing anything."""
@@ -82,8 +75,8 @@ class SentinelReconciler:
         primary: Member | None = None,
         wanted: Member | None = None,
     ) -> SentinelSpec:
-        primary = self.primary() or primary
-        by_name = {member: Address(self.environment.host_of(member), state.port) for member in state.members}
+        primary = self._mode.primary or primary
+        by_name = {member: Address(self._env.host_of(member), state.port) for member in state.members}
         return SentinelSpec(
             sentinels.name,
             {**by_name, **state.announced},
@@ -99,14 +92,14 @@ class SentinelReconciler:
         )
 
     def _sentinel_password(self, user: str) -> str:
-        return (self.environment.sentinel_secret / user).read_bytes().decode()
+        return (self._env.sentinel_secret / user).read_bytes().decode()
 
     def _sentinel_dialer(self) -> DirectDialer:
         password = self._sentinel_password(OPERATOR)
-        return DirectDialer(Credentials(OPERATOR, password, mounted_certificates(self.environment)))
+        return DirectDialer(Credentials(OPERATOR, password, mounted_certificates(self._env)))
 
     def _server_dialer(self) -> DirectDialer:
-        return DirectDialer(Credentials(OPERATOR, self.password().decode(), mounted_certificates(self.environment)))
+        return DirectDialer(Credentials(OPERATOR, self._local.password().decode(), mounted_certificates(self._env)))
 
 
 def _desired_sentinels(state: DesiredState) -> SentinelConfig:

@@ -12,19 +12,26 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Mapping
+from abc import ABC, abstractmethod
+from collections.abc import Mapping
 from contextlib import suppress
-from pathlib import Path
+from typing import TYPE_CHECKING
 
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.failover.cluster.startup_rules import is_replica_of
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
-from valkeyctl.agent.server.monitor import ServerPoller
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
+from valkeyctl.agent.status.reporter import StatusReporter
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.failover.base import FailoverMode
+    from valkeyctl.agent.peers.group import ReplicationGroup
 
 BUSY_LIMIT_S = 20.0
 """Seconds for which a script may block the server. It is shorter than `repl-timeout`, so replicas are still in sync."""
@@ -62,27 +69,14 @@ def has_group_copy(me: MemberStatus, primary: MemberStatus, *, was_replica: bool
     return primary.is_primary and (was_replica or continues)
 
 
-class BusyServerGuard:
+class BusyServerGuard(ABC):
     """The loop that ends a script after `BUSY_LIMIT_S`, and keeps an unresponsive only copy from being restarted."""
 
-    def __init__(
-        self,
-        monitor: ServerPoller,
-        connect: Callable[[], ServerConnection],
-        other_copy: Callable[[], Member | None],
-        run: Path,
-        log: Log,
-    ) -> None:
-        """Store the dependencies.
-
-        Args:
-            connect: Returns an authenticated connection to the local server, or raises OSError or MalformedReplyError.
-            other_copy: Queries the peers, and returns a member that can serve the data instead, or None.
-            run: The directory that the agent shares with the server's container.
-        """
-        self._monitor, self._connect, self._other_copy, self._log = monitor, connect, other_copy, log
+    def __init__(self, local: LocalMember, status: StatusReporter, peers: Peers) -> None:
+        self._local, self._log = local, local.log
+        self._status, self._peers = status, peers
         self._unresponsive = threading.Event()
-        self._only_copy_file = run / ONLY_COPY_FILE
+        self._only_copy_file = local.environment.run / ONLY_COPY_FILE
         self._restart_loses_data = False
 
     def on_poll(self, state: ServerState) -> None:
@@ -93,18 +87,17 @@ class BusyServerGuard:
             self._unresponsive.clear()
             self._restart_loses_data = state.serving and state.fields.get("aof_enabled") != "1"
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `check` periodically while the server is unresponsive, until `stopping` is set."""
-        while not stopping.is_set():
-            beat()
+    def run(self, worker: Worker) -> None:
+        """Call `check` periodically while the server is unresponsive, until the agent stops."""
+        while worker.keep_running():
             if not self._unresponsive.wait(HEARTBEAT_INTERVAL_S):
                 self._set_probe_exemption(exempt=False)
-            elif not stopping.wait(CHECK_INTERVAL_S):
+            elif not worker.stopping.wait(CHECK_INTERVAL_S):
                 self.check()
 
     def check(self) -> None:
         """Exempt an only copy from the liveness probe, and end a script that has exceeded the limit. Idempotent."""
-        state = self._monitor.state
+        state = self._local.monitor.state
         if state.phase is not ServerPhase.UNRESPONSIVE:
             self._set_probe_exemption(exempt=False)
             return
@@ -115,6 +108,10 @@ class BusyServerGuard:
         self._set_probe_exemption(exempt=copy is None and self._restart_loses_data)
         if is_overdue:
             self._end_script(copy)
+
+    @abstractmethod
+    def _other_copy(self) -> Member | None:
+        """Query the peers, and return a member that can serve the data instead, or None."""
 
     def _set_probe_exemption(self, *, exempt: bool) -> None:
         try:
@@ -129,7 +126,7 @@ class BusyServerGuard:
     def _end_script(self, copy: Member | None) -> None:
         """Kill the running script, or shut the server down if the script has written. `copy` has the data too."""
         # A server that shuts down closes the connection, and one in a slow command does not reply at all.
-        with suppress(OSError, MalformedReplyError), self._connect() as link:
+        with suppress(OSError, MalformedReplyError), self._local.connect() as link:
             if not _is_busy(link):
                 return
             if copy is None:
@@ -139,6 +136,30 @@ class BusyServerGuard:
             elif _is_busy(link):
                 self._log.warning(SOURCE, f"restarting the busy server (SHUTDOWN NOSAVE): {copy} has its data")
                 link.execute(("SHUTDOWN", "NOSAVE", "NOW", "FORCE"))
+
+
+class ClusterBusyGuard(BusyServerGuard):
+    """The `BusyServerGuard` of a cluster member, which relies on the other members of its shard."""
+
+    def _other_copy(self) -> Member | None:
+        me = self._status.current_or_placeholder()
+        members = (node.member for node in (*me.owners, *me.shard_replicas) if node.member is not None)
+        in_shard = [member for member in members if member.shard == me.member.shard]
+        return cluster_copy(me, self._peers.query(in_shard, PEER_TIMEOUT_S))
+
+
+class ReplicationBusyGuard(BusyServerGuard):
+    """The `BusyServerGuard` of a replication group's member, which relies on the failover mode's primary."""
+
+    def __init__(self, local: LocalMember, status: StatusReporter, group: ReplicationGroup, mode: FailoverMode) -> None:
+        super().__init__(local, status, group.peers)
+        self._group, self._mode = group, mode
+
+    def _other_copy(self) -> Member | None:
+        was_replica = self._group.last_upstream is not None
+        statuses = self._peers.query(self._mode.possible_primaries(), PEER_TIMEOUT_S)
+        me = self._status.current_or_placeholder()
+        return next((m for m, peer in statuses.items() if has_group_copy(me, peer, was_replica=was_replica)), None)
 
 
 def _is_busy(link: ServerConnection) -> bool:

@@ -12,6 +12,7 @@ from contextlib import suppress
 
 from valkeyctl.agent.server.client import BorrowedConnection, MalformedReplyError, ServerConnection
 from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.threads import Worker
 
 BORROW_TIMEOUT_S = 0.5
 """Seconds to wait while another thread uses the reserved connection."""
@@ -44,11 +45,10 @@ class ReservedConnection:
                 raise
             return BorrowedConnection(self._link, self._lock.release)
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `refresh` after each poll of a serving server, until `stopping` is set."""
+    def run(self, worker: Worker) -> None:
+        """Call `refresh` after each poll of a serving server, until the agent stops."""
         state = self._monitor.state
-        while not stopping.is_set():
-            beat()
+        while worker.keep_running():
             state = self._monitor.wait(after=state.number, timeout_s=POLL_WAIT_S)
             if state.serving:
                 self.refresh()

@@ -21,6 +21,7 @@ from valkeyctl.agent.server.client import (
     string_reply,
 )
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.replication.model import GET_MIN_REPLICAS, OBSERVATION
 
@@ -137,25 +138,23 @@ class ServerPoller:
             self._changed.wait_for(lambda: self._state.at >= called_at, timeout_s)
             return self._state
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Poll until `stopping` is set. Call `request_poll` after setting it to stop without delay."""
+    def run(self, worker: Worker) -> None:
+        """Poll until the agent stops. Call `request_poll` after the request to stop, to return without delay."""
         try:
-            self._run(stopping, beat)
+            self._run(worker)
         finally:
             with self._changed:
                 self._stopped = True
                 self._changed.notify_all()
 
-    def _run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        while not stopping.is_set():
-            beat()
+    def _run(self, worker: Worker) -> None:
+        while worker.keep_running():
             link = self._connect()
             if link is None:
                 self._wait_for_next_poll(None)
                 continue
             try:
-                while not stopping.is_set():
-                    beat()
+                while worker.keep_running():
                     self._poll(link)
                     if self._wait_for_next_poll(link):
                         break

@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
 from contextlib import suppress
 
-from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
-from valkeyctl.agent.server.monitor import ServerPoller
-from valkeyctl.agent.shutdown.switchover import POLL_TIMEOUT_S, ShutdownSwitchover
-from valkeyctl.agent.shutdown.teardown import SOURCE
+from valkeyctl.agent.shutdown.switchover import POLL_TIMEOUT_S, SOURCE, ShutdownSwitchover
 from valkeyctl.dataplane.cluster.election import retry_election
 from valkeyctl.dataplane.info import ListedReplica, redirect_count
+from valkeyctl.dataplane.wait import Poll
 
 
 def failover_disabled(link: ServerConnection) -> bool:
@@ -25,16 +22,6 @@ def failover_disabled(link: ServerConnection) -> bool:
     return isinstance(reply, list) and reply[1:] == [b"yes"]
 
 
-def disable_failover_on_sigterm(connect_local: Callable[[], ServerConnection]) -> None:
-    """Reset `shutdown-on-sigterm failover`. If the server keeps running, `ConfigSync` reverts that as drift.
-
-    Raises OSError or MalformedReplyError.
-    """
-    with connect_local() as link:
-        if link.execute(("CONFIG", "GET", "shutdown-on-sigterm"))[0] == [b"shutdown-on-sigterm", b"failover"]:
-            link.execute(("CONFIG", "SET", "shutdown-on-sigterm", "default"))
-
-
 class ClusterShutdown(ShutdownSwitchover):
     """A switchover by `CLUSTER FAILOVER`, after which the server redirects its clients to the new primary.
 
@@ -42,7 +29,6 @@ class ClusterShutdown(ShutdownSwitchover):
     acknowledgment, which takes up to a second, and then closes the connections without a redirection.
     """
 
-    _MEMBERS_ONLY = False  # A foreign replica rejects `CLUSTER FAILOVER`.
     _ATTEMPT_S = 5.5
     """Seconds allowed per replica. The server abandons a manual failover after five seconds."""
     _POLL_S = 0.05
@@ -51,23 +37,17 @@ class ClusterShutdown(ShutdownSwitchover):
     _REDIRECT_S = 3.0
     """The time limit, in seconds, of the wait for clients."""
 
-    def __init__(
-        self,
-        monitor: ServerPoller,
-        connect_local: Callable[[], ServerConnection],
-        connect: Callable[[str, int], ServerConnection],
-        log: Log,
-    ) -> None:
-        """Create the switchover. `connect_local` and `connect` return authenticated connections, or raise OSError."""
-        super().__init__(monitor, log)
-        self._connect_local = connect_local
-        self._connect = connect
+    def prepare_teardown(self) -> None:
+        """Reset `shutdown-on-sigterm failover`. If the server keeps running, `ConfigSync` reverts that as drift."""
+        with self._local.connect() as link:
+            if link.execute(("CONFIG", "GET", "shutdown-on-sigterm"))[0] == [b"shutdown-on-sigterm", b"failover"]:
+                link.execute(("CONFIG", "SET", "shutdown-on-sigterm", "default"))
 
     def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
         host, command = replica.at.host, ("CLUSTER", "FAILOVER")
         attempt_deadline = min(deadline, time.monotonic() + self._ATTEMPT_S)
         try:
-            with self._connect(host, replica.at.port) as link:
+            with self._local.connect_to(host, replica.at.port) as link:
                 if failover_disabled(link):
                     self._log.info(
                         SOURCE, f"skipping replica {host}: cluster-replica-no-failover is set, as for a pause"
@@ -81,21 +61,19 @@ class ClusterShutdown(ShutdownSwitchover):
         except (OSError, MalformedReplyError) as error:
             self._log.warning(SOURCE, f"cannot send CLUSTER FAILOVER to replica {host}: {error}")
             return
-        while time.monotonic() < attempt_deadline and not self._is_over():
-            time.sleep(self._POLL_S)
+        Poll("the switchover", attempt_deadline - time.monotonic(), self._POLL_S).until(self._is_over)
         if self._monitor.state.is_replica:
-            self._await_clients(min(deadline, time.monotonic() + self._REDIRECT_S))
+            self._await_clients(min(deadline - time.monotonic(), self._REDIRECT_S))
 
-    def _await_clients(self, deadline: float) -> None:
+    def _await_clients(self, timeout_s: float) -> None:
         """Wait until the server stops sending `MOVED`. A request to a deleted Pod's address ends only by a timeout."""
-        with suppress(OSError, MalformedReplyError), self._connect_local() as link:
+        with suppress(OSError, MalformedReplyError), self._local.connect() as link:
             previous = None
-            while time.monotonic() < deadline:
+            for _ in Poll("the clients to follow the redirection", timeout_s, self._QUIET_S):
                 redirects = redirect_count(info_fields(link.execute(("INFO", "errorstats"))[0]))
                 if redirects == previous:
                     return
                 previous = redirects
-                time.sleep(self._QUIET_S)
 
     def _is_over(self) -> bool:
         state = self._monitor.refresh(POLL_TIMEOUT_S)

@@ -10,18 +10,22 @@ and switches over to it. A terminating replica therefore waits for that switchov
 
 from __future__ import annotations
 
+import math
 import time
-from collections.abc import Callable
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S, Environment
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
+from valkeyctl.agent.ipc import IpcChannel
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.state import ServerPhase, ServerState
-from valkeyctl.agent.shutdown.teardown import QUERY_S, SOURCE
+from valkeyctl.agent.shutdown.switchover import SOURCE
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member, pod_name
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.labels import DATA_VOLUME, FAILOVER, STILL_SERVING_ANNOTATION
 from valkeyctl.kube.records.desired_state import read_desired_state
@@ -33,6 +37,8 @@ if TYPE_CHECKING:
 
 RESERVE_S = 20.0
 """Seconds of the Pod's grace period that are reserved for the switchover and the server's shutdown."""
+QUERY_S = 1.0
+"""Seconds between queries to the API server, and the timeout of each request."""
 LAST_COPY_POLL_S = 0.25
 UNRESPONSIVE_S = 5.0
 """Seconds to wait initially for an unresponsive server, which may be a primary. A hung server must be let go."""
@@ -67,30 +73,24 @@ UNKNOWN = ShardPods(5.0, replica_expected=True, surviving=None)
 
 
 class LastCopyGuard:
-    """A guard that delays the local server's shutdown while it holds the only copy of the data. Thread-safe."""
+    """A guard that delays the local server's shutdown while it holds the only copy of the data."""
 
-    def __init__(
-        self, environment: Environment, poll: Callable[[float], ServerState], api: Callable[[], Api], log: Log
-    ) -> None:
-        """Create the guard. `poll` is `ServerPoller.refresh`; `api` returns the API client or raises KubeError."""
-        self._environment = environment
-        self._poll = poll
-        self._api = api
-        self._log = log
+    def __init__(self, local: LocalMember, channel: IpcChannel, worker: Worker) -> None:
+        """Create the guard for the preStop request that `worker` has received on `channel`."""
+        self._local, self._environment, self._log = local, local.environment, local.log
+        self._channel, self._worker = channel, worker
 
-    def wait(self, beat: Callable[[], None] = lambda: None) -> None:
+    def wait(self) -> None:
         """Block until a surviving replica is in sync, none can be in time, or the server is not a primary with keys.
 
-        Calls `beat` while it waits. Never raises.
+        Never raises.
         """
         since, shard_pods, queried_at, annotated = time.monotonic(), UNKNOWN, float("-inf"), False
-        state = self._poll(QUERY_S)
-        while state.phase is ServerPhase.UNRESPONSIVE and time.monotonic() - since < UNRESPONSIVE_S:
-            beat()
-            state = self._poll(QUERY_S)
-        state = self._await_switchover(state, beat)
-        while state.serving and not state.is_replica and state.has_keys:
-            beat()
+        first = self._await_switchover(self._await_response())
+        # The time limit is `ShardPods.wait_s`, which may change with each query.
+        for state in self._states(first, Poll("an in-sync replica", math.inf, LAST_COPY_POLL_S)):
+            if not state.serving or state.is_replica or not state.has_keys:
+                break
             now = time.monotonic()
             if now - queried_at >= QUERY_S:
                 shard_pods, queried_at = self._query_shard(shard_pods), now
@@ -103,28 +103,38 @@ class LastCopyGuard:
                 break
             self._log.info(SOURCE, "delaying shutdown: no replica that outlives this Pod is in sync yet")
             annotated = annotated or (shard_pods is not UNKNOWN and self._annotate_pod("until a replica is in sync"))
-            state = self._next_poll(state)
         if annotated:
             self._annotate_pod(None)
 
-    def _await_switchover(self, state: ServerState, beat: Callable[[], None]) -> ServerState:
+    def _await_response(self) -> ServerState:
+        """Return the server's state once it responds, or after `UNRESPONSIVE_S`."""
+        first = state = self._local.monitor.refresh(QUERY_S)
+        for state in self._states(first, Poll("a response from the server", UNRESPONSIVE_S, 0.0)):
+            if state.phase is not ServerPhase.UNRESPONSIVE:
+                break
+        return state
+
+    def _await_switchover(self, first: ServerState) -> ServerState:
         """Block while a terminating primary may still promote the local replica. Return the server's latest state."""
-        since, shard_pods, queried_at = time.monotonic(), UNKNOWN, float("-inf")
-        while state.is_replica and state.has_keys and (now := time.monotonic()) - since < PRESTOP_SWITCHOVER_S:
-            beat()
-            if now - queried_at >= QUERY_S:
+        state, shard_pods, queried_at = first, UNKNOWN, float("-inf")
+        for state in self._states(first, Poll("a switchover to this replica", PRESTOP_SWITCHOVER_S, LAST_COPY_POLL_S)):
+            if not state.is_replica or not state.has_keys:
+                break
+            if (now := time.monotonic()) - queried_at >= QUERY_S:
                 shard_pods, queried_at = self._query_shard(shard_pods), now
             if not shard_pods.switchover_possible:
                 break
             self._log.info(SOURCE, "delaying shutdown: a terminating member may be switching over to this replica")
-            state = self._next_poll(state)
         return state
 
-    def _next_poll(self, state: ServerState) -> ServerState:
-        """Pause and poll again. Keep `state` while the server is unresponsive, as when it forks for a full sync."""
-        time.sleep(LAST_COPY_POLL_S)
-        latest = self._poll(QUERY_S)
-        return state if latest.phase is ServerPhase.UNRESPONSIVE else latest
+    def _states(self, state: ServerState, poll: Poll) -> Iterator[ServerState]:
+        """Yield `state`, and then one per attempt. Repeat it while the server is unresponsive, as during a fork."""
+        for attempt, _ in enumerate(poll):
+            latest = self._local.monitor.refresh(QUERY_S) if attempt else state
+            state = state if latest.phase is ServerPhase.UNRESPONSIVE else latest
+            self._worker.beat()
+            self._channel.wake_script()  # The hook's script waits only while it is woken.
+            yield state
 
     def _annotate_pod(self, text: str | None) -> bool:
         """Annotate the Pod as still serving, or remove the annotation if `text` is None. Return whether that worked.
@@ -138,7 +148,7 @@ class LastCopyGuard:
             return False
         try:
             path = path_of("v1", "pods", env.namespace, env.pod)
-            self._api().with_timeout(QUERY_S).merge(
+            self._local.api().with_timeout(QUERY_S).merge(
                 path, {"metadata": {"annotations": {STILL_SERVING_ANNOTATION: text}}}
             )
         except ValkeyctlError as error:
@@ -154,7 +164,7 @@ class LastCopyGuard:
 
         env = self._environment
         try:
-            api = self._api().with_timeout(QUERY_S)
+            api = self._local.api().with_timeout(QUERY_S)
             state = read_desired_state(api, env.namespace, env.instance) if env.architecture == FAILOVER else None
             own_pod = api.find(path_of("v1", "pods", env.namespace, env.pod))
             if own_pod is None or not terminating(own_pod):

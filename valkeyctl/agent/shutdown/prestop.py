@@ -2,60 +2,82 @@
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Callable
+from typing import Protocol
 
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.shutdown.teardown import SOURCE, TEARDOWN_OUTCOME
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.server.client import MalformedReplyError
+from valkeyctl.agent.shutdown.last_copy import QUERY_S, LastCopyGuard
+from valkeyctl.agent.shutdown.switchover import SOURCE
+from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.errors import ValkeyctlError
+
+TEARDOWN_OUTCOME = "switchover skipped: the instance is being destroyed"
+
+
+class Shutdown(Protocol):
+    """The topology-specific part of the hook."""
+
+    def switch_over(self, deadline: float) -> str:
+        """Switch a primary over until the monotonic time `deadline`, and return the outcome. Never raises."""
+        ...
+
+    def prepare_teardown(self) -> None:
+        """Make the local server stop without a switchover. Raises OSError or MalformedReplyError."""
+        ...
 
 
 class PreStop:
     """The handler of preStop requests."""
 
-    def __init__(
-        self,
-        channel: IpcChannel,
-        switch_over: Callable[[float], str],
-        log: Log,
-        *,
-        teardown: Callable[[], bool],
-        wait: Callable[[Callable[[], None]], None],
-        before: Callable[[], None] = lambda: None,
-        after: Callable[[], None] = lambda: None,
-    ) -> None:
-        """Create the handler.
+    def __init__(self, local: LocalMember, shutdown: Shutdown) -> None:
+        """Create the IPC channel for the hook. Raises OSError."""
+        self._local, self._shutdown = local, shutdown
+        self._channel = IpcChannel(local.environment.run / "prestop")
 
-        Args:
-            channel: The channel on which the hook sends its request.
-            switch_over: Switches over and returns the outcome; see `ShutdownSwitchover.to_best_replica`.
-            teardown: `TeardownShutdown.prepare`, which is called first. If it returns True, nothing else is called.
-            wait: `LastCopyGuard.wait`, which is called next.
-            before: Called before the switchover.
-            after: Called after the switchover, whatever its outcome.
-        """
-        self._channel = channel
-        self._switch_over = switch_over
-        self._before = before
-        self._after = after
-        self._log = log
-        self._teardown = teardown
-        self._wait = wait
-
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Handle requests until `stopping` is set."""
-        while not stopping.is_set():
-            beat()
+    def run(self, worker: Worker) -> None:
+        """Handle requests until the agent stops."""
+        while worker.keep_running():
             token = self._channel.pending_token()
-            if token and self._teardown():
+            if token and self.prepare_if_destroyed():
                 self._channel.answer(token, TEARDOWN_OUTCOME)
             elif token:
-                self._wait(self._channel.keepalive(beat))
-                self._before()
-                outcome = self._switch_over(time.monotonic() + PRESTOP_SWITCHOVER_S)
-                self._log.info(SOURCE, outcome)
-                self._after()
+                LastCopyGuard(self._local, self._channel, worker).wait()
+                outcome = self._shutdown.switch_over(time.monotonic() + PRESTOP_SWITCHOVER_S)
+                self._local.log.info(SOURCE, outcome)
                 self._channel.answer(token, outcome)
             self._channel.wait(1.0)
+
+    def prepare_if_destroyed(self) -> bool:
+        """Return whether this Pod stops as part of a destroy, and if so prepare the server. Never raises.
+
+        No member remains after a destroy, so a switchover or a wait for a replica would only delay it. A failed request
+        counts as no destroy: a needless switchover is harmless, and a missing one is not.
+        """
+        try:
+            if not self._is_destroyed():
+                return False
+        except ValkeyctlError:
+            return False
+        self._local.log.info(SOURCE, TEARDOWN_OUTCOME)
+        try:
+            self._shutdown.prepare_teardown()
+        except (OSError, MalformedReplyError) as error:
+            self._local.log.warning(SOURCE, f"cannot prepare the server to stop without a switchover: {error}")
+        return True
+
+    def _is_destroyed(self) -> bool:
+        """Return whether the status has the mark of a destroy, and this Pod's workload is deleted. Raises KubeError.
+
+        The mark alone is not enough: an interrupted or targeted destroy leaves it on an instance that keeps serving.
+        """
+        from valkeyctl.kube.api.objects import terminating  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.records.status import read_status  # noqa: PLC0415 - slow import
+
+        env, api = self._local.environment, self._local.api().with_timeout(QUERY_S)
+        status = read_status(api, env.namespace, env.instance)
+        if status is None or not status.destroying:
+            return False
+        return all(terminating(workload) for workload in env.discovery(api, [env.member]).workloads())

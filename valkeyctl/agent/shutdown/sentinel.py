@@ -3,56 +3,62 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable
+from typing import TYPE_CHECKING
 
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.monitor import ServerPoller
-from valkeyctl.agent.shutdown.switchover import ShutdownSwitchover
-from valkeyctl.agent.shutdown.teardown import SOURCE
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.shutdown.last_copy import QUERY_S
+from valkeyctl.agent.shutdown.switchover import SOURCE, GroupSwitchover
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.kube.records.desired_state import read_desired_state
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 
 
-class SentinelShutdown(ShutdownSwitchover):
+class SentinelSwitchover(GroupSwitchover, Operation):
     """A switchover through the Sentinels, with the same planner that `pulumi up` uses."""
 
     _MIN_ATTEMPT_S = 1.0
 
-    def __init__(
-        self,
-        monitor: ServerPoller,
-        member_at: Callable[[str], Member | None],
-        log: Log,
-        *,
-        reconcile: Callable[[Member, float, Callable[[], None]], None],
-        reported_primary: Callable[[], Member | None],
-    ) -> None:
-        """Create the switchover.
-
-        Args:
-            reconcile: Reconciles the Sentinels with a member as the desired primary, within a timeout in seconds. It
-                calls its third argument between steps, which raises ReconcileInterruptedError to end it.
-            reported_primary: Queries the Sentinels for the primary.
-        """
-        super().__init__(monitor, log, member_at)
-        self._reconcile = reconcile
-        self._reported_primary = reported_primary
+    def __init__(self, local: LocalMember, group: ReplicationGroup, mode: SentinelMode) -> None:
+        super().__init__(local, group)
+        self._mode = mode
+        self._target: Member | None = None
 
     def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
-        member = self._member_at(replica.at.host)
+        member = self._group.desired.member_at(replica.at.host)
         if member is None:
             return
         try:
-            self._reconcile(member, deadline - time.monotonic(), lambda: self._interrupt_when_done(member))
+            self._reconcile(member, deadline - time.monotonic())
         except ReconcileInterruptedError:
             pass
         except (ValkeyctlError, OSError) as error:
             self._log.warning(SOURCE, f"switchover to {member} through the Sentinels failed: {_problem(error)}")
 
-    def _interrupt_when_done(self, target: Member) -> None:
-        state = self._monitor.refresh(0.2)
-        if not state.serving or (state.is_replica and self._reported_primary() == target):
+    def _reconcile(self, target: Member, timeout_s: float) -> None:
+        from valkeyctl.agent.reconcile.sentinels import SentinelReconciler  # noqa: PLC0415 - slow import
+
+        self._target = target
+        env, desired = self._local.environment, self._group.desired
+        if desired.current is None:
+            # The mount lags by a minute after a first `pulumi up`.
+            desired.store(read_desired_state(self._local.api().with_timeout(QUERY_S), env.namespace, env.instance))
+        if (state := desired.current) is not None:
+            SentinelReconciler(self._local, self._mode).reconcile(
+                state, self._group.endpoints, wanted=target, deadline_s=timeout_s, operation=self
+            )
+
+    def check_interrupted(self) -> None:
+        """End the reconcile once the server has stopped, or is a replica and the Sentinels report its successor."""
+        state, desired = self._monitor.refresh(0.2), self._group.desired
+        if not state.serving or (
+            state.is_replica and desired.member_at(self._mode.query().certain_host) == self._target
+        ):
             raise ReconcileInterruptedError("the switchover is complete")
 
 

@@ -4,15 +4,18 @@ from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
+from typing import TYPE_CHECKING
 
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.dataplane.info import ListedReplica
-from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.ranking import Candidate, best_first
 
+if TYPE_CHECKING:
+    from valkeyctl.agent.peers.group import ReplicationGroup
+
+SOURCE = "prestop"
 POLL_TIMEOUT_S = 1.0
 """Seconds to wait for a new poll of the local server."""
 
@@ -20,20 +23,13 @@ POLL_TIMEOUT_S = 1.0
 class ShutdownSwitchover(ABC):
     """A switchover from the local server to the best replica that accepts it."""
 
-    _MEMBERS_ONLY = True
-    """Whether to skip replicas that are not members. Any server can attach itself with `REPLICAOF`."""
     _MIN_ATTEMPT_S = 0.0
     """Seconds that must remain until the deadline to start another attempt."""
 
-    def __init__(
-        self, monitor: ServerPoller, log: Log, member_at: Callable[[str], Member | None] = lambda _host: None
-    ) -> None:
-        """Create the switchover. `member_at` maps the address under which a replica is listed to its member."""
-        self._monitor = monitor
-        self._member_at = member_at
-        self._log = log
+    def __init__(self, local: LocalMember) -> None:
+        self._local, self._monitor, self._log = local, local.monitor, local.log
 
-    def to_best_replica(self, deadline: float) -> str:
+    def switch_over(self, deadline: float) -> str:
         """Try the online replicas, best candidate first, until one is promoted. Return the outcome for the log.
 
         `deadline` is a monotonic time. Never raises.
@@ -59,11 +55,22 @@ class ShutdownSwitchover(ABC):
 
     def candidates(self, state: ServerState) -> list[ListedReplica]:
         """Return the online replicas of the local server, best candidate first."""
-        eligible = (
-            replica for replica in state.online_replicas if not self._MEMBERS_ONLY or self._member_at(replica.at.host)
-        )
-        return best_first(eligible, lambda replica: Candidate(self._member_at(replica.at.host), replica.offset))
+        return best_first(state.online_replicas, lambda replica: Candidate(None, replica.offset))
 
     @abstractmethod
     def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
         """Start a switchover to one replica, and wait until it ends or `deadline` passes. Errors are logged."""
+
+
+class GroupSwitchover(ShutdownSwitchover, ABC):
+    """A switchover within a replication group."""
+
+    def __init__(self, local: LocalMember, group: ReplicationGroup) -> None:
+        super().__init__(local)
+        self._group = group
+
+    def candidates(self, state: ServerState) -> list[ListedReplica]:
+        """Return only the replicas that are members, best first. Any server can attach itself with `REPLICAOF`."""
+        member_at = self._group.desired.member_at
+        members = (replica for replica in state.online_replicas if member_at(replica.at.host))
+        return best_first(members, lambda replica: Candidate(member_at(replica.at.host), replica.offset))

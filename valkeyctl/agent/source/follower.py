@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ssl
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -16,9 +16,7 @@ from functools import partial
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.config.live import ConfigSetError, config_get
 from valkeyctl.agent.desired_state import DesiredStateCache
-from valkeyctl.agent.env import Environment
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.runtime import ServerMonitor
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, info_fields
 from valkeyctl.agent.server.state import replication_state
 from valkeyctl.agent.server.tls import mounted_certificates
@@ -36,9 +34,8 @@ from valkeyctl.dataplane.auth.acl import REPLICATION
 from valkeyctl.dataplane.connection.tls import context_of, load_pair
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count
-from valkeyctl.dataplane.model import Endpoint, one_line
+from valkeyctl.dataplane.model import one_line
 from valkeyctl.dataplane.replication.model import ServerView
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import slice_path, with_endpoints
 from valkeyctl.kube.labels import primary_service_name
@@ -66,19 +63,9 @@ class SourceFollower:
         problems: The problems that need a reconcile. No agent routes clients while there is no primary.
     """
 
-    def __init__(
-        self,
-        environment: Environment,
-        log: Log,
-        desired: DesiredStateCache,
-        *,
-        monitor: ServerMonitor,
-        connect: Callable[[], ServerConnection],
-        api: Callable[[], Api],
-    ) -> None:
-        """Store the dependencies. `connect` returns an authenticated connection to the local server."""
-        self._env, self._log, self._desired = environment, log, desired
-        self._monitor, self._connect, self._api = monitor, connect, api
+    def __init__(self, local: LocalMember, desired: DesiredStateCache) -> None:
+        self._local, self._desired = local, desired
+        self._env, self._monitor, self._log = local.environment, local.monitor, local.log
         self._session: SourceSession | None = None
         self._latest: tuple[float, SourceReport] | None = None
         self._endpoints_due_at = float("-inf")
@@ -117,7 +104,7 @@ class SourceFollower:
     def _apply_desired_state(self) -> None:
         """Open or close the relay. An open link survives an API server outage and a deleted desired state."""
         try:
-            state = read_desired_state(self._api(), self._env.namespace, self._env.instance)
+            state = read_desired_state(self._local.api(), self._env.namespace, self._env.instance)
         except ValkeyctlError as error:
             self._log.warning(LOG_SOURCE, f"cannot read the desired state: {error.problem}")
             return
@@ -136,7 +123,7 @@ class SourceFollower:
 
     def _observe(self, session: SourceSession) -> SourceReport:
         try:
-            info = session.query(lambda: connection.connect(self._api(), self._env.namespace, session.source))
+            info = session.query(self._local)
             return self._compare(session, info)
         except ValkeyctlError as error:
             problem = SourceProblem(error.what, error.cause, error.remedy)
@@ -169,11 +156,11 @@ class SourceFollower:
         """Return the local server's state if it is in sync through the relay, and otherwise None."""
         local = replication_state(self._monitor.state)
         is_linked = local is not None and local.linked and local.upstream == session.relay.address
-        return local.view(self._endpoint) if local is not None and is_linked else None
+        return local.view(self._env.endpoint) if local is not None and is_linked else None
 
     def _capacity(self) -> Mapping[str, str]:
         """Return the local server's `CAPACITY_SETTINGS`, or none if it does not respond."""
-        with suppress(OSError, MalformedReplyError, ConfigSetError), self._connect() as link:
+        with suppress(OSError, MalformedReplyError, ConfigSetError), self._local.connect() as link:
             return config_get(link, CAPACITY_SETTINGS)
         return {}
 
@@ -182,7 +169,7 @@ class SourceFollower:
         local, address = replication_state(self._monitor.state), session.relay.address
         if local is None or local.upstream in (None, address) or not self._may_replicate(session.source):
             return
-        with self._connect() as link:
+        with self._local.connect() as link:
             if info_fields(link.execute(("INFO", "replication"))[0]).get("role") == "slave":
                 link.execute(("REPLICAOF", address.host, address.port))
                 self._log.info(LOG_SOURCE, f"replicating from {session.source.address} through {address}")
@@ -190,7 +177,7 @@ class SourceFollower:
 
     def _may_replicate(self, source: SourceConfig) -> bool:
         """Return whether the desired state has `source` now, and no member was promoted by hand. Raises KubeError."""
-        api, env = self._api(), self._env
+        api, env = self._local.api(), self._env
         state = read_desired_state(api, env.namespace, env.instance)
         lease = read_primary_lease(api, env.namespace, env.instance)
         return state is not None and state.source == source and (lease is None or lease.holder is None)
@@ -200,7 +187,7 @@ class SourceFollower:
         session = self._session
         with suppress(ValkeyctlError):
             if session is not None and session.may_connect and self._may_replicate(source):
-                return connection.connect(self._api(), self._env.namespace, source)
+                return connection.connect(self._local.api(), self._env.namespace, source)
         raise ConnectionRefusedError("the source must not or cannot be replicated now")
 
     def _tls_context(self) -> ssl.SSLContext | None:
@@ -211,18 +198,13 @@ class SourceFollower:
         load_pair(context, certificates.certificate, certificates.key)
         return context
 
-    @property
-    def _endpoint(self) -> Endpoint:
-        env = self._env
-        return Endpoint(env.member, env.pod, env.host, env.address, env.client_port)
-
     def _check_endpoints(self) -> None:
         if time.monotonic() < self._endpoints_due_at:
             return
         self._endpoints_due_at = time.monotonic() + ENDPOINTS_CHECK_S
         with suppress(KubeError):
-            current = self._api().find(slice_path(self._env.namespace, primary_service_name(self._env.instance)))
-            is_outdated = current is None or with_endpoints(current, (self._endpoint,)) is not None
+            current = self._local.api().find(slice_path(self._env.namespace, primary_service_name(self._env.instance)))
+            is_outdated = current is None or with_endpoints(current, (self._env.endpoint,)) is not None
             self.problems = ("the primary Service does not select this Pod",) if is_outdated else ()
 
 
@@ -249,9 +231,9 @@ class SourceSession:
         relay = self.relay
         return self.is_usable and not relay.refusal and (relay.full_syncs < MAX_FULL_SYNCS or relay.is_connected)
 
-    def query(self, connect: Callable[[], ServerConnection]) -> Mapping[str, str]:
+    def query(self, local: LocalMember) -> Mapping[str, str]:
         """Return the source's `INFO` fields, and update `idle_s`. Raises a ValkeyctlError."""
-        link, self._link = self._link or connect(), None
+        link, self._link = self._link or connection.connect(local.api(), local.environment.namespace, self.source), None
         try:
             info = connection.read_info(link, self.source)
         except ValkeyctlError:

@@ -6,12 +6,12 @@ The server's start waits for this module, so the follower is imported only when 
 from __future__ import annotations
 
 import json
-import threading
-from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.http import Request, Response
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.threads import Worker
 from valkeyctl.kube.records.serialization import encode
 
 if TYPE_CHECKING:
@@ -24,8 +24,8 @@ INTERVAL_S = 1.0
 class SourceLoop:
     """The runner of the `SourceFollower`, which it creates on first use."""
 
-    def __init__(self, desired: DesiredStateCache, create: Callable[[], SourceFollower]) -> None:
-        self._desired, self._create = desired, create
+    def __init__(self, local: LocalMember, desired: DesiredStateCache) -> None:
+        self._local, self._desired = local, desired
         self._follower: SourceFollower | None = None
         self._requested = False
 
@@ -34,13 +34,14 @@ class SourceLoop:
         """Return the problems that need a reconcile."""
         return () if self._follower is None else self._follower.problems
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Run a pass every `INTERVAL_S` seconds while the instance may have a source, until `stopping` is set."""
-        while not stopping.wait(INTERVAL_S):
-            beat()
+    def run(self, worker: Worker) -> None:
+        """Run a pass every `INTERVAL_S` seconds while the instance may have a source, until the agent stops."""
+        while worker.keep_running(INTERVAL_S):
             if self._requested or self._desired.has_source or (self._follower and self._follower.is_active):
+                from valkeyctl.agent.source.follower import SourceFollower  # noqa: PLC0415 - slow import
+
                 self._requested = False
-                self._follower = self._follower or self._create()
+                self._follower = self._follower or SourceFollower(self._local, self._desired)
                 self._follower.run_pass()
 
     def handle_request(self, _request: Request) -> Response:

@@ -3,22 +3,20 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import replace
 from functools import partial
 
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.desired_state import read_mounted_state
-from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, Timeouts, decide, is_replica_of
+from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide, is_replica_of
 from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
 from valkeyctl.agent.peers.recent import RecentStatusCache
 from valkeyctl.agent.recovery.failed_starts import FailedStarts
 from valkeyctl.agent.server.datadir import NODE_TABLE, NodeTableError, node_table_as_replica, read_text
-from valkeyctl.agent.startup.failsafe import Failsafe
 from valkeyctl.agent.startup.gate import RETRY_S, StartDecision, StartPolicy, announce_external_address
 from valkeyctl.agent.startup.membership import MembershipState, classify_membership, knows_other_shards
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
@@ -33,24 +31,12 @@ STATUS_MAX_AGE_S = 1.0
 class ClusterStartPolicy(StartPolicy):
     """The `StartPolicy` that checks the node's membership and applies the cluster's startup rules."""
 
-    def __init__(
-        self,
-        environment: Environment,
-        status: StatusReporter,
-        peers: Peers,
-        rules: Callable[[], Timeouts],
-        upstream: UpstreamVerifier,
-        *,
-        log: Log,
-    ) -> None:
-        """Create the policy. `rules` is called for each decision."""
-        self._environment = environment
+    def __init__(self, local: LocalMember, status: StatusReporter, peers: Peers, upstream: UpstreamVerifier) -> None:
+        self._local, self._environment, self._log = local, local.environment, local.log
         self._status = status
         self._peers = peers
-        self._rules = rules
         self._upstream = upstream
-        self._log = log
-        self._failed_starts = FailedStarts(environment, log)
+        self._failed_starts = FailedStarts(local.environment, local.log)
         self._recent = RecentStatusCache[MemberStatus]()
         self._received: dict[Member, tuple[float, MemberStatus]] = {}
         """The peers' statuses since the last start request, each with the monotonic time of the query."""
@@ -80,7 +66,7 @@ class ClusterStartPolicy(StartPolicy):
         if me.role is Role.PRIMARY and me.may_hold_keys:
             self._peers.query([node.member for node in me.shard_replicas if node.member], PEER_TIMEOUT_S)
 
-    def status_for(self, me: MemberStatus, peer: MemberStatus, failsafe: Failsafe) -> MemberStatus:
+    def status_for(self, me: MemberStatus, peer: MemberStatus) -> MemberStatus:
         """Return the local status `me` as it may be sent to `peer`.
 
         A replica may take over when it sees `held`, so the guarantee is recorded first. If the guarantee cannot be
@@ -91,7 +77,7 @@ class ClusterStartPolicy(StartPolicy):
         if not me.held or not may_act:
             return self._ranked_as(Role.REPLICA, me)
         try:
-            if failsafe.guarantee():
+            if self._local.failsafe.guarantee():
                 return self._ranked_as(Role.PRIMARY, me)
         except OSError as error:
             self._log.error("gate", f"not allowing a takeover: cannot record the failsafe guarantee: {error}")
@@ -102,7 +88,7 @@ class ClusterStartPolicy(StartPolicy):
         return self._failed_starts.without_unloadable_data(me) if me.role is role else me
 
     def _evaluate(self, waited_s: float) -> Start | Hold:
-        rules = self._rules()
+        rules = self._local.files.startup_rules()
         try:
             me = self._ranked_as(Role.PRIMARY, self._status.current())
         except (OSError, NodeTableError) as error:

@@ -13,6 +13,8 @@ from pathlib import Path
 
 from valkeyctl.agent.config.files import replace_file
 
+GUARANTEE_FILE = "failsafe-granted"
+"""The file that preserves the time of the last failsafe guarantee across agent restarts."""
 GUARANTEE_S = 1.0
 """Seconds for which a guarantee blocks a start. It must exceed the time that a replica has to act on it."""
 

@@ -8,7 +8,6 @@ policies collect the inputs of the startup rules, which are in `agent.failover`,
 from __future__ import annotations
 
 import math
-import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -16,11 +15,9 @@ from typing import Protocol
 
 from valkeyctl.agent.config import render
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.state import ServerPhase, ServerState
-from valkeyctl.agent.startup.failsafe import Failsafe
+from valkeyctl.agent.threads import Worker
 from valkeyctl.kube.records.desired_state import DesiredState
 
 IDLE_WAIT_S = 1.0
@@ -28,8 +25,6 @@ RETRY_S = 0.1
 """Seconds between decisions while a start is held."""
 EXIT_CHECK_S = 0.02
 """Seconds between checks of whether the monitor has noticed the server's exit."""
-GUARANTEE_FILE = "failsafe-granted"
-"""The file that preserves the time of the last failsafe guarantee across agent restarts."""
 
 
 @dataclass(frozen=True)
@@ -70,24 +65,15 @@ class StartPolicy(Protocol):
 class StartupGate:
     """The handler of start requests. Call `on_poll` with every poll, and `run` in its own thread."""
 
-    def __init__(self, environment: Environment, monitor: ServerPoller, policy: StartPolicy, log: Log) -> None:
-        """Create the IPC channel for the server container. Raises OSError."""
-        self._monitor = monitor
+    def __init__(self, local: LocalMember, policy: StartPolicy) -> None:
+        self._monitor, self._log = local.monitor, local.log
+        self._channel, self._failsafe = local.start_channel, local.failsafe
         self._policy = policy
-        self._log = log
-        self._channel = IpcChannel(environment.run / render.START_DIR)
-        # After an agent restart, a previously permitted server may be running or about to start.
-        self.failsafe = Failsafe(environment.run / GUARANTEE_FILE, permitted=bool(self._channel.answered_token()))
         self._server_seen = False
         self._exit_poll: int | None = None
         self._message = ""
         self.held_since: float | None = None
         """The monotonic time since which a start has been held, or None if no start is pending."""
-
-    @property
-    def held(self) -> bool:
-        """Return whether no server is running and none can start until the gate permits it."""
-        return self.failsafe.held
 
     @property
     def hold_reason(self) -> str:
@@ -102,21 +88,20 @@ class StartupGate:
             self._server_seen = True
         elif self._server_seen:
             self._server_seen = False
-            self.failsafe.revoke()
+            self._failsafe.revoke()
             self._channel.revoke()
             self._exit_poll = state.number
             self._channel.wake_agent()
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Handle start requests until `stopping` is set."""
-        while not stopping.is_set():
-            beat()
+    def run(self, worker: Worker) -> None:
+        """Handle start requests until the agent stops."""
+        while worker.keep_running():
             self._report_exit()
             token = self._channel.pending_token()
             if token:
-                self._handle_request(token, stopping, beat)
+                self._handle_request(token, worker)
                 continue
-            if not self.held and self._monitor.state.phase is ServerPhase.DOWN:
+            if not self._failsafe.held and self._monitor.state.phase is ServerPhase.DOWN:
                 self._channel.wake_script()  # The previous agent may have exited before it woke the script.
             self._channel.wait(IDLE_WAIT_S)
 
@@ -126,14 +111,13 @@ class StartupGate:
             self._monitor.wait(exit_poll - 1, 1.0)  # Listeners run before the state is published, so wait for that.
             self._policy.on_exit()
 
-    def _handle_request(self, token: str, stopping: threading.Event, beat: Callable[[], None]) -> None:
+    def _handle_request(self, token: str, worker: Worker) -> None:
         """Evaluate one start request until it is answered or replaced by another."""
-        self.failsafe.revoke()
+        self._failsafe.revoke()
         self._policy.on_request()
         self._message = ""
         requested_at = self.held_since = time.monotonic()
-        while not stopping.is_set() and self._channel.pending_token() == token:
-            beat()
+        while worker.keep_running() and self._channel.pending_token() == token:
             if self._monitor.state.phase is not ServerPhase.DOWN:
                 # The requesting script is the container's only process, so the previous server has exited. Wait for the
                 # monitor to notice, rather than decide on that server's stale state.
@@ -146,12 +130,12 @@ class StartupGate:
             self._log_if_changed(decision)
             # Once a start is intended, peers no longer see `held`. Decide again if a peer may still act on an earlier
             # guarantee, or if this decision took so long that its inputs may be stale.
-            may_start = self.failsafe.intend(start=decision.prepare is not None)
+            may_start = self._failsafe.intend(start=decision.prepare is not None)
             if decision.prepare is not None and may_start and time.monotonic() - began_at <= decision.max_age_s:
                 self._permit(token, decision.prepare)
             else:
                 self._channel.wait(RETRY_S)
-        self.failsafe.intend(start=False)
+        self._failsafe.intend(start=False)
         self.held_since = None
 
     def _permit(self, token: str, prepare: Callable[[], None]) -> None:
@@ -162,7 +146,7 @@ class StartupGate:
             self._log.error("gate", f"cannot start the server: {error}")
             self._channel.answer(token, str(error))
         else:
-            self.failsafe.permit()
+            self._failsafe.permit()
             self._channel.answer(token)
             self._monitor.request_poll()
 

@@ -6,11 +6,9 @@ from collections.abc import Mapping
 from functools import partial
 
 from valkeyctl.agent.config import acl, render
-from valkeyctl.agent.desired_state import DesiredStateCache
-from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import DelayStart, FailoverMode, StartAs
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.peers.recent import RecentStatusCache
 from valkeyctl.agent.recovery.failed_starts import FailedStarts
 from valkeyctl.agent.server.datadir import NodeTableError
@@ -28,23 +26,12 @@ PEER_DISCOVERY_S = 8.0
 class ReplicationStartPolicy(StartPolicy):
     """The `StartPolicy` that starts the server in the role that the failover mode selects."""
 
-    def __init__(
-        self,
-        environment: Environment,
-        mode: FailoverMode,
-        status: StatusReporter,
-        peers: Peers,
-        desired: DesiredStateCache,
-        *,
-        log: Log,
-    ) -> None:
-        """Create the policy. `desired` provides the members to query, and their addresses."""
-        self._environment = environment
-        self._mode = mode
+    def __init__(self, local: LocalMember, status: StatusReporter, group: ReplicationGroup, mode: FailoverMode) -> None:
+        self._environment = local.environment
         self._status = status
-        self._peers = peers
-        self._desired = desired
-        self._failed_starts = FailedStarts(environment, log)
+        self._group, self._desired = group, group.desired
+        self._mode = mode
+        self._failed_starts = FailedStarts(local.environment, local.log)
         self._recent = RecentStatusCache[MemberStatus]()
 
     def decide(self, waited_s: float) -> StartDecision:
@@ -52,7 +39,7 @@ class ReplicationStartPolicy(StartPolicy):
 
         The decision has no maximum age, because a query to an unreachable Sentinel alone takes a second.
         """
-        statuses = self._peers.query(self._desired.others, PEER_TIMEOUT_S)
+        statuses = self._group.peer_statuses()
         with_cached = self._recent.with_cached(statuses)
         verdict = self._evaluate(statuses, waited_s)
         if isinstance(verdict, StartAs) and verdict.writable and len(with_cached) > len(statuses):

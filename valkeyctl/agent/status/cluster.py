@@ -2,20 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from valkeyctl.agent.env import Environment
-from valkeyctl.agent.server.datadir import (
-    owners,
-    shard_replicas,
-)
-from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.server.datadir import owners, shard_replicas
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
-from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.ranking import DataKind, DataState
 
 
@@ -24,19 +17,12 @@ class ClusterStatusReporter(StatusReporter):
 
     _UNREADABLE_DATA = DataState(DataKind.UNKNOWN)
 
-    def __init__(
-        self,
-        environment: Environment,
-        monitor: ServerPoller,
-        disk: Callable[[], MemberStatus],
-        held: Callable[[], bool],
-    ) -> None:
-        """Create the reporter; see `StatusReporter`."""
-        env = environment
-        endpoint = Endpoint(env.member, env.pod, env.host, env.address, env.client_port, env.bus_port)
-        super().__init__(endpoint, monitor, disk, held)
-        self._member_of = env.member_of
+    def __init__(self, local: LocalMember) -> None:
+        super().__init__(local)
         self._primary_id = ""
+
+    def _read_disk(self) -> MemberStatus:
+        return self._local.files.status_on_disk()
 
     def _serving(self, state: ServerState) -> MemberStatus:
         node = parse.node_view(self.endpoint, (state.nodes, state.cluster_info, state.info))
@@ -54,8 +40,8 @@ class ClusterStatusReporter(StatusReporter):
             importing=SlotSet.of(node.importing),
             config_epoch=node.config_epoch,
             current_epoch=node.current_epoch,
-            owners=owners(node.primary_id, peers, self._member_of),
-            shard_replicas=shard_replicas(node.primary_id or node.node_id, peers, self._member_of),
+            owners=owners(node.primary_id, peers, self._local.environment.member_of),
+            shard_replicas=shard_replicas(node.primary_id or node.node_id, peers, self._local.environment.member_of),
         )
 
     def _without_server(self) -> MemberStatus:

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
-from valkeyctl.agent.env import Environment
-from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.desired_state import DesiredStateCache
+from valkeyctl.agent.failover.base import FailoverMode
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.state import ReplicationServerState, ServerState
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.agent.status.reporter import StatusReporter
-from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.view import Role
@@ -21,31 +20,17 @@ class ReplicationStatusReporter(StatusReporter):
     # The Sentinel rules also rank the local status. Unknown data would rank above that of every peer.
     _UNREADABLE_DATA = DataState()
 
-    def __init__(
-        self,
-        environment: Environment,
-        monitor: ServerPoller,
-        disk: Callable[[], DataState],
-        *,
-        held: Callable[[], bool],
-        primary: Callable[[], Member | None],
-        member_at: Callable[[str], Member | None],
-    ) -> None:
-        """Create the reporter.
+    mode: FailoverMode
+    """The source of `MemberStatus.primary`. It depends on this reporter, so it is assigned after construction."""
 
-        Args:
-            disk: Reads the data that a stopped server left.
-            held: Returns whether no server is running and none may start yet.
-            primary: Returns the primary according to the failover mode.
-            member_at: Maps a host name or IP address to its member.
-        """
-        env = environment
-        endpoint = Endpoint(env.member, env.pod, env.host, env.address, env.client_port)
-        super().__init__(endpoint, monitor, lambda: MemberStatus(env.member, data=disk()), held)
-        self._primary = primary
-        self._member_at = member_at
+    def __init__(self, local: LocalMember, desired: DesiredStateCache) -> None:
+        super().__init__(local)
+        self._desired = desired
         self._upstream: Address | None = None
         self._was_primary = False
+
+    def _read_disk(self) -> MemberStatus:
+        return MemberStatus(self.endpoint.member, data=self._local.files.data())
 
     def _serving(self, state: ServerState) -> MemberStatus:
         live = _replication_state(state)
@@ -55,7 +40,7 @@ class ReplicationStatusReporter(StatusReporter):
             server=ProcessState.UP,
             role=server.role,
             data=self._live_data(server),
-            upstream=None if server.upstream is None else self._member_at(server.upstream.host),
+            upstream=None if server.upstream is None else self._desired.member_at(server.upstream.host),
             linked=server.linked,
             second_id=server.history.second_id,
             second_end=server.history.second_end,
@@ -63,11 +48,11 @@ class ReplicationStatusReporter(StatusReporter):
             run_id=server.run_id,
             uptime_s=server.uptime_s,
             candidate=live.is_candidate,
-            primary=self._primary(),
+            primary=self.mode.primary,
         )
 
     def _without_server(self) -> MemberStatus:
-        return MemberStatus(self.endpoint.member, role=Role.REPLICA, primary=self._primary())
+        return MemberStatus(self.endpoint.member, role=Role.REPLICA, primary=self.mode.primary)
 
     def _on_server_start(self) -> None:
         super()._on_server_start()

@@ -5,17 +5,13 @@ from __future__ import annotations
 import threading
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
 
-from valkeyctl.agent.server.datadir import (
-    NodeTableError,
-)
-from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.server.datadir import NodeTableError
 from valkeyctl.agent.server.state import ReplicaOffsets, ServerPhase, ServerState
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
-from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
@@ -35,15 +31,10 @@ class StatusReporter(ABC):
     _UNREADABLE_DATA: DataState
     """The data to report in place of that on a disk that cannot be read."""
 
-    def __init__(
-        self, endpoint: Endpoint, monitor: ServerPoller, disk: Callable[[], MemberStatus], held: Callable[[], bool]
-    ) -> None:
-        """Create the reporter. `disk` reads the status from disk, and `held` returns `MemberStatus.held`."""
-        self.endpoint = endpoint
+    def __init__(self, local: LocalMember) -> None:
+        self._local, self._monitor = local, local.monitor
+        self.endpoint = local.environment.endpoint
         self.stopping = False
-        self._monitor = monitor
-        self._disk = disk
-        self._held = held
         self._lock = threading.Lock()
         self._disk_cache: tuple[float, int, MemberStatus] | None = None
         self._phase_changes = 0
@@ -84,7 +75,7 @@ class StatusReporter(ABC):
     @property
     def held(self) -> bool:
         """Return whether the startup gate is closed."""
-        return self._held()
+        return self._local.failsafe.held
 
     @property
     def loaded(self) -> DataState:
@@ -104,7 +95,7 @@ class StatusReporter(ABC):
     def poll_for(self, requester: MemberStatus, timeout_s: float = 0.2) -> MemberStatus:
         """Poll the server and return the status for the peer `requester`, with `knows_requester` set.
 
-        Falls back to the latest poll after `timeout_s` seconds. Raises as `now`.
+        Falls back to the latest poll after `timeout_s` seconds. Raises as `current`.
         """
         requested_at = time.monotonic()
         state = self._monitor.refresh(timeout_s)
@@ -126,7 +117,7 @@ class StatusReporter(ABC):
 
     def _not_serving(self, state: ServerState) -> MemberStatus:
         frozen = state.phase is ServerPhase.UNRESPONSIVE and time.monotonic() - state.since > FROZEN_S
-        held = state.phase is ServerPhase.DOWN and self._held()
+        held = state.phase is ServerPhase.DOWN and self.held
         # Until a restarted agent has polled, the phase is DOWN even if a previously permitted server is running.
         on_disk = state.phase in (ServerPhase.DOWN, ServerPhase.LOADING) and (state.number > 0 or held)
         return replace(
@@ -148,12 +139,16 @@ class StatusReporter(ABC):
         with self._lock:
             now, changes = time.monotonic(), self._phase_changes
             if self._disk_cache is None or now - self._disk_cache[0] > DISK_CACHE_S or self._disk_cache[1] != changes:
-                self._disk_cache = (now, changes, self._disk())
+                self._disk_cache = (now, changes, self._read_disk())
             return self._disk_cache[2]
 
     def _on_server_start(self) -> None:
         """Reset the state that applied to the previous server process."""
         self.stopping = False
+
+    @abstractmethod
+    def _read_disk(self) -> MemberStatus:
+        """Return the status according to the data directory. Raises OSError or NodeTableError."""
 
     @abstractmethod
     def _serving(self, state: ServerState) -> MemberStatus:

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from valkeyctl.agent import http
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.runtime import Part, PeerAddressBook, Runtime
+from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.server import client
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.threads import Threads
@@ -17,12 +17,8 @@ class AgentTopology(Protocol):
     """The topology-specific parts of an agent."""
 
     local: LocalMember
+    peers: Peers
     gate: StartupGate
-
-    @property
-    def peers(self) -> PeerAddressBook:
-        """Return the addresses of the other members' agents."""
-        ...
 
     def connect_to_upstream(self) -> client.ServerConnection:
         """Return an authenticated connection to the member that the local server replicates. Raises OSError."""
@@ -36,6 +32,6 @@ class AgentTopology(Protocol):
         """Start the threads that handle failover and the preStop hook."""
         ...
 
-    def reconcile_parts(self, runtime: Runtime) -> Mapping[str, Part]:
-        """Import and create the parts that reconcile through the API server, by thread name."""
+    def start_reconcile(self, threads: Threads) -> None:
+        """Import the parts that reconcile through the API server, and start their threads."""
         ...

@@ -16,14 +16,16 @@ def create_topology(environment: Environment, log: Log) -> AgentTopology:
         from valkeyctl.agent.topology.cluster import ClusterTopology
 
         return ClusterTopology(environment, log)
+    from valkeyctl.agent.topology.replication import ReplicationTopology
+
     if environment.architecture == FAILOVER:
-        from valkeyctl.agent.topology.sentinel import SentinelTopology
+        from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 
-        return SentinelTopology(environment, log)
+        return ReplicationTopology(environment, log, SentinelMode)
     if environment.automatic_failover_s is not None:
-        from valkeyctl.agent.topology.lease import LeaseTopology
+        from valkeyctl.agent.failover.lease.mode import LeaseFailover
 
-        return LeaseTopology(environment, log, int(environment.automatic_failover_s))
-    from valkeyctl.agent.topology.manual import ManualTopology
+        return ReplicationTopology(environment, log, LeaseFailover)
+    from valkeyctl.agent.failover.manual import ManualMode
 
-    return ManualTopology(environment, log)
+    return ReplicationTopology(environment, log, ManualMode)

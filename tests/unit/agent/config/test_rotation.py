@@ -3,11 +3,23 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
 
 from valkeyctl.agent.config.files import Passwords
 from valkeyctl.agent.config.passwords import Rotation, RotationTimeouts
 
 OLD, NEW, NEWER = b"old", b"new", b"newer"
+
+
+CLOCK = SimpleNamespace(now=1000.0, monotonic=lambda: CLOCK.now)
+
+
+@pytest.fixture(autouse=True)
+def _fake_clock(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("valkeyctl.agent.config.passwords.time", CLOCK)
 
 
 @dataclass
@@ -17,21 +29,18 @@ class Harness:
     initial: Passwords = field(default_factory=lambda: Passwords(OLD, outgoing=OLD))
     pending: list[str] = field(default_factory=lambda: ["s0-1"])
     rejects: bool = False
-    at: float = 1000.0
     applied_history: list[Passwords] = field(default_factory=list[Passwords])
     log_lines: list[str] = field(default_factory=list[str])
 
     def __post_init__(self) -> None:
-        self.rotation = Rotation(
-            self.initial,
-            apply=self._apply,
-            members_without=lambda _password: list(self.pending),
-            log=self.log_lines.append,
-            timeouts=RotationTimeouts(grace_s=120, switch_s=30, deadline_s=600),
-            now=lambda: self.at,
-        )
+        self.timeouts = RotationTimeouts(grace_s=120, switch_s=30, deadline_s=600)
+        log = Mock(info=lambda _source, line, **_: self.log_lines.append(line))
+        self.rotation = Rotation("default", self.initial, self, log)
 
-    def _apply(self, passwords: Passwords) -> bool:
+    def members_without(self, _user: str, _password: bytes) -> list[str]:
+        return list(self.pending)
+
+    def apply(self, _user: str, passwords: Passwords) -> bool:
         if not self.rejects:
             self.applied_history.append(passwords)
         return not self.rejects
@@ -39,7 +48,7 @@ class Harness:
     def after(self, seconds: float) -> Passwords:
         """Advance the clock by `seconds` and return the passwords last applied."""
         for _ in range(int(seconds * 2)):
-            self.at += 0.5
+            CLOCK.now += 0.5
             self.rotation.advance()
         return self.rotation.applied
 

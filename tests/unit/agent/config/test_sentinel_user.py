@@ -2,24 +2,21 @@
 
 from __future__ import annotations
 
-import io
 from collections.abc import Callable
 from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
 from tests.passwords import mount_secret
-from tests.unit.agent.fakes import make_environment
+from tests.unit.agent.fakes import fake_local, make_environment
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.config.acl import SentinelUserSync
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.sentinel.mode import SentinelMode, SentinelModeDeps
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 
 
@@ -49,7 +46,7 @@ def hashed(*passwords: str) -> tuple[str, ...]:
 
 
 def user_sync(env: Environment, rotation_done: Callable[[], bool]) -> SentinelUserSync:
-    return SentinelUserSync(env, lambda: cast("Any", FakeServer()), rotation_done, Log(to=io.StringIO()))
+    return SentinelUserSync(fake_local(environment=env, connect=FakeServer), Mock(finish_rotation=rotation_done))
 
 
 def accepted_hashes(env: Environment) -> tuple[str, ...]:
@@ -94,8 +91,7 @@ def test_agent_queries_sentinels_with_all_known_passwords(env: Environment, monk
         calls.append(passwords)
 
     monkeypatch.setattr("valkeyctl.agent.failover.sentinel.client.query_all", query)
-    deps = SimpleNamespace(environment=env, desired=SimpleNamespace(current=None), log=Log(to=io.StringIO()))
-    mode = SentinelMode(cast("SentinelModeDeps", deps), lambda _deadline: "")
+    mode = SentinelMode(fake_local(environment=env), Mock(), Mock(desired=Mock(current=None)))
     for password in ("one", "two", "three"):
         mount_secret(env.sentinel_secret, {SENTINEL: password, OPERATOR: password})
         mode.query()

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.agent.fakes import OTHER, make_environment
-from valkeyctl.agent.config import passwords, render, sync
+from tests.unit.agent.fakes import OTHER, fake_local, make_environment
+from valkeyctl.agent.config import passwords, render
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiUnreachableError
 
 EXISTING_POD = {
@@ -32,10 +32,9 @@ def test_rotation_does_not_wait_for_removed_members(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, pod: object, *, awaited: bool
 ) -> None:
     monkeypatch.setattr(passwords, "connect_authenticated", Mock(side_effect=ConnectionRefusedError))
-    runtime, api = Mock(environment=make_environment(tmp_path)), Mock()
-    render.write(runtime.environment)
-    runtime.peers.addresses.return_value = {OTHER: "127.9.0.2"}
+    environment, api = make_environment(tmp_path), Mock()
+    render.write(environment)
     api.with_timeout.return_value.find.side_effect = [pod]
-    config_sync = sync.ConfigSync(runtime, variables={})
-    config_sync._api = api
-    assert list(config_sync._passwords._members_without("default", b"new")) == ([str(OTHER)] if awaited else [])
+    local, peers = fake_local(environment=environment, api=lambda: api), Mock(addresses=lambda: {OTHER: "127.9.0.2"})
+    password_sync = passwords.PasswordSync(local, peers, passwords.RotationTimeouts())
+    assert list(password_sync.members_without("default", b"new")) == ([str(OTHER)] if awaited else [])

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from unittest.mock import Mock
 
-from valkeyctl.agent.log import Log
+from tests.unit.agent.fakes import fake_local
 from valkeyctl.agent.reconcile.disconnect import DISCONNECT_RETRY_S, ClientDisconnector, external_client_ids
 from valkeyctl.agent.server.client import Command, Reply
 
@@ -45,7 +46,10 @@ class FakeServer:
         return [CLIENTS.splitlines()[0].encode() if command[3] == self.kind else b"" for command in commands]
 
     def disconnector(self) -> ClientDisconnector:
-        return ClientDisconnector(lambda: self, lambda: self.routed_here, lambda: (POD,), Log())  # type: ignore[arg-type, return-value]
+        local = fake_local(environment=Mock(address=POD), connect=lambda: self)
+        disconnector = ClientDisconnector(local, Mock(addresses=dict))
+        disconnector._is_selected = lambda: self.routed_here
+        return disconnector
 
 
 def test_clients_are_killed_twice_after_service_moves() -> None:

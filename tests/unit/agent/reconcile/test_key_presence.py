@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import pytest
 
+from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.reconcile.routing import KEYS_REPORT_RETRY_S, KeyPresenceReporter
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
@@ -37,7 +38,7 @@ def make_reporter(fake: FakeApi, *, persistent: bool = True) -> KeyPresenceRepor
     env = SimpleNamespace(namespace="valkey", instance="sessions")
     desired = SimpleNamespace(current=SimpleNamespace(persistent=persistent))
     api = connect(fake.kubeconfig, None)
-    return KeyPresenceReporter(cast(Any, env), cast(Any, desired), lambda: api)
+    return KeyPresenceReporter(fake_local(environment=env, api=lambda: api), cast(Any, desired))
 
 
 def test_empty_flag_follows_first_key_and_flush(fake: FakeApi) -> None:

@@ -4,25 +4,29 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
+from tests.unit.agent.fakes import FakeReporter
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, gone, name, promote_manually
 from valkeyctl.agent.reconcile.replication import ReplicationHealer
+from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Plan, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.steps import Action, Demote, Promote
 from valkeyctl.dataplane.view import Role
+from valkeyctl.kube.records.status import InstanceStatus
 
 
 def plan_for(failover: Any, view: ReplicationView, *forbidden: Member) -> Plan[Action]:
     """Return the plan of an agent that RBAC forbids to read the Pods of `forbidden`."""
-    stub: Any = SimpleNamespace(update=lambda _spec, _view: None)
-    reporter: Any = SimpleNamespace(
-        discovery=SimpleNamespace(forbidden_members=forbidden, terminating_members=frozenset)
-    )
-    return ReplicationHealer(reporter, stub, SPEC, stub, failover, stub)._plan(SPEC, view)
+    discovery = SimpleNamespace(forbidden_members=forbidden, terminating_members=frozenset)
+    reporter = Mock(discovery=discovery, status=InstanceStatus(""), state=Mock(replication_spec=lambda *_, **__: SPEC))
+    healer = ReplicationHealer(reporter, Mock(), FakeReporter(MemberStatus(A)), Mock(peer_statuses=dict), failover)
+    healer._endpoint_updater = Mock()
+    return healer._plan(SPEC, view)
 
 
 @pytest.mark.parametrize(("refreshed", "demoted"), [(B, {A}), (A, {B}), (None, set())])
@@ -31,11 +35,11 @@ def test_primary_is_refreshed_before_demoting_one_of_two(refreshed: Member | Non
     world = formed()
     promote_manually(world, B)
     failover: Any = SimpleNamespace(
-        primary=lambda: A,
+        primary=A,
         refresh_primary=lambda: refreshed,
-        selects_primary=lambda: True,
+        is_authoritative=True,
         changes_roles=False,
-        unfenced=False,
+        is_automatic=True,
     )
     planned = plan_for(failover, world.view())
     steps = actions_of(planned)
@@ -45,9 +49,7 @@ def test_primary_is_refreshed_before_demoting_one_of_two(refreshed: Member | Non
 
 def test_empty_member_is_not_promoted_while_unreadable_pod_may_have_data() -> None:
     """A scale-in narrowed the agents' RBAC Role, and was killed before it published the desired state."""
-    failover: Any = SimpleNamespace(
-        selects_primary=lambda: False, changes_roles=False, unfenced=True, required_offsets=dict
-    )
+    failover: Any = SimpleNamespace(is_authoritative=False, changes_roles=False, is_automatic=False)
     world = formed()
     for member in (A, B):
         world.remove(member)

@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-import io
 from collections.abc import Iterator
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
+from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.log import Log
 from valkeyctl.agent.reconcile.role_labels import LABEL_CHECK_S, LABEL_DELAY_S, RoleLabels
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role
@@ -35,7 +34,7 @@ def labels(fake: FakeApi, ordinal: int) -> RoleLabels:
     env = SimpleNamespace(namespace="valkey", instance="sessions", pod=f"sessions-s0-{ordinal}")
     desired = SimpleNamespace(others=[Member(0, other) for other in range(4) if other != ordinal])
     api = connect(fake.kubeconfig, None)
-    return RoleLabels(cast(Any, env), cast(Any, desired), lambda: api, Log(to=io.StringIO()))
+    return RoleLabels(fake_local(environment=env, api=lambda: api), cast(Any, desired))
 
 
 def roles(fake: FakeApi) -> list[str | None]:

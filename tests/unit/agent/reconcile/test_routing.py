@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-import io
-import threading
 import time
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
-from types import SimpleNamespace
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
+from tests.unit.agent.fakes import fake_local
 from tests.unit.agent.replication_statuses import primary, replica
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.failover.manual import ManualMode
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S, MAX_REPLICA_LAG_S, ClientRouter
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
 from valkeyctl.agent.status.member import MemberStatus
@@ -107,18 +105,14 @@ class Harness:
 
     def router(self, mode: FailoverMode) -> ClientRouter:
         """Return a real `ClientRouter` that uses this harness."""
-        log = Log(to=io.StringIO())
-        runtime = SimpleNamespace(environment=ENV, log=log, server=self, peers=self, stopping=threading.Event())
-        stub = cast(Any, self)
-        return ClientRouter(cast(Any, runtime), self.desired, stub, lambda: self.api, mode, connect=stub)
+        return ClientRouter(self.local, ReplicationGroup(self.local, self), mode)
 
     @property
-    def desired(self) -> DesiredStateCache:
-        return DesiredStateCache(ENV, self.addresses)
+    def local(self) -> Any:
+        return fake_local(environment=ENV, monitor=self, api=lambda: self.api)
 
     def sentinel_mode(self) -> SentinelMode:
-        deps = SimpleNamespace(environment=ENV, watch=self, peers=self, desired=self.desired, log=Log(to=io.StringIO()))
-        return SentinelMode(cast("Any", deps), lambda _deadline: "")
+        return SentinelMode(self.local, Mock(), ReplicationGroup(self.local, self))
 
     def route_to(self, member: Member) -> None:
         """Point the EndpointSlices to `member`, as another writer would."""
@@ -199,6 +193,7 @@ class FakeLeaseMode:
     """A failover mode that holds the primary Lease while `holds` is true."""
 
     holds: bool = True
+    is_automatic = True
 
     @property
     def primary(self) -> Member | None:
@@ -253,7 +248,7 @@ def test_switchover_target_routes_clients_once_old_primary_replicates_it(harness
 
 
 def test_manual_mode_writes_endpoints_only_if_already_routed_here(harness: Harness) -> None:
-    router = harness.router(ManualMode(lambda: None, lambda: False, lambda _deadline: ""))
+    router = harness.router(ManualMode(Mock(), Mock(), Mock()))
     router.update(harness.last_poll, 0.0)
     assert router.problems == ()
     harness.route_to(OTHER)

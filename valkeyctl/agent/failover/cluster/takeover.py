@@ -4,21 +4,18 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 
-from valkeyctl.agent.failover.cluster.startup_rules import (
-    Timeouts,
-)
 from valkeyctl.agent.failover.cluster.takeover_rules import FailoverOption, PromoteNow, Stay, decide_takeover
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.peers.recent import RecentStatusCache, is_server_loading
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
-from valkeyctl.agent.server.monitor import ServerPoller
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.shutdown.cluster import failover_disabled
 from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.agent.status.reporter import StatusReporter
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
 
 PEER_TIMEOUT_S = 0.3
@@ -26,7 +23,7 @@ PEER_TIMEOUT_S = 0.3
 MAX_STATUS_AGE_S = 0.8
 """Maximum age, in seconds, of a status that is acted on.
 
-It is shorter than `startup_gate.GUARANTEE_S`, the time for which the primary's agent keeps its server down after
+It is shorter than `failsafe.GUARANTEE_S`, the time for which the primary's agent keeps its server down after
 answering.
 """
 RETRY_INTERVAL_S = 0.1
@@ -43,23 +40,10 @@ IDLE_INTERVAL_S = 1.0
 class TakeoverLoop:
     """The loop that queries the peers when the replication link breaks, and runs the forced failover."""
 
-    def __init__(
-        self,
-        monitor: ServerPoller,
-        reporter: StatusReporter,
-        peers: Peers,
-        log: Log,
-        *,
-        connect: Callable[[], ServerConnection],
-        timeouts: Callable[[], Timeouts],
-    ) -> None:
-        """Store the dependencies. `connect` returns a new connection to the local server or raises OSError."""
-        self._timeouts = timeouts
-        self._monitor = monitor
+    def __init__(self, local: LocalMember, reporter: StatusReporter, peers: Peers) -> None:
+        self._local, self._monitor, self._log = local, local.monitor, local.log
         self._reporter = reporter
         self._peers = peers
-        self._connect = connect
-        self._log = log
         self._hint = threading.Event()
         self._down_at: float | None = None
         self._silent_at: float | None = None
@@ -73,11 +57,10 @@ class TakeoverLoop:
         if status.held:
             self._hint.set()
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Monitor the replication link until `stopping` is set."""
+    def run(self, worker: Worker) -> None:
+        """Monitor the replication link until the agent stops."""
         pause_s = IDLE_INTERVAL_S
-        while not stopping.is_set():
-            beat()
+        while worker.keep_running():
             hinted = self._hint.wait(pause_s)
             self._hint.clear()
             state = self._monitor.refresh(PEER_TIMEOUT_S) if hinted else self._monitor.state
@@ -110,11 +93,8 @@ class TakeoverLoop:
         down_s = queried_at - (self._down_at or queried_at)
         forced_s = None if self._forced_at is None else queried_at - self._forced_at
         self._monitor.refresh(PEER_TIMEOUT_S)
-        me, rules, with_silent = (
-            self._reporter.current_or_placeholder(),
-            self._timeouts(),
-            self._recent.with_cached(statuses),
-        )
+        me, rules = self._reporter.current_or_placeholder(), self._local.files.startup_rules()
+        with_silent = self._recent.with_cached(statuses)
         decision = decide_takeover(me, statuses, down_s, forced_s=forced_s, timeouts=rules)
         if isinstance(decision, PromoteNow) and len(with_silent) > len(statuses):
             cautious = decide_takeover(me, with_silent, down_s, forced_s=forced_s, timeouts=rules)
@@ -154,7 +134,7 @@ class TakeoverLoop:
     def _act(self, decision: PromoteNow, queried_at: float) -> None:
         """Send `CLUSTER FAILOVER`, unless the statuses are older than `MAX_STATUS_AGE_S`."""
         try:
-            with self._connect() as link:
+            with self._local.connect() as link:
                 if failover_disabled(link):
                     self._log_once("not failing over: cluster-replica-no-failover is enabled, as during a pause")
                     return

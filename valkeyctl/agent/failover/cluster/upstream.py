@@ -13,15 +13,12 @@ can still resume with a partial sync or be elected.
 
 from __future__ import annotations
 
-import threading
-from collections.abc import Callable
-
 from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.datadir import node_table
-from valkeyctl.agent.server.monitor import ServerPoller
 from valkeyctl.agent.server.state import ServerState
+from valkeyctl.agent.threads import Worker
 
 BLOCKED_INTERVAL_S = 0.2
 CHECK_INTERVAL_S = 1.0
@@ -31,24 +28,9 @@ BLOCKED_MESSAGE = "blocking replication: the node ID at the primary's address is
 class UpstreamVerifier:
     """The loop that sets `primaryuser` and `primaryauth` to allow replication only from the expected node."""
 
-    def __init__(
-        self,
-        config: AppliedConfig,
-        monitor: ServerPoller,
-        connect: Callable[[str, int], ServerConnection],
-        connect_local: Callable[[], ServerConnection],
-        log: Log,
-    ) -> None:
-        """Store the dependencies.
-
-        `connect` returns an authenticated connection to the server at an address and port, and `connect_local` one to
-        the local server. Both may raise OSError.
-        """
-        self._config = config
-        self._monitor = monitor
-        self._connect = connect
-        self._connect_local = connect_local
-        self._log = log
+    def __init__(self, local: LocalMember) -> None:
+        self._local, self._monitor, self._log = local, local.monitor, local.log
+        self._config = AppliedConfig(local.environment.run)
 
     def check_before_start(self, nodes_conf: str) -> None:
         """Block or allow replication before a start, given the node table ("" for a new node). Raises OSError."""
@@ -57,10 +39,9 @@ class UpstreamVerifier:
             self._log.info("upstream", BLOCKED_MESSAGE)
         self._config.set_isolated(isolated=isolated)
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Call `check` periodically until `stopping` is set."""
-        while not stopping.wait(BLOCKED_INTERVAL_S if self._config.is_isolated else CHECK_INTERVAL_S):
-            beat()
+    def run(self, worker: Worker) -> None:
+        """Call `check` periodically until the agent stops."""
+        while worker.keep_running(BLOCKED_INTERVAL_S if self._config.is_isolated else CHECK_INTERVAL_S):
             self.check()
 
     def check(self) -> None:
@@ -95,7 +76,7 @@ class UpstreamVerifier:
         if not address:
             return False
         try:
-            with self._connect(address, port) as link:
+            with self._local.connect_to(address, port) as link:
                 return link.execute(("CLUSTER", "MYID"))[0] == node_id.encode()
         except (OSError, MalformedReplyError):
             return False
@@ -103,7 +84,7 @@ class UpstreamVerifier:
     def _set_blocked(self, *, isolated: bool) -> None:
         self._config.set_isolated(isolated=isolated)
         try:
-            with self._connect_local() as link:
+            with self._local.connect() as link:
                 link.execute(self._config.replication_auth_command)
         except (OSError, MalformedReplyError) as error:
             self._config.set_isolated(isolated=not isolated)

@@ -34,7 +34,7 @@ from valkeyctl.agent.peers.recent import RecentStatusCache
 from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.server.state import ReplicaOffsets, ServerPhase, ServerState, replication_state
 from valkeyctl.agent.status.member import LeaseSection
-from valkeyctl.agent.status.replication import ReplicationStatusReporter
+from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState
@@ -65,7 +65,7 @@ class LeaseController:
     def __init__(
         self,
         local: LocalMember,
-        reporter: ReplicationStatusReporter,
+        reporter: StatusReporter,
         group: ReplicationGroup,
         peers: LeasePeers,
         lease_client: LeaseClient,

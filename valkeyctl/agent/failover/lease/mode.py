@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 
 from valkeyctl.agent import http
-from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
+from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs
 from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseController
 from valkeyctl.agent.failover.lease.fencing import Clock, PersistentState, boot_time
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient
@@ -18,7 +20,8 @@ from valkeyctl.agent.peers.api import InvalidMessageError
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.status.member import MemberStatus
-from valkeyctl.agent.status.replication import ReplicationStatusReporter
+from valkeyctl.agent.status.reporter import StatusReporter
+from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.leases.primary import HolderIdentity
@@ -33,37 +36,37 @@ DEMOTE_TIMEOUT_S = 5.0
 """Seconds for which the demotion of a busy server is retried before shutdown."""
 
 
-class LeaseFailover:
+class LeaseFailover(FailoverMode):
     """The `FailoverMode` that lets the local server accept writes only while this member holds the Lease.
 
     When `VALKEY_AUTOMATIC_FAILOVER` is set, this is the only part of the agent that promotes a server. The reconciler
     then plans with `external_election` and `last_primary=holder`, and neither promotes nor switches over.
     """
 
-    def __init__(
-        self, local: LocalMember, reporter: ReplicationStatusReporter, group: ReplicationGroup, duration_s: int
-    ) -> None:
+    changes_roles = True
+
+    def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
         """Wire up the HA loop. Raises OSError if the fence file or the state file cannot be read or written."""
+        super().__init__(local, reporter, group)
         self._env, self._monitor = local.environment, local.monitor
+        assert self._env.automatic_failover_s is not None  # noqa: S101 - the setting that selects this mode
         persisted, clock = PersistentState(self._env.run), Clock()
         me = HolderIdentity(self._env.member, persisted.token)
         self._peers = LeasePeers(local, group)
-        self._lease_client = LeaseClient(local, me, Timing(duration_s), clock)
+        self._lease_client = LeaseClient(local, me, Timing(int(self._env.automatic_failover_s)), clock)
         self._controller = LeaseController(
             local, reporter, group, self._peers, self._lease_client, persisted=persisted, clock=clock
         )
         self._wake = self._lease_client.changed
         self._notified_primary: Member | None = None
         self._role: tuple[ServerPhase, bool] | None = None
-        self._failed: BaseException | None = None
 
-    @property
-    def paths(self) -> Mapping[str, Callable[[http.Request], http.Response]]:
-        """Return the HTTP handlers of this mode, by path."""
+    def routes(self) -> Mapping[str, http.Route]:
+        """Return the route on which the peers exchange their Lease statuses."""
         return {PATH: self._handle_peer_request}
 
     def on_poll(self, state: ServerState) -> None:
-        """Wake the HA loop if the server's phase or role changed. Call this after every poll."""
+        """Wake the HA loop if the server's phase or role changed."""
         role = (state.phase, state.is_replica)
         if role != self._role:
             self._role = role
@@ -96,9 +99,9 @@ class LeaseFailover:
         holder = (cached.lease.previous_holder or cached.lease.holder).member
         return holder if holder != self._env.member else None
 
-    @property
-    def renewal_overdue_s(self) -> float:
+    def primary_silence_s(self, state: ServerState) -> float:
         """Return the seconds since another member last renewed the Lease if that is overdue, and otherwise 0."""
+        del state
         return self._lease_client.renewal_overdue_s
 
     def confirm_primary(self, since: float) -> bool:
@@ -154,20 +157,16 @@ class LeaseFailover:
             if self._controller.demote_for_shutdown() or self._monitor.state.phase is ServerPhase.DOWN:
                 return
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Start the helper threads and run the HA loop until `stopping` is set. Re-raises a helper thread's error."""
-        helpers: dict[str, Callable[[], None]] = {
-            "lease-dns": lambda: self._peers.resolve_names(stopping),
-            "lease-fence": lambda: self._enforce_deadline(stopping),
-            "lease-client": lambda: self._after_server_start(stopping, lambda: self._lease_client.run(stopping)),
-            "lease-follow": lambda: self._after_server_start(stopping, lambda: self._lease_client.follow(stopping)),
-        }
-        for name, work in helpers.items():
-            threading.Thread(target=self._run_helper, args=(name, work, stopping), name=name, daemon=True).start()
-        while not stopping.is_set():
-            beat()
-            if self._failed is not None:
-                raise self._failed
+    def start(self, threads: Threads) -> None:
+        """Start the HA loop and its helper threads, which have no heartbeat."""
+        threads.start("lease-dns", math.inf, lambda worker: self._peers.resolve_names(worker.stopping))
+        threads.start("lease-fence", math.inf, self._enforce_deadline)
+        threads.start("lease-client", math.inf, partial(self._after_server_start, self._lease_client.run))
+        threads.start("lease-follow", math.inf, partial(self._after_server_start, self._lease_client.follow))
+        threads.start("failover", 30.0, self._run)
+
+    def _run(self, worker: Worker) -> None:
+        while worker.keep_running():
             self._peers.wanted = self._controller.others
             busy = self._controller.run_pass()
             self._notify_primary_change()
@@ -187,8 +186,8 @@ class LeaseFailover:
         own = self._controller.handle_peer_status(peer.lease)
         return self._peers.api.build_response(peer.member, nonce, MemberStatus(own.member, lease=own))
 
-    def _enforce_deadline(self, stopping: threading.Event) -> None:
-        while not stopping.wait(self._controller.enforce_deadline()):
+    def _enforce_deadline(self, worker: Worker) -> None:
+        while worker.keep_running(self._controller.enforce_deadline()):
             pass
 
     def _notify_primary_change(self) -> None:
@@ -196,20 +195,10 @@ class LeaseFailover:
             self._notified_primary = self.primary
             self._monitor.request_poll()  # The next poll updates the EndpointSlices and the role labels.
 
-    def _after_server_start(self, stopping: threading.Event, work: Callable[[], None]) -> None:
-        """Run `work` once the server has started or `API_AFTER_S` has passed: importing the API client is slow."""
+    def _after_server_start(self, run: Callable[[threading.Event], None], worker: Worker) -> None:
+        """Call `run` once the server has started or `API_AFTER_S` has passed: importing the API client is slow."""
         Poll("the start of the server", API_AFTER_S, BUSY_INTERVAL_S / 2).until(
-            lambda: stopping.is_set() or self._monitor.state.phase is not ServerPhase.DOWN
+            lambda: worker.stopping.is_set() or self._monitor.state.phase is not ServerPhase.DOWN
         )
-        if not stopping.is_set():
-            work()
-
-    def _run_helper(self, name: str, work: Callable[[], None], stopping: threading.Event) -> None:
-        try:
-            work()
-        except BaseException as error:  # noqa: BLE001 - re-raised by `run`, which ends the process
-            self._failed = error
-        else:
-            if not stopping.is_set():
-                self._failed = RuntimeError(f"thread {name} exited unexpectedly")
-        self._wake.set()
+        if worker.keep_running():
+            run(worker.stopping)

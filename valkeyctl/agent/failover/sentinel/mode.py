@@ -10,28 +10,30 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
-from valkeyctl.agent.config.acl import with_previous_passwords
+from valkeyctl.agent.config.acl import SentinelUserSync, with_previous_passwords
 from valkeyctl.agent.config.files import read_system_secret
 from valkeyctl.agent.config.render import NO_PRIMARY
-from valkeyctl.agent.desired_state import DesiredStateCache
-from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
+from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses, SentinelQuorum, StuckFailovers
 from valkeyctl.agent.failover.sentinel.rules import StartupState, is_failover_stuck, may_replace, start_as
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.metrics.promotions import HELLO_OVERDUE_S, link_silence_s
+from valkeyctl.agent.peers.client import PEER_TIMEOUT_S
+from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.peers.recent import RecentStatusCache, is_server_loading
 from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply, ServerConnection
-from valkeyctl.agent.server.monitor import ServerPoller
-from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replicas, replication_state
+from valkeyctl.agent.server.state import ReplicationServerState, ServerState, in_sync_replicas, replication_state
 from valkeyctl.agent.server.tls import tls_handshake
+from valkeyctl.agent.shutdown.replication import ReplicationSwitchover
+from valkeyctl.agent.shutdown.sentinel import SentinelSwitchover
 from valkeyctl.agent.status.member import MemberStatus
-from valkeyctl.agent.status.replication import ReplicationStatusReporter
+from valkeyctl.agent.status.reporter import StatusReporter
+from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.model import Address, Member, pluralize
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected
@@ -45,37 +47,22 @@ STEADY_POLL_S = 10.0
 """Seconds between queries by the primary's agent in the steady state."""
 REPLY_FRESH_S = 1.0
 """Seconds for which the Sentinels' replies count as fresh."""
-PEER_TIMEOUT_S = 0.5
 PRIORITY_RESET_S = 30.0
 """Seconds after which a `replica-priority` changed for a switchover counts as abandoned and is reset."""
 REPLY_EXPIRY_S = 30.0
 """Seconds for which the Sentinels' last replies are trusted if the local server's state does not match them."""
 
 
-@dataclass(frozen=True)
-class SentinelModeDeps:
-    """The dependencies of `SentinelMode`. `reporter` builds the local status; `desired` caches the spec."""
-
-    environment: Environment
-    watch: ServerPoller
-    reporter: ReplicationStatusReporter
-    peers: Peers
-    desired: DesiredStateCache
-    log: Log
-    connect_local: Callable[[], ServerConnection]
-
-
-class SentinelMode:
+class SentinelMode(FailoverMode):
     """The `FailoverMode` in which the Sentinels choose the primary."""
 
-    def __init__(self, deps: SentinelModeDeps, switch_over: Callable[[float], str]) -> None:
-        """Store the dependencies. `switch_over` switches over to the best replica and waits for the Sentinels."""
-        self._deps = deps
-        self._switch_over = switch_over
+    def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
+        super().__init__(local, reporter, group)
+        self._env, self._desired = local.environment, group.desired
         self._lock = threading.Lock()
-        self._addresses = SentinelAddresses(lambda host: tls_handshake(deps.environment, host))
+        self._addresses = SentinelAddresses(lambda host: tls_handshake(local.environment, host))
         self._quorum = SentinelQuorum()
-        self._failovers = StuckFailovers(self._connect, deps.log)
+        self._failovers = StuckFailovers(self._connect, local.log)
         self._queried_at = self._query_started_at = float("-inf")
         """When the last query to the Sentinels finished, and when it started."""
         self._unsettled_since: float | None = None
@@ -85,8 +72,6 @@ class SentinelMode:
         self._last_message = ""
         self._confirmed_epoch: int | None = None
         self._mounted: tuple[bytes, ...] = ()
-        self.problems: tuple[str, ...] = ()
-        """The Sentinel problems that the primary's agent last found; empty on replicas."""
 
     @property
     def primary(self) -> Member | None:
@@ -100,12 +85,8 @@ class SentinelMode:
         reported = self._reported_primary(self._quorum)
         if reported is None or not self._quorum.has_majority:
             return None
-        server, own = replication_state(self._deps.watch.state), self._deps.environment.member
-        if (
-            server is not None
-            and reported != own
-            and reported in in_sync_replicas(server, self._deps.desired.member_at)
-        ):
+        server, own = replication_state(self._local.monitor.state), self._env.member
+        if server is not None and reported != own and reported in in_sync_replicas(server, self._desired.member_at):
             return own
         if server is not None and server.is_primary and self._restarted_since_query(server):
             return None
@@ -117,19 +98,19 @@ class SentinelMode:
 
         Queries the Sentinels unless the last query started after `since`.
         """
-        own = self._deps.environment.member
+        own = self._env.member
         if self.primary != own:
             return False
         with self._lock:
             quorum, queried_at = self._quorum, self._query_started_at
         if queried_at < since:
             quorum = self.query()
-        reported = self._deps.desired.member_at(quorum.certain_host)
+        reported = self._desired.member_at(quorum.certain_host)
         if reported is None or reported == own:
             return reported == own
         # Query the reported primary whether it now follows this server. The local replica list is not proof: a server
         # that was frozen still lists replicas that have left it.
-        status = self._deps.peers.query([reported], PEER_TIMEOUT_S).get(reported)
+        status = self._group.peers.query([reported], PEER_TIMEOUT_S).get(reported)
         return status is not None and status.linked and status.upstream == own
 
     @property
@@ -144,7 +125,7 @@ class SentinelMode:
     def query(self) -> SentinelQuorum:
         """Query the Sentinels now and cache their replies."""
         spec = self._sentinel_spec
-        addresses = self._deps.environment.sentinels if spec is None else spec.addresses
+        addresses = self._env.sentinels if spec is None else spec.addresses
         size = 0 if spec is None else len(spec.addresses)
         passwords = self._passwords()
         began_at = time.monotonic()
@@ -162,7 +143,7 @@ class SentinelMode:
         if spec is None:
             return False
         try:
-            secret = read_system_secret(self._deps.environment.sentinel_secret)
+            secret = read_system_secret(self._env.sentinel_secret)
             for address in spec.addresses:
                 with self._connect(address) as link:
                     if not sentinel_client.remove_expired_passwords(link, secret):
@@ -182,18 +163,30 @@ class SentinelMode:
         return start_as(state)
 
     def switch_over(self, deadline: float) -> str:
-        """Switch over to the best replica; see `FailoverMode.switch_over`."""
-        return self._switch_over(deadline)
+        """Switch over through the Sentinels; see `FailoverMode.switch_over`."""
+        if not self.is_authoritative:
+            # Bypass Sentinels that no longer monitor the group, so that a teardown does not register it again.
+            return ReplicationSwitchover(self._local, self._group).switch_over(deadline)
+        return SentinelSwitchover(self._local, self._group, self).switch_over(deadline)
 
-    def prepare_shutdown(self) -> None:
-        """Do nothing, because this mode has no fencing."""
+    def refresh_primary(self) -> Member | None:
+        """Query the Sentinels and return `primary`, or None during their failover."""
+        return None if self.query().failing_over else self.primary
 
-    def run(self, stopping: threading.Event, beat: Callable[[], None]) -> None:
-        """Keep the local server's role consistent with the Sentinels until `stopping` is set."""
+    def primary_silence_s(self, state: ServerState) -> float:
+        """Return the idle time of the replication link if the Sentinels' hello messages are overdue."""
+        return link_silence_s(state, overdue_s=HELLO_OVERDUE_S)
+
+    def start(self, threads: Threads) -> None:
+        """Start the threads that follow the Sentinels and maintain their ACL user."""
+        threads.start("failover", 30.0, self._run)
+        threads.start("sentinel-user", 30.0, SentinelUserSync(self._local, self).run)
+
+    def _run(self, worker: Worker) -> None:
+        """Keep the local server's role consistent with the Sentinels until the agent stops."""
         number, pause_s = -1, FAST_POLL_S
-        while not stopping.is_set():
-            beat()
-            state = self._deps.watch.wait(after=number, timeout_s=pause_s)
+        while worker.keep_running():
+            state = self._local.monitor.wait(after=number, timeout_s=pause_s)
             number = state.number
             server = replication_state(state)
             if server is None:
@@ -201,7 +194,7 @@ class SentinelMode:
                 pause_s = SLOW_POLL_S
                 continue
             pause_s = self._step_as_primary(server) if server.is_primary else self._step_as_replica(server)
-            if stopping.wait(min(pause_s, FAST_POLL_S)):
+            if worker.stopping.wait(min(pause_s, FAST_POLL_S)):
                 return
 
     def _step_as_replica(self, server: ReplicationServerState) -> float:
@@ -266,13 +259,13 @@ class SentinelMode:
 
     def _misses_replicas(self, server: ReplicationServerState) -> bool:
         """Return whether any member is not in sync with the local primary, which may indicate a failover."""
-        return len(in_sync_replicas(server, self._deps.desired.member_at)) < len(self._deps.desired.others)
+        return len(in_sync_replicas(server, self._desired.member_at)) < len(self._desired.others)
 
     def _matches(self, server: ReplicationServerState, reported: Member) -> bool:
         if server.is_primary:
-            return reported == self._deps.environment.member and not self._restarted_since_query(server)
+            return reported == self._env.member and not self._restarted_since_query(server)
         upstream = server.upstream
-        return server.linked and upstream is not None and self._deps.desired.member_at(upstream.host) == reported
+        return server.linked and upstream is not None and self._desired.member_at(upstream.host) == reported
 
     def _handle_link_down(self, server: ReplicationServerState, quorum: SentinelQuorum, waited_s: float) -> None:
         """Handle a replica whose link is down: request a failover, repoint it, or promote it if it is the primary."""
@@ -284,12 +277,12 @@ class SentinelMode:
             self._allow_promotion("the primary is down, and no peer reports newer data")
         if not quorum.has_majority or quorum.failing_over:
             return
-        env, upstream = self._deps.environment, server.upstream
+        env, upstream = self._env, server.upstream
         reported = self._reported_primary(quorum)
         if reported is None or upstream is None:
             return
         if reported != env.member:
-            if self._deps.desired.member_at(upstream.host) != reported and self._announces_own_address(server):
+            if self._desired.member_at(upstream.host) != reported and self._announces_own_address(server):
                 self._replicate(reported, f"replicating from {reported}: the Sentinels report it as the primary")
             return
         if upstream != NO_PRIMARY:
@@ -344,44 +337,44 @@ class SentinelMode:
             or quorum.epoch <= self._confirmed_epoch
         ):
             return
-        statuses = self._deps.peers.query([reported], PEER_TIMEOUT_S)
+        statuses = self._group.peers.query([reported], PEER_TIMEOUT_S)
         if reported in statuses and statuses[reported].is_primary:
             # Writes that this server accepted since the failover are discarded by its next sync.
             why = f"demoting self and discarding unreplicated writes: the Sentinels promoted {reported}"
             self._replicate(reported, why, warning=True)
 
     def _replicate(self, reported: Member, why: str, *, warning: bool = False) -> None:
-        primary = self._deps.desired.address_of(reported)
+        primary = self._desired.address_of(reported)
         self._send(why, ("REPLICAOF", primary.host, primary.port), warning=warning)
 
     @property
     def _lacks_external_address(self) -> bool:
         """Return whether other members have external addresses and this one, added by a scale-out, has none yet."""
-        external = self._deps.desired.external
-        return bool(external) and self._deps.environment.member not in external
+        external = self._desired.external
+        return bool(external) and self._env.member not in external
 
     def _announces_own_address(self, server: ReplicationServerState) -> bool:
         """Return whether the server may attach to a primary without the Sentinels learning a second address for it."""
-        external = self._deps.desired.external.get(self._deps.environment.member)
+        external = self._desired.external.get(self._env.member)
         return not self._lacks_external_address if external is None else server.announced_host == external.host
 
     def _query_peers(self, quorum: SentinelQuorum, waited_s: float) -> tuple[StartupState, StartupState]:
         """Query the peers and return two states: with their replies only, and with recently loading peers added."""
-        statuses = self._deps.peers.query(self._deps.desired.others, PEER_TIMEOUT_S)
-        current = self._startup_state(self._deps.reporter.current_or_placeholder(), statuses, waited_s, quorum)
+        statuses = self._group.peer_statuses()
+        current = self._startup_state(self._reporter.current_or_placeholder(), statuses, waited_s, quorum)
         return current, replace(current, peers=self._recent.with_cached(statuses))
 
     def _startup_state(
         self, me: MemberStatus, peers: PeerStatuses, waited_s: float, quorum: SentinelQuorum
     ) -> StartupState:
-        desired = self._deps.desired.current
+        desired = self._desired.current
         timing = {} if self._sentinel_spec is None else {"down_after_s": self._sentinel_spec.down_after_ms / 1000}
         return StartupState(
             me,
             peers,
             quorum,
             self._reported_primary(quorum),
-            self._deps.desired.members,
+            self._desired.members,
             formed=desired is not None and desired.formed,
             persistent=desired is not None and desired.persistent,
             waited_s=waited_s,
@@ -390,19 +383,19 @@ class SentinelMode:
 
     @property
     def _sentinel_spec(self) -> SentinelConfig | None:
-        desired = self._deps.desired.current
+        desired = self._desired.current
         return None if desired is None else desired.sentinel_config
 
     @property
     def _name(self) -> str:
         """Return the name under which the Sentinels monitor the primary."""
         spec = self._sentinel_spec
-        return self._deps.environment.sentinel_name if spec is None else spec.name
+        return self._env.sentinel_name if spec is None else spec.name
 
     def _passwords(self) -> tuple[bytes, ...]:
         """Return the mounted password, followed by earlier ones, which Sentinels keep until `pulumi up` runs."""
         with suppress(OSError):
-            mounted = (self._deps.environment.sentinel_secret / OPERATOR).read_bytes()
+            mounted = (self._env.sentinel_secret / OPERATOR).read_bytes()
             with self._lock:
                 self._mounted = with_previous_passwords(mounted, self._mounted)
         return self._mounted
@@ -411,13 +404,13 @@ class SentinelMode:
         return sentinel_client.connect(at, self._passwords(), self._addresses)
 
     def _reported_primary(self, quorum: SentinelQuorum) -> Member | None:
-        return None if quorum.primary is None else self._deps.desired.member_at(quorum.primary.host)
+        return None if quorum.primary is None else self._desired.member_at(quorum.primary.host)
 
     def _check(self, quorum: SentinelQuorum) -> None:
         self.problems = tuple(self._find_problems(quorum)) or tuple(self._find_misdirected(quorum))
 
     def _find_problems(self, quorum: SentinelQuorum) -> Iterator[str]:
-        env, desired = self._deps.environment, self._deps.desired.current
+        env, desired = self._env, self._desired.current
         if desired is None or desired.sentinel_config is None:
             return
         replies = {reply.sentinel: reply for reply in quorum.replies}
@@ -427,7 +420,7 @@ class SentinelMode:
                 yield f"Sentinel {at} does not respond"
             elif reply.primary is None:
                 yield f"Sentinel {at} does not monitor this instance"
-            elif self._deps.desired.member_at(reply.primary.host) != env.member:
+            elif self._desired.member_at(reply.primary.host) != env.member:
                 yield f"Sentinel {at} reports {reply.primary} as the primary"
             elif reply.others != len(desired.sentinel_config.addresses) - 1:
                 yield f"Sentinel {at} knows {pluralize(reply.others, 'other Sentinel')}"
@@ -436,11 +429,11 @@ class SentinelMode:
 
     def _find_misdirected(self, quorum: SentinelQuorum) -> Iterator[str]:
         """Yield a message for each Sentinel that is connected to the wrong server for a member."""
-        own = self._deps.reporter.current_or_placeholder()
-        statuses = {**self._deps.peers.query(self._deps.desired.others, PEER_TIMEOUT_S), own.member: own}
+        own = self._reporter.current_or_placeholder()
+        statuses = {**self._group.peer_statuses(), own.member: own}
         for reply in quorum.replies:
             for host, run_id, info_age_ms in reply.run_ids:
-                status = None if (member := self._deps.desired.member_at(host)) is None else statuses.get(member)
+                status = None if (member := self._desired.member_at(host)) is None else statuses.get(member)
                 if (
                     status is not None
                     and status.running
@@ -450,18 +443,18 @@ class SentinelMode:
 
     def _send(self, why: str, command: Command, *, warning: bool = False) -> None:
         what = " ".join(map(str, command))
-        (self._deps.log.warning if warning else self._deps.log.info)("sentinels", f"{why} ({what})")
+        (self._local.log.warning if warning else self._local.log.info)("sentinels", f"{why} ({what})")
         try:
-            with self._deps.connect_local() as link:
+            with self._local.connect() as link:
                 reply = link.execute(command)[0]
         except (OSError, MalformedReplyError) as error:
-            self._deps.log.warning("sentinels", f"cannot send {command[0]} to the local server: {error}")
+            self._local.log.warning("sentinels", f"cannot send {command[0]} to the local server: {error}")
             return
         if isinstance(reply, RawErrorReply):
-            self._deps.log.error("sentinels", f"the local server rejected {command[0]}: {reply.text}")
-        self._deps.watch.request_poll()
+            self._local.log.error("sentinels", f"the local server rejected {command[0]}: {reply.text}")
+        self._local.monitor.request_poll()
 
     def _log_once(self, text: str) -> None:
         if text != self._last_message:
             self._last_message = text
-            self._deps.log.info("sentinels", text)
+            self._local.log.info("sentinels", text)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import time
 from collections.abc import Mapping
+from unittest.mock import Mock
 
 import pytest
 
@@ -17,6 +18,7 @@ from tests.unit.agent.fakes import (
     FakeReporter,
     Running,
     eventually,
+    fake_local,
     primary_status,
     replica_status,
 )
@@ -45,17 +47,16 @@ class Replica:
         self.server = Scripted(lambda _: self.answer)
         self.answer = b"+OK\r\n"
         self.log = io.StringIO()
-        self.loop = TakeoverLoop(
-            self.watch,  # type: ignore[arg-type]
-            self.reporter,  # type: ignore[arg-type]
-            self.peers,  # type: ignore[arg-type]
-            Log(to=self.log),
+        local = fake_local(
+            monitor=self.watch,
+            log=Log(to=self.log),
             connect=lambda: ServerConnection("127.0.0.1", self.server.port, 5.0),
-            timeouts=lambda: Timeouts(force_s=0.3),
+            files=Mock(startup_rules=lambda: Timeouts(force_s=0.3)),
         )
+        self.loop = TakeoverLoop(local, self.reporter, self.peers)  # type: ignore[arg-type]
 
     def running(self) -> Running:
-        return Running(lambda stopping: self.loop.run(stopping, lambda: None))
+        return Running(self.loop.run)
 
     def link(self, info: bytes) -> None:
         self.loop.on_poll(self.watch.set_phase(ServerPhase.SERVING, info=info))

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import io
 from pathlib import Path
 from typing import Self
 
 import pytest
 
 from tests.passwords import SYSTEM_PASSWORDS
-from tests.unit.agent.fakes import FakeMonitor, make_environment
+from tests.unit.agent.fakes import FakeMonitor, fake_local, make_environment
 from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
-from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.auth.acl import REPLICATION
 
@@ -74,7 +72,7 @@ def test_replica_starts_isolated_until_primary_id_is_verified(
     config = AppliedConfig(environment.run)
     config.initialize(environment.config, environment.secret, environment.system_secret)
     config.set_isolated(isolated=not isolated)
-    upstream = UpstreamVerifier(config, FakeMonitor(), connect, lambda: connect("", 0), Log(to=io.StringIO()))  # type: ignore[arg-type]
+    upstream = UpstreamVerifier(fake_local(environment=environment, connect_to=connect))
     upstream.check_before_start(table)
     assert config.is_isolated == isolated
     assert (config.replication_auth["primaryauth"] == PASSWORD) is not isolated
@@ -111,7 +109,9 @@ def test_running_replica_is_isolated_when_primary_is_lost(
     info = f"role:slave\r\nmaster_host:10.0.0.2\r\nmaster_port:6379\r\nmaster_link_status:{link}\r\n"
     nodes = AS_REPLICA.replace("two master", f"two {flags}")
     watch = FakeMonitor(ServerState(1, ServerPhase.SERVING, 0.0, 0.0, nodes=nodes.encode(), info=info.encode()))
-    upstream = UpstreamVerifier(config, watch, connect, lambda: own, Log(to=io.StringIO()))  # type: ignore[arg-type]
+    upstream = UpstreamVerifier(
+        fake_local(environment=environment, monitor=watch, connect_to=connect, connect=lambda: own)
+    )
     upstream.check()
     assert config.is_isolated == isolated
     assert (own.primary_auth == PASSWORD) is not isolated

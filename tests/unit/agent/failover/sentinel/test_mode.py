@@ -2,25 +2,21 @@
 
 from __future__ import annotations
 
-import io
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, cast
+from unittest.mock import Mock
 
 import pytest
 
+from tests.unit.agent.fakes import FakeReporter
 from tests.unit.agent.replication_statuses import ME, SECOND, THIRD
 from valkeyctl.agent.failover.sentinel import mode as sentinel
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
-from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
-
-if TYPE_CHECKING:
-    pass
 
 OLDER, NEWER = DataState(DataKind.AOF, written_at=1.0), DataState(DataKind.AOF, written_at=9.0)
 
@@ -37,15 +33,8 @@ def test_one_missed_peer_status_does_not_allow_stale_promotion(
         others=(SECOND, THIRD),
         member_at=lambda _host: SECOND,
     )
-    deps = SimpleNamespace(
-        desired=desired,
-        peers=SimpleNamespace(query=lambda _members, _timeout_s: dict(peers)),
-        reporter=SimpleNamespace(
-            current_or_placeholder=lambda: MemberStatus(ME, ProcessState.UP, data=OLDER, role=Role.REPLICA)
-        ),
-        log=Log(to=io.StringIO()),
-    )
-    mode = SentinelMode(cast("sentinel.SentinelModeDeps", deps), lambda _deadline: "")
+    reporter = FakeReporter(MemberStatus(ME, ProcessState.UP, data=OLDER, role=Role.REPLICA))
+    mode = SentinelMode(Mock(), reporter, Mock(desired=desired, peer_statuses=peers.copy))
     quorum = SentinelQuorum(tuple(SentinelReply(Address(f"s{n}"), Address("second"), 1, others=2) for n in range(3)), 3)
     now = 1000.0
     monkeypatch.setattr(sentinel, "time", SimpleNamespace(monotonic=lambda: now))
@@ -60,7 +49,7 @@ def test_one_missed_peer_status_does_not_allow_stale_promotion(
 
 def test_former_primary_has_priority_zero_until_synced(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise a short outage of the new primary could promote the old one with its stale data."""
-    mode = SentinelMode(cast("sentinel.SentinelModeDeps", SimpleNamespace(log=None)), lambda _deadline: "")
+    mode = SentinelMode(Mock(), Mock(), Mock())
     priorities: list[int] = []
     monkeypatch.setattr(mode, "_send", lambda _why, command: priorities.append(command[-1]))
     monkeypatch.setattr(mode, "_query_if_due", lambda _pause_s: None)

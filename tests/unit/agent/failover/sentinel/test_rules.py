@@ -2,17 +2,16 @@
 
 from __future__ import annotations
 
-import io
 import itertools
 from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.agent.fakes import FakePeers, FakeReporter, make_environment
+from tests.unit.agent.fakes import FakeReporter, fake_local, make_environment
 from tests.unit.agent.replication_statuses import (
     AOF,
     COMPLETE_AOF,
@@ -30,7 +29,6 @@ from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
 from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel.rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
-from valkeyctl.agent.log import Log
 from valkeyctl.agent.startup.replication import ReplicationStartPolicy
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.dataplane.model import Address, Member
@@ -148,8 +146,11 @@ def test_empty_primary_keeps_waiting_for_a_replica_that_misses_a_query(tmp_path:
 
     statuses = dict(PEERS["one in sync, one unreachable"])
     mode, desired = SimpleNamespace(start_as=rules), SimpleNamespace(others=(SECOND, THIRD), has_source=False)
-    fakes: list[Any] = [mode, FakeReporter(down(data=NOTHING)), FakePeers(lambda: statuses), desired]
-    policy = ReplicationStartPolicy(make_environment(tmp_path), *fakes, log=Log(to=io.StringIO()))
+    local, group = (
+        fake_local(environment=make_environment(tmp_path)),
+        Mock(desired=desired, peer_statuses=statuses.copy),
+    )
+    policy = ReplicationStartPolicy(local, FakeReporter(down(data=NOTHING)), group, mode)
     waited_s = 2 * DEFAULT_TIMEOUTS.absent_s
     assert policy.decide(waited_s).prepare is None
     statuses.clear()
