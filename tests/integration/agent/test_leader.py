@@ -82,9 +82,6 @@ def writes(env: LeaderEnv) -> list[tuple[str, str]]:
     return [(method, path) for method, path in env.fake.seen if method != "GET"]
 
 
-# --- Idle -------------------------------------------------------------------------------------------------------------
-
-
 def test_idle_agent_only_labels_its_pod_once(formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("valkeyctl.agent.reconcile.role_labels.FIRST_LABEL_DELAY_S", 0.3)
     agent = formed.agent()
@@ -115,9 +112,6 @@ def test_role_label_follows_failover_despite_api_errors(formed: LeaderEnv, monke
     eventually(lambda: "cannot write the role label" in agent.log)
     formed.fake.fault = lambda _method, _path: None
     eventually(lambda: label() == "replica")
-
-
-# --- Healing ----------------------------------------------------------------------------------------------------------
 
 
 def test_healthy_cluster_is_unchanged_and_status_is_written_once(formed: LeaderEnv) -> None:
@@ -247,9 +241,6 @@ def test_missing_pod_is_reported_and_retried_with_backoff(formed: LeaderEnv, mon
     assert not {"failure", "failureOf"} & set(formed.status)
 
 
-# --- Preconditions and locking ----------------------------------------------------------------------------------------
-
-
 @pytest.mark.core
 def test_nothing_is_changed_without_desired_state(env: LeaderEnv) -> None:
     agent = env.agent()
@@ -350,9 +341,6 @@ def _during_reconcile(env: LeaderEnv, action: object) -> ReconcileResult:
     return result[0]
 
 
-# --- API server faults ------------------------------------------------------------------------------------------------
-
-
 @pytest.mark.parametrize("fault", [500, 503, 429, 403])
 def test_api_errors_only_delay_healing(formed: LeaderEnv, fault: int) -> None:
     formed.fake.fault = lambda _method, _path: fault
@@ -401,9 +389,6 @@ def test_invalid_desired_state_is_not_applied(formed: LeaderEnv) -> None:
     agent.start()
     eventually(lambda: "sessions-declared is invalid" in agent.log)
     assert not ready(formed)
-
-
-# --- RBAC and API requests --------------------------------------------------------------------------------------------
 
 
 def rbac_enforcer(*, shards: int) -> tuple[list[tuple[str, str]], Callable[[str, str], int | None]]:

@@ -1,16 +1,17 @@
-"""ACL users of the local server: the ACL file, and the Sentinels' passwords."""
+"""ACL users of the local server: the ACL file, which contains only hashes, and the Sentinels' passwords.
+
+A new Sentinel password is accepted in addition to the old ones, because running Sentinels keep theirs until `pulumi up`
+changes it. The applied hashes are stored on the memory volume, so they survive an agent restart.
+"""
 
 from __future__ import annotations
 
 import threading
-from contextlib import suppress
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar
 
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, read_system_secret, replace_file
 from valkeyctl.agent.config.users import with_application_users
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply
-from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.acl import (
     SENTINEL,
     SENTINEL_RULES_ON_SERVERS,
@@ -20,13 +21,6 @@ from valkeyctl.dataplane.auth.acl import (
     server_rules,
 )
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.failover.sentinel.mode import SentinelMode
-    from valkeyctl.agent.local_member import LocalMember
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The server's ACL file. It contains only hashes of passwords.
 
 ACL_FILE = "users.acl"
 _file_lock = threading.Lock()
@@ -57,12 +51,6 @@ def write_acl_file(environment: Environment) -> str:
     return text
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The hashes of the passwords that Sentinels may use on the local server.
-#
-# A new password is accepted in addition to the old ones, because running Sentinels keep theirs until `pulumi up`
-# changes it. The applied hashes are stored on the memory volume, so they survive an agent restart.
-
 SENTINEL_PASSWORDS_FILE = "sentinels.accepted"
 MAX_SENTINEL_PASSWORDS = 8
 """The maximum number of Sentinel passwords accepted at once, however often the password changes."""
@@ -84,7 +72,7 @@ def desired_sentinel_hashes(environment: Environment) -> tuple[str, ...]:
     if environment.architecture != FAILOVER:
         return ()
     hashes = applied_sentinel_hashes(environment)
-    for mounted in reversed(_mounted_hashes(environment)):
+    for mounted in reversed(mounted_sentinel_hashes(environment)):
         hashes = with_previous_passwords(mounted, hashes)
     return hashes
 
@@ -107,64 +95,9 @@ def record_sentinel_hashes(environment: Environment, hashes: tuple[str, ...]) ->
     replace_file(environment.run / SENTINEL_PASSWORDS_FILE, "\n".join(hashes).encode())
 
 
-def _mounted_hashes(environment: Environment) -> tuple[str, ...]:
+def mounted_sentinel_hashes(environment: Environment) -> tuple[str, ...]:
+    """Return the hashes of the Sentinel passwords in the mounted Secret. Raises OSError."""
     try:
         return tuple(map(password_hash, read_system_secret(environment.sentinel_secret).accepted(SENTINEL)))
     except FileNotFoundError:
         return ()
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Rotation of the Sentinel user's password on the local server.
-
-SENTINEL_USER_POLL_S = 2.0
-
-
-class SentinelUserSync:
-    """The loop that keeps the local server accessible to the Sentinels while their password changes."""
-
-    def __init__(self, local: LocalMember, sentinels: SentinelMode) -> None:
-        self._local, self._environment, self._log = local, local.environment, local.log
-        self._sentinels = sentinels
-
-    def run(self, worker: Worker) -> None:
-        """Call `sync` periodically until the agent stops."""
-        while worker.keep_running(SENTINEL_USER_POLL_S):
-            with suppress(OSError):  # A transient volume error is retried on the next pass.
-                self.sync()
-
-    def sync(self) -> None:
-        """Add a changed password to the accepted ones, and drop the old ones once no Sentinel needs them.
-
-        Raises OSError.
-        """
-        applied, desired = applied_sentinel_hashes(self._environment), desired_sentinel_hashes(self._environment)
-        mounted = _mounted_hashes(self._environment)
-        if desired != applied:
-            if self._reload_acl():
-                record_sentinel_hashes(self._environment, desired)
-                if set(desired) - set(applied):
-                    self._log.info(
-                        "sentinels",
-                        "added the new Sentinel password; the previous ones stay valid until all Sentinels use it",
-                    )
-        elif 0 < len(mounted) < len(applied) and self._sentinels.finish_rotation():
-            # Record first, because the ACL file is rendered from the recorded hashes.
-            record_sentinel_hashes(self._environment, mounted)
-            if self._reload_acl():
-                self._log.info("sentinels", "removed the previous Sentinel passwords: all Sentinels use the new one")
-            else:
-                record_sentinel_hashes(self._environment, applied)
-
-    def _reload_acl(self) -> bool:
-        """Render the ACL file, run `ACL LOAD`, and return whether both succeeded."""
-        try:
-            with self._local.connect() as link:
-                write_acl_file(self._environment)
-                reply = link.execute(("ACL", "LOAD"))[0]
-        except (OSError, MalformedReplyError, ValueError):
-            return False  # A server that is down gets the current passwords when it starts.
-        if isinstance(reply, RawErrorReply):
-            self._log.warning("sentinels", f"ACL LOAD failed: {reply.text}")
-            return False
-        return True

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import time
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -11,12 +10,7 @@ from pathlib import Path
 from valkeyctl.dataplane.auth.acl import DEFAULT, INSTANCE_USERS, REPLICATION
 from valkeyctl.dataplane.auth.system_secret import SystemSecret
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, fit_to_limit
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Consistent reads of several files from a mounted Secret or ConfigMap.
-#
-# The kubelet updates a mount atomically by swapping a symbolic link. A process that reads the files one by one can
-# still get a mix of old and new contents, or find a file missing.
+from valkeyctl.dataplane.wait import Poll
 
 READ_TIMEOUT_S = 0.1
 """Seconds for which a read is retried. A swap takes a fraction of that."""
@@ -30,20 +24,23 @@ class MountChangedError(OSError):
 def read_consistent(paths: Iterable[Path], *, timeout_s: float = READ_TIMEOUT_S) -> dict[Path, bytes]:
     """Read the files as one consistent snapshot, retrying for up to `timeout_s` seconds.
 
+    The kubelet updates a mount atomically by swapping a symbolic link. A process that reads the files one by one can
+    still get a mix of old and new contents, or find a file missing.
+
     Raises MountChangedError if the files keep changing, and another OSError if one cannot be read.
     """
-    all_paths, deadline = tuple(paths), time.monotonic() + timeout_s
-    while True:
+    all_paths, changed = tuple(paths), MountChangedError("the mounted files changed while they were being read")
+    failure: OSError = changed
+    for _ in Poll("a consistent read", timeout_s, RETRY_S):
         try:
             before = [_fingerprint(path) for path in all_paths]
             contents = {path: path.read_bytes() for path in all_paths}
             if [_fingerprint(path) for path in all_paths] == before:
                 return contents
-            raise MountChangedError("the mounted files changed while they were being read")
-        except OSError:
-            if time.monotonic() >= deadline:
-                raise
-        time.sleep(RETRY_S)
+            failure = changed
+        except OSError as error:
+            failure = error
+    raise failure
 
 
 def read_system_secret(directory: Path) -> SystemSecret:
@@ -59,14 +56,6 @@ def _fingerprint(path: Path) -> tuple[int, ...]:
     stat = os.stat(path)  # noqa: PTH116 - one call returns all four fields
     return (stat.st_dev, stat.st_ino, stat.st_size, stat.st_mtime_ns)
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The configuration that is applied to the local server. Passwords are stored on the shared memory volume, and
-# directives on a volume that survives a restart of the Kubernetes node. Neither outlives the Pod.
-#
-# A new Pod copies both from the mounted ConfigMap and Secrets. After that, only what the running server has accepted is
-# stored. A restart within the Pod therefore never uses a stale mount, a rejected directive, or a directive that is
-# meant for a newer server version.
 
 BASE, LIVE, DEFAULTS, NEWER, MEMORY = "valkey.conf", "live.conf", "defaults.json", "newer.json", "memory-limit"
 """The keys of the ConfigMap.
@@ -115,6 +104,11 @@ class Passwords:
 @dataclass(frozen=True)
 class AppliedConfig:
     """The stored passwords and directives of the local server. `initialize` must have run once in this Pod.
+
+    Passwords are stored on the shared memory volume, and directives on a volume that survives a restart of the
+    Kubernetes node. Neither outlives the Pod. A new Pod copies both from the mounted ConfigMap and Secrets. After that,
+    only what the running server has accepted is stored. A restart within the Pod therefore never uses a stale mount, a
+    rejected directive, or a directive that is meant for a newer server version.
 
     `spec_memory_limit` is as in `Environment`. Only `fit` needs it.
     """

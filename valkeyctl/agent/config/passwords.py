@@ -26,9 +26,6 @@ from valkeyctl.dataplane.auth.system_secret import GRACE_S, SystemSecret
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The rotation of one user's password.
-
 SOURCE = "passwords"
 API_TIMEOUT_S = 1.0
 CONFIRM_TIMEOUT_S = 1.0
@@ -118,10 +115,6 @@ class Rotation:
             return False
         self.applied = passwords
         return True
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The rotations of all users, applied to the local server.
 
 
 class PasswordSync:

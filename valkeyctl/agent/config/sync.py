@@ -15,9 +15,9 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any
 
 from valkeyctl.agent.config import render
+from valkeyctl.agent.config.certificates import CertificateReloader
 from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, AppliedConfig
 from valkeyctl.agent.config.live import (
-    CertificateReloader,
     ConfigSetError,
     DesiredConfig,
     config_get,
@@ -44,17 +44,23 @@ from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import CLUSTER, DRIFT_REASON, REFUSED_REASON, config_name, system_secret_name
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Resynchronization of a replica that was writable.
-#
-# Writes to a replica never reach its primary and do not break the replication link. They would go unnoticed until the
-# replica is promoted, so a full sync discards them.
-
+SOURCE = "config"
+INTERVAL_S = 0.5
+"""Seconds between passes of the loop."""
+CHECK_S = 5.0
+"""Seconds between checks for configuration drift and changed certificates."""
+RETRY_S = 60.0
+"""Seconds before rejected directives are retried. Whether they are valid may depend on other changes."""
+RECONNECT_S = 30.0
+DEFAULT_TIMEOUTS = RotationTimeouts()
 READ_ONLY = "replica-read-only"
 
 
 def force_full_sync(link: ServerConnection) -> bool:
     """Force a replica to do a full sync, and return whether nothing remains to be done.
+
+    Writes to a replica never reach its primary and do not break the replication link. They would go unnoticed until the
+    replica is promoted, so a full sync discards them.
 
     Returns False while the link is down, because the replica may hold the only copy. A primary is left unchanged.
     Raises as `ServerConnection.execute`.
@@ -69,20 +75,6 @@ def force_full_sync(link: ServerConnection) -> bool:
     upstream = ("REPLICAOF", info["master_host"], info["master_port"])
     result = link.execute(("MULTI",), ("REPLICAOF", "NO", "ONE"), upstream, ("EXEC",))[-1]
     return isinstance(result, list) and not any(isinstance(reply, RawErrorReply) for reply in result)
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The sync loop for directives, users, passwords and certificates.
-
-SOURCE = "config"
-INTERVAL_S = 0.5
-"""Seconds between passes of the loop."""
-CHECK_S = 5.0
-"""Seconds between checks for configuration drift and changed certificates."""
-RETRY_S = 60.0
-"""Seconds before rejected directives are retried. Whether they are valid may depend on other changes."""
-RECONNECT_S = 30.0
-DEFAULT_TIMEOUTS = RotationTimeouts()
 
 
 class ConfigSync:
@@ -148,8 +140,6 @@ class ConfigSync:
             return []
         return self._start_watches(self._api)
 
-    # --- Watches -------------------------------------------------------------------------------------------------
-
     def _start_watches(self, api: Api) -> list[ObjectWatch]:
         namespace, instance = self._environment.namespace, self._environment.instance
         objects: list[tuple[str, str, Callable[[dict[str, Any] | None], None]]] = [
@@ -192,8 +182,6 @@ class ConfigSync:
         if resource is not None:  # Keep the passwords until `pulumi up` replaces a deleted Secret.
             self._system_secret = SystemSecret.from_object(resource)
             self._changed.set()
-
-    # --- Directives and certificates -----------------------------------------------------------------------------
 
     def _sync(self) -> None:
         now = time.monotonic()
@@ -316,10 +304,6 @@ class ConfigSync:
         except ConfigSetError as error:
             text = f"{self._environment.member}: the server rejected the changed TLS certificates: {error}"
             self._report("certificates", text)
-
-    # --- Members -------------------------------------------------------------------------------------------------
-
-    # --- Logs and Events -----------------------------------------------------------------------------------------
 
     def _log_once(self, topic: str, line: str, *, warning: bool = False) -> None:
         """Log a line, unless it repeats the last line for `topic`."""

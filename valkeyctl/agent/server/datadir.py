@@ -15,12 +15,6 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Peer, Role
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The RDB header.
-#
-# An RDB file starts with a nine-byte magic string, followed by AUX fields (the byte 0xFA, a name and a value) and then
-# the keys. A string is encoded either as a length and its bytes, or as a small integer.
-
 RDB_HEADER_BYTES = 4096
 """Bytes to read from the start of an RDB file. The AUX fields take a few hundred."""
 _MAGIC = (b"REDIS", b"VALKEY")
@@ -30,6 +24,9 @@ _OPCODE_AUX, _OPCODE_EOF = 0xFA, 0xFF
 @dataclass(frozen=True)
 class RdbHeader:
     """The metadata in an RDB header. Missing fields are "" or None.
+
+    An RDB file starts with a nine-byte magic string, followed by AUX fields (the byte 0xFA, a name and a value) and
+    then the keys. A string is encoded either as a length and its bytes, or as a small integer.
 
     Attributes:
         replication_id: The replication stream that the file was saved from.
@@ -99,9 +96,6 @@ def _read_integer(start: bytes, at: int, encoding: int) -> tuple[bytes, int]:
         raise IndexError("truncated RDB integer")
     return str(int.from_bytes(start[at + 1 : end], "little", signed=True)).encode(), end
 
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The cluster state that a stopped server left on disk, and the data that it would load.
 
 NODE_TABLE, RDB_FILE = "nodes.conf", "dump.rdb"
 AOF_DIRECTORY, AOF_MANIFEST = "appendonlydir", "appendonly.aof.manifest"

@@ -16,9 +16,6 @@ from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.leases.primary import HolderIdentity
 from valkeyctl.kube.records.serialization import Interned, decode, encode
 
-# ----------------------------------------------------------------------------------------------------------------------
-# The parts of a status.
-
 
 class ProcessState(StrEnum):
     """The state of a member's server process."""
@@ -137,10 +134,6 @@ class LeaseSection:
             fields.get("master_link_status") == "up" and int(fields.get("master_last_io_seconds_ago", "0")) <= PING_S
         )
         return self.is_settled_replica and not receiving and fields.get("master_sync_in_progress") == "0"
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# The status of a member.
 
 
 @dataclass(frozen=True)

@@ -10,8 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from valkeyctl.agent.config.certificates import CertificateReloader
 from valkeyctl.agent.config.files import MountChangedError, read_consistent
-from valkeyctl.agent.config.live import CertificateReloader, ConfigSetError
+from valkeyctl.agent.config.live import ConfigSetError
 from valkeyctl.agent.server.client import ServerConnection
 
 

@@ -97,8 +97,6 @@ def test_shard_without_slots_is_healthy() -> None:
     assert problems(view, S00) == []
 
 
-# --- check_cluster ---
-
 ENVIRONMENT = Environment("t-s0-0", "test", "t", "10.0.0.1", "t-s0-0.headless.test.svc", S00)
 INFO = (
     b"redis_version:7.2.4\r\nloading:0\r\nrole:master\r\nmaster_replid:abc\r\nmaster_repl_offset:5\r\n"
@@ -133,9 +131,6 @@ def test_isolated_members_get_distinct_ranks() -> None:
 )
 def test_unavailable_or_malformed_view_gives_empty_result(polled: ServerState) -> None:
     assert check_cluster(ENVIRONMENT, polled) == HealthResult()
-
-
-# --- HealthDebouncer ---
 
 
 def result(*problem: str, alive: tuple[Member, ...] = (S00, S01)) -> HealthResult:

@@ -14,9 +14,10 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
 
-from valkeyctl.agent.config.acl import SentinelUserSync, with_previous_passwords
+from valkeyctl.agent.config.acl import with_previous_passwords
 from valkeyctl.agent.config.files import read_system_secret
 from valkeyctl.agent.config.render import NO_PRIMARY
+from valkeyctl.agent.config.sentinel_user import SentinelUserSync
 from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses, SentinelQuorum, StuckFailovers
