@@ -18,7 +18,12 @@ from valkeyctl.agent.memory.container import ServerContainer, Usage
 from valkeyctl.agent.memory.fragmentation import FragmentationCap
 from valkeyctl.agent.memory.pause import WritePause
 from valkeyctl.agent.metrics.counters import counters
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, info_fields, string_reply
+from valkeyctl.agent.server.client import (
+    KeptConnection,
+    MalformedReplyError,
+    info_fields,
+    string_reply,
+)
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget, buffer_limits
@@ -81,7 +86,7 @@ class MemoryGuard:
         self._pause = WritePause(topology, has_sentinels=environment.architecture == FAILOVER)
         self._cap = FragmentationCap(AppliedConfig(environment.run, environment.spec_memory_limit), log)
         self._events = PodEvents(topology.local, SOURCE)
-        self._link: ServerConnection | None = None
+        self._connection = KeptConnection(self._local.open)
         self._throttled_since: float | None = None
         self._paused_at = self._backoff_until = 0.0
         self._max_stall_s = MAX_STALL_S
@@ -104,7 +109,7 @@ class MemoryGuard:
                 interval_s = self._check(usage)
             except (OSError, MalformedReplyError) as error:
                 # The monitor reports a server that is down or busy. The next check connects again.
-                self._close()
+                self._connection.close()
                 interval_s = IDLE_INTERVAL_S if isinstance(error, ConnectionRefusedError) else BUSY_INTERVAL_S
 
     def _check(self, usage: Usage) -> float:
@@ -139,7 +144,7 @@ class MemoryGuard:
 
     def _query_server(self, usage: Usage) -> Pressure | None:
         """Return the pressure from the server's buffers. Without one or a child, only fragmentation can remain."""
-        link = self._connection()
+        link = self._connection.open()
         sections = ("server", "persistence", "memory", "replication")
         info_reply, limits = link.execute(("INFO", *sections), ("CONFIG", "GET", OUTPUT_BUFFER_LIMIT))
         if not isinstance(limits, list):
@@ -188,14 +193,3 @@ class MemoryGuard:
     def _warn(self, reason: str, line: str) -> None:
         """Log and record a warning in another thread, because the guard must not wait for the API server."""
         threading.Thread(target=self._events.warn, args=(reason, line), name="memory-event", daemon=True).start()
-
-    def _connection(self) -> ServerConnection:
-        if self._link is None or self._link.is_closed():
-            self._close()
-            self._link = self._local.open()
-        return self._link
-
-    def _close(self) -> None:
-        if self._link is not None:
-            self._link.close()
-            self._link = None

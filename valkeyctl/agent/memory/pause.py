@@ -14,7 +14,14 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
-from valkeyctl.agent.server.client import MalformedReplyError, Reply, ServerConnection, info_fields, string_reply
+from valkeyctl.agent.server.client import (
+    KeptConnection,
+    MalformedReplyError,
+    Reply,
+    ServerConnection,
+    info_fields,
+    string_reply,
+)
 from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.memory_budget import MAXMEMORY_CLIENTS
 
@@ -33,7 +40,7 @@ class WritePause:
 
     def __init__(self, topology: AgentTopology, *, has_sentinels: bool) -> None:
         self._topology, self._has_sentinels = topology, has_sentinels
-        self._link: ServerConnection | None = None
+        self._connection = KeptConnection(self._open)
         self._primary: str | None = None
         self._is_paused = False
         self._max_buffers = 0
@@ -46,39 +53,43 @@ class WritePause:
             return  # A busy server keeps its role.
         # No writes reach a replica whose link is down.
         primary = state.fields["master_host"] if state.link_up else None if state.is_replica else ""
-        if primary != self._primary or (self._link is not None and self._link.is_closed()):
+        if primary != self._primary or (self._connection.link is not None and self._connection.link.is_closed()):
             self.end()
-            self._close()
+            self._connection.close()
             self._primary, self._connected_at = primary, float("-inf")
-        if self._link is None and primary is not None and time.monotonic() - self._connected_at >= RECONNECT_S:
+        if (
+            self._connection.link is None
+            and primary is not None
+            and time.monotonic() - self._connected_at >= RECONNECT_S
+        ):
             with suppress(OSError, MalformedReplyError):
-                self._link = self._topology.connect_to_upstream() if primary else self._topology.local.open()
+                self._connection.open()
             self._connected_at = time.monotonic()
 
     def renew(self, max_queued: int) -> None:
         """Pause writes for `THROTTLE_PAUSE_MS` from now. Clients may queue `max_queued` bytes during the pause."""
         self.connect()
-        if self._link is None:
+        if (link := self._connection.link) is None:
             return
         is_first, self._is_paused = not self._is_paused, True
         try:
-            memory = self._link.execute(("CLIENT", "PAUSE", THROTTLE_PAUSE_MS, "WRITE"), ("INFO", "memory"))[1]
+            memory = link.execute(("CLIENT", "PAUSE", THROTTLE_PAUSE_MS, "WRITE"), ("INFO", "memory"))[1]
             buffers = int(info_fields(memory)["mem_clients_normal"])
             if is_first:
                 self._max_buffers = buffers + max_queued
             elif buffers > self._max_buffers:
-                _evict_clients(self._link, self._max_buffers)
+                _evict_clients(link, self._max_buffers)
             if self._has_sentinels and time.monotonic() - self._sentinels_reset_at >= SENTINEL_RESET_S:
                 # A Sentinel's PUBLISH waits like a write, and its PINGs wait behind that, so it would start a
                 # failover. On a new connection, it sends PING first.
-                self._link.execute(("CLIENT", "KILL", "USER", SENTINEL, "TYPE", "normal"))
+                link.execute(("CLIENT", "KILL", "USER", SENTINEL, "TYPE", "normal"))
                 self._sentinels_reset_at = time.monotonic()
         except (OSError, MalformedReplyError):
-            self._close()
+            self._connection.close()
 
     def end(self) -> None:
         """End the pause, unless another caller has a longer one. Valkey 8.0 does not report that, so it expires."""
-        link, was_paused, self._is_paused = self._link, self._is_paused, False
+        link, was_paused, self._is_paused = self._connection.link, self._is_paused, False
         if link is None or not was_paused:
             return
         query, shorten = ("INFO", "clients"), (("CLIENT", "UNPAUSE"), ("CLIENT", "PAUSE", RELEASE_MS, "WRITE"))
@@ -89,12 +100,10 @@ class WritePause:
                 if isinstance(replies, list) and (other_ms := _remaining_ms(replies[0])) > THROTTLE_PAUSE_MS:
                     link.execute(("CLIENT", "PAUSE", other_ms, "WRITE"))
         except (OSError, MalformedReplyError):
-            self._close()
+            self._connection.close()
 
-    def _close(self) -> None:
-        if self._link is not None:
-            self._link.close()
-            self._link = None
+    def _open(self) -> ServerConnection:
+        return self._topology.connect_to_upstream() if self._primary else self._topology.local.open()
 
 
 def _evict_clients(link: ServerConnection, max_buffers: int) -> None:

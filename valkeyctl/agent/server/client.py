@@ -172,6 +172,27 @@ class BorrowedConnection(ServerConnection):
             give_back()
 
 
+class KeptConnection:
+    """A connection that stays open between uses. `connect` opens it, as `connect_authenticated`. Not thread-safe."""
+
+    def __init__(self, connect: Callable[[], ServerConnection]) -> None:
+        self._connect = connect
+        self.link: ServerConnection | None = None
+
+    def open(self) -> ServerConnection:
+        """Return the connection, after opening a new one if either side has closed it. Raises as `connect`."""
+        if self.link is None or self.link.is_closed():
+            self.close()
+            self.link = self._connect()
+        return self.link
+
+    def close(self) -> None:
+        """Close the connection. Idempotent; never raises."""
+        if self.link is not None:
+            self.link.close()
+            self.link = None
+
+
 def connect_authenticated(
     address: str,
     port: int,
