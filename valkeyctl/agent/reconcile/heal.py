@@ -129,7 +129,7 @@ class ReconcileReporter(Operation):
             self._events().phase(status.phase, f"{self._observer}: {text}", warning=not_ready)
         self.status = status
 
-    def log(self, text: str) -> None:
+    def progress(self, text: str, /) -> None:
         """Log an informational line."""
         self.context.local.log.info(SOURCE, text)
 
@@ -148,7 +148,7 @@ class ReconcileReporter(Operation):
         except KubeError:
             return conditions
         if failure and (lines := describe_pod_problems(pods)):
-            self.log(f"Pod problems: {'; '.join(lines[:5])}")
+            self.progress(f"Pod problems: {'; '.join(lines[:5])}")
         return (*conditions, *pod_conditions(pods))
 
     def _events(self) -> EventRecorder:
@@ -225,7 +225,7 @@ def _run(reconciler: Healer, reporter: ReconcileReporter) -> ReconcileResult:
         if reporter.status.phase not in current:
             write_status()
         return ReconcileResult(Outcome.UNCHANGED)
-    reporter.log(f"reconciling: {'; '.join(problems[:5])}")
+    reporter.progress(f"reconciling: {'; '.join(problems[:5])}")
     write_status(in_progress=True)
     try:
         reconciler.reconcile()
