@@ -1,5 +1,6 @@
 """The Pulumi program: deploys the Valkey instances in the stack config to Kubernetes."""
 
+import asyncio
 import atexit
 import gc
 
@@ -30,5 +31,11 @@ def options(name: str) -> pulumi.ResourceOptions:
     return pulumi.ResourceOptions(providers=[kubernetes], depends_on=[namespace], protect=protect)
 
 
-for name, instance in create_instances(settings.instances, options).items():
-    pulumi.export(name, instance.summary)
+async def main() -> pulumi.Inputs:
+    """Declare the instances, and return the outputs of the stack."""
+    # Let the registrations above reach Pulumi, so that it starts the providers while the Kubernetes SDK loads.
+    await asyncio.sleep(0.05)
+    return {name: instance.summary for name, instance in create_instances(settings.instances, options).items()}
+
+
+pulumi.run(main)
