@@ -44,6 +44,8 @@ _FORMED = "formed"
 _PLANNED_LAYOUT = "planned_layout"
 #: Outputs that keep their previous value if an update does not report one.
 _RETAINED_OUTPUTS = ("server_version", "primary", "bootstrapped")
+#: The result of `read` by URN. A refresh calls `diff` right afterward, which need not query every server again.
+_last_read: dict[str, Observation] = {}
 
 
 class AssignmentProvider(Provider):
@@ -88,7 +90,9 @@ class AssignmentProvider(Provider):
         allow_data_loss = bool(news.get("allow_data_loss"))
         moving = self.moving_slots(olds, news) if spec_changed else EMPTY
         query = DriftQuery(_is_formed(olds), _revision(news), moving)
-        if not spec_changed or allow_data_loss or changed(olds, news, self.rollout_keys):
+        if engine().in_refresh and not spec_changed and requested_urn() in _last_read:
+            observed = _last_read.pop(requested_urn())
+        elif not spec_changed or allow_data_loss or changed(olds, news, self.rollout_keys):
             observed = read_drift(self.topology(olds, news), query, was_ready=_is_ready(olds) and not spec_changed)
         elif moving:
             observed = read_drift_with_timeout(self.topology(olds, news), replace(query, revision=""))
@@ -115,6 +119,7 @@ class AssignmentProvider(Provider):
 
         query = DriftQuery(_is_formed(props), _revision(props))
         observed = read_drift(self.topology(props, props), query, was_ready=_is_ready(props))
+        _last_read[requested_urn()] = observed
         return dynamic.ReadResult(id_, {**props, **observed.outputs})
 
     def on_update(self, olds: Props, news: Props) -> Props:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from dataclasses import dataclass
 from typing import Any
 
@@ -98,6 +99,7 @@ class Provider(dynamic.ResourceProvider):
 
         Raises PulumiCompatError if the installed SDK is unsafe to use.
         """
+        gc.set_threshold(100_000)  # Most objects are imported classes and functions, which never become garbage.
         start_provider_process()
 
     def check(self, _olds: Props, news: Props) -> dynamic.CheckResult:
@@ -114,7 +116,7 @@ class Provider(dynamic.ResourceProvider):
 
     def diff(self, _id: str, _olds: Props, _news: Props) -> dynamic.DiffResult:
         """Call `on_diff`."""
-        with engine().request_scope(), engine().diff_scope():
+        with engine().request_scope():
             return self.on_diff(plain_props(_olds), plain_props(_news))
 
     def create(self, props: Props) -> dynamic.CreateResult:

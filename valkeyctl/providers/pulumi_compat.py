@@ -59,8 +59,6 @@ _WATCH_INTERVAL_S = 0.5
 _ORPHAN_GRACE_S = 60.0
 
 _URN: ContextVar[str] = ContextVar("urn", default="")
-#: True during the `diff` of a refresh, which compares with the previous inputs instead of the program's.
-_IN_REFRESH: ContextVar[bool] = ContextVar("in_refresh", default=False)
 
 
 class PulumiCompatError(ValkeyctlError, pulumi.RunError):
@@ -243,7 +241,7 @@ class PulumiEngine(Engine):
         A refresh compares with the previous inputs, and the preview that follows it reports the real plan. Its lines
         therefore go to the debug log.
         """
-        if _IN_REFRESH.get():
+        if self.in_refresh:
             self.debug(f"drift: {line}")
         else:
             (self.warn if warn else self.info)(f"to do: {line}")
@@ -297,14 +295,10 @@ class PulumiEngine(Engine):
         """Record a `check` of the current resource, which ends its refresh."""
         self._refreshed.discard(_URN.get())
 
-    @contextlib.contextmanager
-    def diff_scope(self) -> Generator[None, None, None]:
-        """Wrap a `diff`, so that `log_planned` can distinguish a refresh from a preview."""
-        token = _IN_REFRESH.set(bool(_URN.get()) and _URN.get() in self._refreshed)
-        try:
-            yield
-        finally:
-            _IN_REFRESH.reset(token)
+    @property
+    def in_refresh(self) -> bool:
+        """Whether the current request belongs to a refresh, whose `diff` compares with the previous inputs."""
+        return bool(_URN.get()) and _URN.get() in self._refreshed
 
     @contextlib.contextmanager
     def request_scope(self) -> Generator[None, None, None]:

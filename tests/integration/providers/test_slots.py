@@ -33,8 +33,10 @@ from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.pods import watch as pod_watch
 from valkeyctl.operations.scale_in.shards import ShardStillNeededError
 from valkeyctl.operations.topology import cluster as topology
+from valkeyctl.providers import base, pulumi_compat
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.pulumi_compat import PulumiEngine
+from valkeyctl.providers.replace_guard import KnownUrns
 
 OWNER, PASSWORD = "acme/valkey/prod/sessions", "very-secret-password"
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
@@ -486,6 +488,19 @@ def test_refresh_reports_unreachable_if_no_server_responds(env: ClusterEnv) -> N
     assert observed.outs["phase"] == "Unreachable"
     # The last known layout is kept.
     assert observed.outs["layout"] == outs["layout"]
+
+
+@pytest.mark.core
+def test_refresh_observes_once_and_the_update_observes_again(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+    env.publish()
+    outs, inputs, provider = env.create(), env.props(), SlotAssignmentProvider()
+    monkeypatch.setattr(pulumi_compat, "_find_request_urn", lambda: "urn:pulumi:prod::valkey::SlotAssignment::sessions")
+    monkeypatch.setattr(base, "urns", KnownUrns())
+    provider.read("id", outs)
+    env.fleet.servers[Member(0, 1)].kill()
+    assert not provider.diff("id", outs, inputs).changes, "the refresh reports what its `read` saw"
+    provider.check(inputs, inputs)
+    assert provider.diff("id", outs, inputs).changes
 
 
 def test_foreign_pod_with_matching_labels_is_ignored(env: ClusterEnv) -> None:
