@@ -33,9 +33,6 @@ class Loss:
     """Whether DNS traffic is exempt."""
 
 
-# ---- nodes
-
-
 def stop_kubelet(cluster: Cluster, node: Node) -> None:
     """Stop the node's kubelet gracefully. Its containers keep running. Idempotent."""
     cluster.node_machine(node).enable(KUBELET, on=False)
@@ -73,9 +70,6 @@ def start(cluster: Cluster, node: Node) -> list[health.Problem]:
     network.link_node(cluster.layout, node, machine, cluster.control_plane)
     _apply(cluster, losses(cluster))
     return health.wait(cluster, record, timeout_s=_START_TIMEOUT_S, only=node, on_problems=KubeProxyWatchdog(cluster))
-
-
-# ---- networks
 
 
 def resolve_pairs(layout: Layout, source: str, target: str) -> list[tuple[str, str, bool]]:

@@ -51,10 +51,6 @@ def poll_of(instance: Instance, node: Node) -> ServerState:
     return ServerState(1, ServerPhase.SERVING, 0.0, 0.0, *replies)
 
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Requests to the API server.
-
-
 def api_traffic(instance: Instance, *, minutes: int, rollout: bool) -> list[Traffic]:
     """Run the reconcile loops of all agents in simulated time, and return their total API traffic in each minute.
 
@@ -107,10 +103,6 @@ def status_events(instance: Instance) -> Traffic:
         list(AgentCollector(local, SimpleNamespace(held_since=None), SimpleNamespace(current=watch)).collect())
     status = instance.fake.objects[path_of("v1", "configmaps", NAMESPACE, status_name(INSTANCE))]
     return Traffic(watch.call_count, watch.call_count * len(json.dumps(status)))
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Requests to other agents.
 
 
 def peer_traffic_of_replaced_pod(instance: Instance, folder: Path) -> Traffic:

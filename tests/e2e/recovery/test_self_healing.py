@@ -47,9 +47,6 @@ def events(kube: Kube, namespace: str) -> list[tuple[str, str, str]]:
     return [(event["type"], event["reason"], event["message"]) for event in kube.items("events", namespace)]
 
 
-# --- Deletion of all Pods ---
-
-
 def test_cluster_without_volumes_reforms_after_losing_all_pods(formed: FormedCluster, kube: Kube) -> None:
     nodes = formed.ensure_ready()
     delete_pods(kube, formed.namespace, nodes, grace_s=0)
@@ -69,9 +66,6 @@ def test_cluster_with_volumes_keeps_data_after_losing_all_pods(sandbox: Sandbox,
     after = wait_until_healed(kube, sandbox.namespace, shards=2)
     assert {pod: node.node_id for pod, node in after.items()} == {pod: node.node_id for pod, node in nodes.items()}
     assert client.lost(INSTANCE, written) == []
-
-
-# --- Manual changes ---
 
 
 def test_replica_of_wrong_primary_is_reattached(formed: FormedCluster, kube: Kube) -> None:
@@ -119,9 +113,6 @@ def test_deleted_replica_rejoins(formed: FormedCluster, kube: Kube) -> None:
     assert probe.layout(after) == probe.layout(nodes)
     assert formed.client.lost(INSTANCE, record.acknowledged) == []
     assert record.errors == {}
-
-
-# --- Reporting and lock handoff ---
 
 
 def test_role_labels_follow_failover(formed: FormedCluster, kube: Kube) -> None:

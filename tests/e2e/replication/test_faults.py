@@ -22,9 +22,6 @@ pytestmark = [pytest.mark.xdist_group("replication_faults"), pytest.mark.timeout
 FAILOVER_WAIT_S = 20
 
 
-# --- Manual changes ---
-
-
 def test_agents_revert_manual_changes(groups: GroupPair) -> None:
     """Check the repair of a promoted replica, a removed role label, `SENTINEL REMOVE` and emptied EndpointSlices."""
     observed = groups.healed()
@@ -51,9 +48,6 @@ def test_agents_revert_manual_changes(groups: GroupPair) -> None:
     groups.assert_nothing_lost()
 
 
-# --- Killed pulumi ---
-
-
 def test_killed_rollout_is_resumed(groups: GroupPair) -> None:
     observed = groups.ready()
     groups.configure(restart="killed")
@@ -66,9 +60,6 @@ def test_killed_rollout_is_resumed(groups: GroupPair) -> None:
         after = groups.ready()
     assert all(uids(state).isdisjoint(uids(observed[name])) for name, state in after.items())
     groups.assert_nothing_lost()
-
-
-# --- Killed servers and deleted Pods ---
 
 
 def test_killed_primary_fails_over_to_replica(groups: GroupPair) -> None:

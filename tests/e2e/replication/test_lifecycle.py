@@ -38,9 +38,6 @@ def objects(kube: Kube, namespace: str) -> dict[str, str]:
     return {name: uid for name, uid in found.items() if "-sentinel" not in name}
 
 
-# --- Rolling updates ---
-
-
 def test_upgrade_replaces_every_pod_without_data_loss(sandbox: Sandbox) -> None:
     groups = deploy_group_pair(sandbox, version="8.1")
     first = groups.ready()
@@ -64,9 +61,6 @@ def test_upgrade_replaces_every_pod_without_data_loss(sandbox: Sandbox) -> None:
     refused = groups.stack.run("preview", expect=-1)
     assert "cannot downgrade from Valkey 9.1" in refused.output
     assert "Traceback" not in refused.output
-
-
-# --- Scaling, Pod deletion, pause and destroy ---
 
 
 def test_scaling_pod_deletion_and_pause_keep_data(sandbox: Sandbox, kube: Kube) -> None:
@@ -123,9 +117,6 @@ def test_scaling_pod_deletion_and_pause_keep_data(sandbox: Sandbox, kube: Kube) 
     eventually("the namespace is deleted", lambda: kube.namespace(namespace) is None, timeout_s=60)
 
 
-# --- Topology changes ---
-
-
 def test_architecture_changes_in_place_in_both_directions(sandbox: Sandbox, kube: Kube) -> None:
     group = deploy_group(sandbox, REPLICA, **VOLUMES)
     before, previous = group.client.write(service(group.rw), 1000), objects(kube, group.namespace)
@@ -174,9 +165,6 @@ def test_killed_architecture_change_is_resumed_or_reverted(sandbox: Sandbox, seq
         )
         after.ready()
     assert group.missing([record]) == []
-
-
-# --- Sentinels ---
 
 
 def test_sentinels_scale_and_monitor_second_instance(sandbox: Sandbox) -> None:

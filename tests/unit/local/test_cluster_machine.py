@@ -80,9 +80,6 @@ def test_cgroup_mount_points_are_parsed_from_mountinfo() -> None:
     assert [path.name for path in mount_points(mountinfo)] == ["cpu", "systemd", "unified"]
 
 
-# ---- the supervisor, with real processes
-
-
 @pytest.fixture
 def supervise(tmp_path: Path) -> Iterator[Callable[..., subprocess.Popen[bytes]]]:
     (tmp_path / "log").mkdir()
