@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
-from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule
+from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from valkeyctl.agent.failover.cluster.takeover import MAX_STATUS_AGE_S
 from valkeyctl.agent.startup.failsafe import GUARANTEE_S, Failsafe
@@ -28,10 +28,6 @@ class Agents(RuleBasedStateMachine):
         self.guaranteed_at = float("-inf")
         self.queried_at: float | None = None
         self.may_start = False
-
-    @initialize()
-    def begin(self) -> None:
-        """Start the first agent."""
         self._start_agent()
 
     def _start_agent(self) -> None:
@@ -39,8 +35,14 @@ class Agents(RuleBasedStateMachine):
         self.failsafe = Failsafe(file, permitted=self.permit, now=lambda: self.now)
 
     def teardown(self) -> None:
-        """Remove the temporary directory."""
-        self.folder.cleanup()
+        """Assert that the server starts once the last guarantee has expired, even if replicas keep querying."""
+        with self.folder:
+            self.server_exits()
+            self.evaluate_start(start=True)
+            self.advance_time(GUARANTEE_S)
+            self.receive_and_answer_query()
+            self.wait_and_start(0.01)
+            assert self.permit
 
     @rule(seconds=STEP_S)
     def advance_time(self, seconds: float) -> None:

@@ -414,7 +414,7 @@ def test_rollout_finishes_despite_faults_between_steps(rollout: Rollout, data: s
 @settings(max_examples=20)
 def test_serving_primary_is_never_replaced(rollout: Rollout, data: st.DataObject) -> None:
     """With any mix of unreachable members, missing Pods and broken links, only expendable Pods are replaced."""
-    view = rollout.world.view()
+    view, healthy_pods = rollout.world.view(), dict(rollout.pods)
     for member in rollout.spec.members:
         fault = data.draw(st.sampled_from(["", "", "", "absent", "unreachable", "stopped", "terminating", "unlinked"]))
         if fault in ("absent", "stopped", "terminating"):
@@ -437,6 +437,9 @@ def test_serving_primary_is_never_replaced(rollout: Rollout, data: st.DataObject
                 assert node is None or not node.slots, "a replaced Pod must not own slots"
                 owners = [m for m, other in view.nodes.items() if m.shard == member.shard and other.slots]
                 assert owners or not rollout.spec.layout[member.shard], "another member must serve the shard's slots"
+    rollout.pods = healthy_pods
+    rollout.run()
+    assert not any(pod.outdated for pod in rollout.pods.values()), "the rollout finishes once the faults stop"
 
 
 def test_preview_and_warning_cover_every_shard() -> None:

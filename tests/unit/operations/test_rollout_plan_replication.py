@@ -234,4 +234,5 @@ def test_rollout_replaces_each_pod_once_without_data_loss(
         if isinstance(step, Finished):
             break
         rollout.take(step)
+    assert step == Finished()
     assert sorted(rollout.replaced) == list(spec.members)

@@ -73,6 +73,12 @@ def finish(world: World) -> Done | Blocked:
     raise AssertionError(f"not converged after {MAX_PASSES} passes: {plan(world.spec, world.view())}")
 
 
+def take_over(world: World) -> None:
+    """Apply the remedy for a lost majority."""
+    world.spec = replace(world.spec, takeover_after_s=30.0)
+    assert finish(world) == Done()
+
+
 def assert_converged(world: World) -> None:
     view = world.view()
     assert plan(world.spec, view) == Done()
@@ -134,7 +140,7 @@ def test_planner_converges_safely_from_any_state(data: st.DataObject) -> None:
     result = finish(world)
     if isinstance(result, Blocked):
         assert MAJORITY_LOST in result.reason
-        return
+        take_over(world)
     assert_converged(world)
 
 
@@ -205,6 +211,8 @@ def test_all_copies_are_kept_when_majority_is_permanently_lost(data: st.DataObje
     assert isinstance(result, Blocked)
     assert f"{len(lost)} of {shards} {MAJORITY_LOST}" in result.reason
     world.check()
+    take_over(world)
+    assert_converged(world)
 
 
 @settings(max_examples=30)

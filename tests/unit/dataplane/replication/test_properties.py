@@ -166,10 +166,12 @@ def test_newest_data_survives_restart_of_all_members(*, replicas: int, aof_enabl
     if newest:
         assert result == Done()
         assert world.primaries[0].writes == newest
-        assert_converged(world)
     else:
         assert isinstance(result, Blocked)
         assert "every volume is now empty" in result.reason
+        world.spec = replace(world.spec, accept_data_loss=True)
+        assert finish(world) == Done()
+    assert_converged(world)
 
 
 @pytest.mark.parametrize("replicas", [0, 1, 2, 5])

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from tests.unit.agent.failover.cluster.startup_cases import State, node_id, record_failover, stream, world_of
 from tests.unit.agent.failover.cluster.startup_world import World
-from tests.unit.agent.member_statuses import LAYOUT, P0, P1, P2, R0, R0B, primary, replica
+from tests.unit.agent.member_statuses import LAYOUT, P0, P1, P2, R0, R0B, by_member, live, primary, replica
 from valkeyctl.agent.failover.cluster.startup_rules import (
     DEFAULT_TIMEOUTS,
     Hold,
@@ -208,6 +208,9 @@ def test_start_without_warning_implies_no_known_newer_data(
     me: MemberStatus, peer: MemberStatus | None, others: dict[Member, MemberStatus], waited_s: float
 ) -> None:
     peers = others if peer is None else {R0: peer, **others}
+    if me.role is Role.PRIMARY and me.slots:
+        empty = by_member(*(replace(replica(DataState(), member), owners=()) for member in BOTH))
+        assert serves_without_warning(me, empty, waited_s), "it serves once its replicas report that they have no data"
     if not serves_without_warning(me, peers, waited_s):
         return
     taken = slots_lost(me, peers)
@@ -226,6 +229,9 @@ def test_takeover_requires_held_primary_and_known_data(
     if isinstance(decision, PromoteNow):
         assert peer.held or peer.node_id != me.primary_id
         assert me.data.kind not in (DataKind.NONE, DataKind.UNKNOWN)
+    if me.data.kind not in (DataKind.NONE, DataKind.UNKNOWN):
+        recovered = decide_takeover(replica(me.data, synced=me.synced), {P0: primary(DataState())}, down_s)
+        assert isinstance(recovered, PromoteNow), "a replica with data takes over once its empty primary is held"
 
 
 @settings(max_examples=200)
@@ -237,3 +243,7 @@ def test_primary_and_replica_never_both_serve_without_warning(
     takeover = decide_takeover(peer, {P0: held, **others}, down_s)
     if isinstance(takeover, PromoteNow) and peer.primary_id == held.node_id:
         assert not serves_without_warning(held, {R0: peer, **others}, waited_s), takeover
+    # Once both report their data, they do not wait for each other either.
+    held, running = primary(me.data), replica(live() if peer.data.kind is DataKind.UNKNOWN else peer.data)
+    takes_over = isinstance(decide_takeover(running, {P0: held}, down_s), PromoteNow)
+    assert takes_over != serves_without_warning(held, {R0: running}, waited_s)

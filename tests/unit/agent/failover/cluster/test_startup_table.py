@@ -7,6 +7,7 @@ from itertools import combinations_with_replacement, product
 
 import pytest
 
+from tests.budget import examples
 from tests.unit.agent.failover.cluster.startup_cases import BASE_STATES, State, copies, record_failover, world_of
 from tests.unit.agent.failover.cluster.startup_world import World
 from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS
@@ -57,12 +58,23 @@ def check(world: World, shards: tuple[Pair, ...], *, slack: int = 0) -> None:
     assert not world.pairs, describe(world, shards)
     assert all(served.writes >= served.best - slack for served in world.served), describe(world, shards)
     assert not world.is_whole or world.now <= IN_TIME_S, describe(world, shards)
+    if not world.is_whole:
+        assert_served_once_absent_members_return(world)
 
 
+def assert_served_once_absent_members_return(world: World) -> None:
+    world.arrivals += [(world.now, member) for member, pod in world.pods.items() if not pod.present]
+    world.play()
+    assert world.is_whole, (world.served, world.promoted)
+
+
+@pytest.mark.hypothesis
 @pytest.mark.parametrize("first", PAIRS, ids=lambda pair: f"{pair[0].name}-{pair[1].name}")
 def test_every_combination_of_member_states(first: Pair) -> None:
+    """`make test` combines the states of two shards. The marker selects the test for the run that combines three."""
     later = PAIRS[PAIRS.index(first) :]
-    for others in combinations_with_replacement(later, 2):
+    for varied in combinations_with_replacement(later, examples(quick=1, full=2)):
+        others = (varied[0], varied[-1])
         shards = (first, *others)
         check(world_of(members(*shards)), shards)
 
@@ -168,6 +180,7 @@ def test_superseded_primary_never_serves_stale_data(
             assert not world.warned, context
         elif known and running and shards > 1:
             assert owner is None, f"the absent successor still owns the slots: {context}"
+            assert_served_once_absent_members_return(world)
         else:
             assert owner is not None, context
             assert world.warned == {0}, context

@@ -115,6 +115,7 @@ def test_no_failover_if_other_side_cannot_accept_writes(members: int, min_replic
                 world.cut_off(member)
         world.run(60.0)
         assert (world.primary, world.transitions) == (ZERO, transitions), world.logs()
+        world.assert_writes_resume()
 
 
 def test_failover_goes_to_side_with_enough_replicas() -> None:

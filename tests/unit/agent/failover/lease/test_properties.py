@@ -56,12 +56,6 @@ def inject(world: World, fault: str, member: Member, amount: int) -> None:
             request_switchover(world, member)
 
 
-def assert_writes_resume(world: World) -> None:
-    """Assert that the healed group has one primary, which accepts writes and which all other members replicate."""
-    assert world.settled(), world.logs()
-    acknowledged = len(world.acknowledged)
-    world.run(5.0)
-    assert len(world.acknowledged) > acknowledged, world.logs()
 
 
 @settings(max_examples=8, suppress_health_check=list(HealthCheck))
@@ -95,12 +89,9 @@ def test_never_two_writable_primaries(
             inject(world, fault, Member(0, ordinal % members), amount)
             world.run(wait_s)
         world.heal()
-        for _ in range(12):
-            world.run(10.0)
-            if world.settled():
-                break
+        world.run(10.0)
+        world.assert_writes_resume()
         names = {fault for fault, *_ in faults}
-        assert_writes_resume(world)
         if not world.lossy and not names & {"cut pair", "cut off"}:
             primary = world.primary
             assert primary is not None

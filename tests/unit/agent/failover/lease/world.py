@@ -44,6 +44,7 @@ DESIRED_STATE_PATH = "/api/v1/namespaces/n/configmaps/t-declared"
 WATCHDOG_S = 0.4
 """Seconds by which the watchdog may act late, in addition to one tick."""
 DURATION_S = 10
+RECOVERY_S = 110.0
 VERSION_STEP = 1000
 ZERO, ONE, TWO = (Member(0, ordinal) for ordinal in range(3))
 MAX_LAG_S = 5.0
@@ -629,6 +630,17 @@ class World:
             self.free_disk(member)
             pod.frozen_until = min(pod.frozen_until, self.now)
             self.thaw_server(member)
+
+    def assert_writes_resume(self) -> None:
+        """Stop the faults, and assert that a primary, which all other members replicate, accepts writes again."""
+        self.heal()
+        deadline = self.now + RECOVERY_S
+        while True:
+            acknowledged = len(self.acknowledged)
+            self.run(1.0)
+            if self.settled() and len(self.acknowledged) > acknowledged:
+                return
+            assert self.now < deadline, self.logs()
 
     @property
     def primary(self) -> Member | None:
