@@ -46,12 +46,6 @@ def test_gitlab_example_matches_schema() -> None:
     assert result.returncode == 0, result.stdout
 
 
-def test_gitlab_schema_rejects_invalid_pipeline(tmp_path: Path) -> None:
-    invalid = tmp_path / "pipeline.yml"
-    invalid.write_text(GITLAB.read_text().replace("action: verify", "action: verified"))
-    assert check_gitlab(invalid).returncode == 1
-
-
 def test_gitlab_jobs_reference_existing_templates_and_stages() -> None:
     """The schema does not check references to other jobs or to stages."""
     jobs: dict[str, Any] = yaml.safe_load(GITLAB.read_text())

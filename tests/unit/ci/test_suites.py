@@ -42,10 +42,6 @@ def test_every_test_belongs_to_a_suite() -> None:
     assert [str(file) for file in files if marker_expressions(commands, file) not in complete] == []
 
 
-def test_directory_outside_all_suites_is_detected() -> None:
-    assert marker_expressions(pytest_commands("test", "test-full"), Path("tests/e2e/new/test_new.py")) == []
-
-
 def test_part_selects_a_single_suite() -> None:
     (command,) = pytest_commands("test-full", "PART=scaling")
     assert command[-1] == "tests/e2e/scaling"

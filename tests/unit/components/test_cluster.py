@@ -2,6 +2,7 @@
 
 import importlib.metadata
 import json
+from functools import cache
 from typing import Any
 
 import pulumi
@@ -49,6 +50,12 @@ DYNAMIC_RESOURCES = {
 CLAIMS = {f"PersistentVolumeClaim data-sessions-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(2)}
 
 
+@cache
+def default_program() -> Program:
+    """Return the program without arguments. Tests share it, so they must not change it."""
+    return program()
+
+
 def program(args: ClusterArgs | None = None, opts: Any = None, *, preview: bool = False) -> Program:
     def run() -> dict[str, pulumi.Output[Any]]:
         options = opts() if callable(opts) else opts
@@ -58,7 +65,7 @@ def program(args: ClusterArgs | None = None, opts: Any = None, *, preview: bool 
 
 
 def test_cluster_registers_expected_resources() -> None:
-    stack = {resource.label for resource in program()}
+    stack = {resource.label for resource in default_program()}
     assert stack == OBJECTS | DYNAMIC_RESOURCES | {"Cluster sessions", "Provider sessions-kubernetes"}
 
 
@@ -150,7 +157,7 @@ def test_objects_use_patch_force_to_revert_drift(custom_provider: bool) -> None:
 
 
 def test_all_resources_are_children_of_component() -> None:
-    stack = program()
+    stack = default_program()
     assert stack["Cluster sessions"].type == "valkey:index:Cluster"
     children = {resource.label for resource in stack if resource.parent == "Cluster sessions"}
     assert children == OBJECTS | DYNAMIC_RESOURCES | {"Provider sessions-kubernetes"}
@@ -224,7 +231,7 @@ def test_statefulsets_precede_only_guards_and_slot_assignment() -> None:
 
 
 def test_shards_do_not_depend_on_each_other() -> None:
-    stack = program()
+    stack = default_program()
     assert not {label for label in stack.below("StatefulSet sessions-s2") if label.startswith("StatefulSet")}
 
 
@@ -306,7 +313,7 @@ def test_workload_revision_follows_the_pod_templates(change: dict[str, Any], dif
 
 
 def test_cluster_exports_expected_outputs() -> None:
-    outputs = program().outputs
+    outputs = default_program().outputs
     assert set(outputs) == {
         "namespace",
         "phase",
@@ -488,7 +495,7 @@ def test_preflight_receives_the_id_of_a_custom_provider() -> None:
         return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", context="prod"))
 
     assert program(None, opts)["Preflight sessions"].inputs["provider_id"] == "mine-id"
-    assert program()["Preflight sessions"].inputs.get("provider_id") is None
+    assert default_program()["Preflight sessions"].inputs.get("provider_id") is None
 
 
 @pytest.mark.parametrize("preview", [False, True])

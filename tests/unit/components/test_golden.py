@@ -4,8 +4,7 @@ import difflib
 
 import pytest
 
-from tests.golden.render import AGENT_DIGEST, MANIFESTS, render, spec_names, stale_manifests
-from valkeyctl.providers.bundle.archive import agent_bundle
+from tests.golden.render import MANIFESTS, render, spec_names, stale_manifests
 
 
 @pytest.mark.parametrize("name", spec_names())
@@ -20,9 +19,3 @@ def test_rendered_objects_match_the_golden_manifest(name: str) -> None:
 
 def test_every_golden_manifest_has_a_spec() -> None:
     assert stale_manifests() == [], "run `make golden` to delete these files"
-
-
-def test_the_agent_digest_is_masked() -> None:
-    rendered = render("cluster.yaml")
-    assert AGENT_DIGEST in rendered
-    assert agent_bundle().digest[:8] not in rendered

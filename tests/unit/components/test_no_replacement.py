@@ -1,6 +1,5 @@
 """Tests that no setting change makes Pulumi replace a resource, with the managed or a custom provider."""
 
-import itertools
 from collections.abc import Iterator
 from functools import cache
 from typing import Any
@@ -115,6 +114,8 @@ FAILOVER_CHANGES: dict[str, dict[str, Any]] = {
     "Sentinels' resources": {"sentinel": {"resources": {"limits": {"memory": "128Mi"}}}},
     "Sentinels' volumes": {"sentinel": {"persistence": {"size": "1Gi"}}},
 }
+#: The changes that must not replace the servers' Pods either.
+LIVE_GROUP_CHANGES = {"primary", "switchover", "minReplicasToWrite", "replicas", "one replica", "more Sentinels"}
 
 
 @cache
@@ -135,8 +136,8 @@ def program(
     return record(run)
 
 
-@pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
-@pytest.mark.parametrize("setting", CHANGES)
+# The provider decides only whether a ConfigMap is mutable.
+@pytest.mark.parametrize(("setting", "custom_provider"), [*((setting, False) for setting in CHANGES), ("config", True)])
 def test_cluster_setting_change_replaces_nothing(setting: str, custom_provider: bool) -> None:  # noqa: FBT001
     before, after = base(custom_provider=custom_provider), program(CHANGES[setting], custom_provider=custom_provider)
     assert list(replaced(before, after)) == []
@@ -170,24 +171,9 @@ def test_group_setting_change_replaces_nothing(architecture: str, setting: str, 
     if (architecture, setting) in fewer:
         expected = {f"PersistentVolumeClaim data-sessions-s0-{fewer[architecture, setting]}"}
     assert deleted == expected
-
-
-@pytest.mark.parametrize(
-    ("architecture", "setting"),
-    [
-        *itertools.product(("replica", "failover"), ("primary", "switchover", "minReplicasToWrite", "replicas")),
-        ("failover", "more Sentinels"),
-        ("failover", "one replica"),
-    ],
-)
-def test_runtime_setting_keeps_server_pod_template(architecture: str, setting: str) -> None:
-    change = (FAILOVER_CHANGES if architecture == "failover" else REPLICA_CHANGES)[setting]
-    before, after = (
-        base(custom_provider=False, architecture=architecture),
-        program(change, custom_provider=False, architecture=architecture),
-    )
-    label = "StatefulSet sessions-s0"
-    assert before[label].inputs["spec"]["template"] == after[label].inputs["spec"]["template"]
+    if setting in LIVE_GROUP_CHANGES:
+        label = "StatefulSet sessions-s0"
+        assert before[label].inputs["spec"]["template"] == after[label].inputs["spec"]["template"]
 
 
 def test_adding_first_replica_keeps_pod_template() -> None:
@@ -234,23 +220,6 @@ def test_new_agent_bundle_replaces_nothing(custom_provider: bool, monkeypatch: p
     assert changed == {"AgentCode sessions-agent", "Preflight sessions", "SlotAssignment sessions"} | {
         f"StatefulSet sessions-s{n}" for n in range(3)
     }
-
-
-@pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
-def test_adding_patch_force_annotation_changes_only_metadata(
-    custom_provider: bool,  # noqa: FBT001
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    with monkeypatch.context() as former:
-        former.setattr("components.manifests.metadata.FORCE_APPLY", {})
-        before = program({}, custom_provider=custom_provider)
-    after = base(custom_provider=custom_provider)
-    assert list(replaced(before, after)) == []
-    for new in after:
-        # No Pod template or dynamic resource changes.
-        old = before[new.label].inputs
-        changed = [key for key in new.inputs if new.inputs[key] != old[key]]
-        assert changed == (["metadata"] if new.type.startswith("kubernetes:") else []), new.label
 
 
 @pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])

@@ -44,20 +44,11 @@ def test_bad_case_is_reported(rule: str, case: str) -> None:
     assert len(violations) == len(expected), violations
     for violation, part in zip(violations, expected, strict=True):
         assert part in violation.detail
-
-
-@pytest.mark.parametrize(("rule", "case"), BAD_IDS)
-def test_message_has_resource_reason_fix_and_link_but_no_password(rule: str, case: str) -> None:
-    definition = BY_NAME[rule]
-    for violation in run_rule(rule, BAD[rule][case]):
-        message = definition.format_violation(violation)
-        assert message.startswith(f"{violation.resource.kind} ")
-        assert violation.resource.name in message.splitlines()[0]
-        assert message.splitlines()[1:] == [
-            f"Why: {definition.reason}",
-            f"Fix: {definition.remedy}",
-            f"Docs: {definition.link}",
-        ]
+        message = BY_NAME[rule].format_violation(violation)
+        headline, *advice = message.splitlines()
+        assert headline.startswith(f"{violation.resource.kind} ")
+        assert violation.resource.name in headline
+        assert [line.partition(": ")[0] for line in advice] == ["Why", "Fix", "Docs"]
         assert "hunter2" not in message
 
 
@@ -81,13 +72,13 @@ def test_compliant_instance_passes(rule: str) -> None:
     assert run_rule(rule, Case(objects.everything())) == []
 
 
-@pytest.mark.parametrize("rule", [rule.name for rule in RULES])
-def test_compliant_instance_passes_with_any_one_value_unknown(rule: str) -> None:
+def test_compliant_instance_passes_with_any_one_value_unknown() -> None:
     everything = objects.everything()
     for index, resource in enumerate(everything):
         for path in objects.paths(resource.props):
             resources = [*everything[:index], objects.with_unknown(resource, path), *everything[index + 1 :]]
-            assert run_rule(rule, Case(resources)) == [], (resource.label, path)
+            for rule in BY_NAME:
+                assert run_rule(rule, Case(resources)) == [], (rule, resource.label, path)
 
 
 @pytest.mark.parametrize(("rule", "case"), BAD_IDS)

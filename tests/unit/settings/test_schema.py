@@ -104,26 +104,20 @@ def test_schema_is_valid_json_schema() -> None:
     assert len(KEYS) > 150
 
 
-@pytest.mark.parametrize("path", KEYS)
-def test_every_key_has_a_description_and_a_type(path: str) -> None:
-    definition, _ = KEYS[path]
-    assert definition.get("description")
-    assert {"type", "anyOf", "allOf", "enum", "$ref"} & set(definition) or path == ".environment"
+def test_every_key_has_a_description_and_a_type() -> None:
+    for path, (definition, _) in KEYS.items():
+        assert definition.get("description"), path
+        assert {"type", "anyOf", "allOf", "enum", "$ref"} & set(definition) or path == ".environment", path
 
 
-@pytest.mark.parametrize("path", USER_KEYS)
-def test_every_user_key_has_example_and_default_unless_required(path: str) -> None:
-    definition, required = KEYS[path]
-    assert ("default" in definition) != required
-    assert definition["examples"]
-
-
-@pytest.mark.parametrize("path", USER_KEYS)
-def test_examples_and_defaults_are_valid(path: str) -> None:
-    definition, _ = KEYS[path]
-    own = jsonschema.Draft202012Validator({**definition, "$defs": SCHEMA["$defs"]})
-    for value in (*definition["examples"], *([definition["default"]] if "default" in definition else [])):
-        assert own.is_valid(value), value
+def test_every_user_key_has_a_valid_example_and_default_unless_required() -> None:
+    for path in USER_KEYS:
+        definition, required = KEYS[path]
+        assert ("default" in definition) != required, path
+        assert definition["examples"], path
+        own = jsonschema.Draft202012Validator({**definition, "$defs": SCHEMA["$defs"]})
+        for value in (*definition["examples"], *([] if required else [definition["default"]])):
+            assert own.is_valid(value), (path, value)
 
 
 def test_every_server_setting_has_description_and_valid_example() -> None:

@@ -7,7 +7,7 @@ import pytest
 from components import Agent, AgentResources, Amounts, Auth, ClusterArgs, Resources, SecretKey
 from components.manifests.rbac import rules
 from tests.unit.components.manifests.test_pod import server, template
-from tests.unit.components.test_cluster import program
+from tests.unit.components.test_cluster import default_program, program
 from valkeyctl.agent.env import read_environment
 from valkeyctl.providers.bundle.archive import Bundle, agent_bundle
 
@@ -45,7 +45,7 @@ def test_agent_runs_bundle_on_stock_python_image() -> None:
     volumes = {volume["name"]: volume for volume in template()["spec"]["volumes"]}
     mounted = {mount["mountPath"]: mount["name"] for mount in container["volumeMounts"]}
     assert volumes[mounted["/opt/agent"]]["configMap"] == {"name": "sessions-agent"}
-    code = program()["AgentCode sessions-agent"].inputs
+    code = default_program()["AgentCode sessions-agent"].inputs
     assert (code["config_map"], code["digest"]) == ("sessions-agent", agent_bundle().digest)
     # The bundle is not stored in the Pulumi state.
     assert len(str(code)) < 2000
@@ -109,7 +109,7 @@ def test_token_is_mounted_only_in_agent_container() -> None:
     spec = template()["spec"]
     assert spec["serviceAccountName"] == "sessions-agent"
     assert spec["automountServiceAccountToken"] is False
-    assert program()["ServiceAccount sessions-agent"].inputs["automountServiceAccountToken"] is False
+    assert default_program()["ServiceAccount sessions-agent"].inputs["automountServiceAccountToken"] is False
     tokens = [volume["name"] for volume in spec["volumes"] if "serviceAccountToken" in str(volume)]
     assert len(tokens) == 1
     token_mounts = [

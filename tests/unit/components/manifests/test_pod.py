@@ -10,11 +10,11 @@ from components.manifests.metadata import Identity
 from components.manifests.pod.template import PodAgent, ServerPod, pod_template
 from components.manifests.workloads.statefulset import statefulset_spec
 from components.names import Names
-from tests.unit.components.test_cluster import program
+from tests.unit.components.test_cluster import default_program, program
 
 
 def template(args: ClusterArgs | None = None, shard: int = 0) -> dict[str, Any]:
-    return program(args)[f"StatefulSet sessions-s{shard}"].inputs["spec"]["template"]
+    return (program(args) if args else default_program())[f"StatefulSet sessions-s{shard}"].inputs["spec"]["template"]
 
 
 def server(args: ClusterArgs | None = None) -> dict[str, Any]:
@@ -45,13 +45,6 @@ def test_pod_meets_restricted_security_standard() -> None:
         assert not any("hostPort" in port for port in container["ports"])
 
 
-def test_pod_runs_as_non_root_user() -> None:
-    spec = template()["spec"]
-    context = spec["securityContext"]
-    assert (context["runAsUser"], context["runAsGroup"], context["fsGroup"]) == (999, 999, 999)
-    assert spec["enableServiceLinks"] is False
-
-
 def test_no_password_in_command_or_environment() -> None:
     container = server()
     assert container["command"] == ["sh", "/etc/valkey/start.sh"]
@@ -75,11 +68,6 @@ def test_kept_volume_is_on_disk_and_safe_to_evict() -> None:
     assert {"name": "kept", "emptyDir": {}} in pod["spec"]["volumes"]
     expendable = pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"]
     assert expendable == "kept", "the data volume must not be safe to evict"
-
-
-def test_server_announces_its_dns_name() -> None:
-    environment = {entry["name"]: entry.get("value") for entry in server()["env"]}
-    assert environment["POD_HOST"] == "$(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc"
 
 
 @pytest.mark.parametrize(

@@ -56,8 +56,6 @@ def inject(world: World, fault: str, member: Member, amount: int) -> None:
             request_switchover(world, member)
 
 
-
-
 @settings(max_examples=8, suppress_health_check=list(HealthCheck))
 @given(
     members=st.integers(2, 3),

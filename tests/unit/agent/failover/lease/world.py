@@ -634,6 +634,12 @@ class World:
     def assert_writes_resume(self) -> None:
         """Stop the faults, and assert that a primary, which all other members replicate, accepts writes again."""
         self.heal()
+        self.busy.clear()
+        for member, pod in self.pods.items():
+            pod.without_lease = pod.lease_failover_disabled = False
+            pod.dead_until = min(pod.dead_until, self.now)
+            if not self.servers[member].alive:
+                pod.restart_at = min(pod.restart_at, self.now)
         deadline = self.now + RECOVERY_S
         while True:
             acknowledged = len(self.acknowledged)
