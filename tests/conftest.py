@@ -1,5 +1,6 @@
 """Rules for the whole suite: every selected test runs, and Hypothesis generates the same examples in every run."""
 
+import gc
 from collections.abc import Generator
 from typing import TypeVar
 
@@ -15,6 +16,11 @@ settings.register_profile(
 # `--hypothesis-profile=full` raises the example counts of the expensive tests: see `tests.budget`.
 settings.register_profile("full", settings.get_profile("quick"))
 settings.load_profile("quick")
+
+
+def pytest_collection_finish() -> None:
+    """Exempt the modules and the collected tests from garbage collection, which would scan them again and again."""
+    gc.freeze()
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

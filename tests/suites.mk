@@ -7,7 +7,8 @@ E2E_PARTS := deployment config rollouts scaling storage kills recovery replicati
 EXCLUSIVE_PARTS := outages platform
 PARTS := properties integration dataplane dataplane-large agent agent-faults versions clients $(E2E_PARTS) $(EXCLUSIVE_PARTS)
 
-PYTEST = $(PY) -m pytest --durations=10 --junit-xml=tests/.results/$(@:test-%=%).xml
+# Without bytecode, each worker and each process that a test starts would compile the project again.
+PYTEST = PYTHONDONTWRITEBYTECODE= $(PY) -m pytest --durations=10 --junit-xml=tests/.results/$(@:test-%=%).xml
 # A stuck end-to-end test should hit its own timeout first, because that one names what it waited for.
 E2E = $(PYTEST) --timeout=900
 

@@ -92,6 +92,11 @@ class Harness:
         return file.read_text().strip() if file.exists() else ""
 
 
+@pytest.fixture(autouse=True)
+def stop_promptly(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("valkeyctl.agent.startup.gate.IDLE_WAIT_S", 0.05)
+
+
 def test_new_member_starts_without_querying_peers(tmp_path: Path) -> None:
     harness = Harness(tmp_path, MemberStatus(ONE))
     with harness.running():

@@ -291,27 +291,6 @@ def test_slot_assignment_receives_effective_node_timeout(config: dict[str, Any],
     assert program(ClusterArgs(config=config))["SlotAssignment sessions"].inputs["node_timeout_ms"] == expected
 
 
-@pytest.mark.parametrize(
-    ("change", "differs"),
-    [
-        ({"config": {"tcp-backlog": "100"}}, True),
-        ({"config": {"hz": "20"}}, False),
-        ({"image": "valkey/valkey:9.1.1"}, True),
-        ({"persistence": {"size": "1Gi"}}, True),
-        ({"agent": {"log": "json"}}, True),
-        ({"timeoutSeconds": 100}, False),
-        ({"replicas": 3}, False),
-        ({"shards": 4}, False),
-    ],
-)
-def test_workload_revision_follows_the_pod_templates(change: dict[str, Any], differs: bool) -> None:  # noqa: FBT001
-    revisions = [
-        program(ClusterArgs.model_validate(args))["SlotAssignment sessions"].inputs["workload_revision"]
-        for args in ({}, change)
-    ]
-    assert (revisions[0] != revisions[1]) == differs
-
-
 def test_cluster_exports_expected_outputs() -> None:
     outputs = default_program().outputs
     assert set(outputs) == {

@@ -32,7 +32,8 @@ NAME = "my-cluster"
 PODS = {"app.kubernetes.io/name": "valkey", "app.kubernetes.io/instance": NAME}
 HOST, ZONE = "kubernetes.io/hostname", "topology.kubernetes.io/zone"
 
-every_topology = pytest.mark.parametrize("architecture", INSTANCE_MODELS)
+#: A `replica` instance shares the code of these keys with `failover`, so it is tested only with all examples together.
+both_topologies = pytest.mark.parametrize("architecture", ["cluster", "failover"])
 
 
 def render_spec(architecture: str, spec: Object) -> Program:
@@ -79,7 +80,7 @@ def test_every_example_has_a_test_and_passes_the_schema() -> None:
         validator.validate({"config": {"valkey:instances": {NAME: example}}})
 
 
-@every_topology
+@pytest.mark.parametrize("architecture", INSTANCE_MODELS)
 def test_examples_work_together(architecture: str) -> None:
     spec: Object = {}
     for name, example in EXAMPLES.items():
@@ -90,7 +91,7 @@ def test_examples_work_together(architecture: str) -> None:
         assert len(pod["affinity"]["podAntiAffinity"]) == 2
 
 
-@every_topology
+@both_topologies
 def test_config(architecture: str) -> None:
     result = render(architecture, "config")
     assert directives(result, "live.conf")["maxmemory-policy"] == "noeviction"
@@ -101,7 +102,7 @@ def test_config(architecture: str) -> None:
     assert changed[workload].inputs == result[workload].inputs, "these settings must not replace Pods"
 
 
-@every_topology
+@both_topologies
 def test_containers(architecture: str) -> None:
     _, sidecar = EXAMPLES["containers"]["containers"]
     default = containers(pod_specs(render(architecture))[0])["server"]
@@ -112,7 +113,7 @@ def test_containers(architecture: str) -> None:
         assert {key: added[key] for key in sidecar} == sidecar
 
 
-@every_topology
+@both_topologies
 def test_exporter(architecture: str) -> None:
     for pod in pod_specs(render(architecture, "exporter"), sentinels=True):
         exporter = containers(pod)["metrics-exporter"]
@@ -123,13 +124,13 @@ def test_exporter(architecture: str) -> None:
         assert [port["containerPort"] for port in containers(pod)["metrics-exporter"]["ports"]] == [9121]
 
 
-@every_topology
+@both_topologies
 def test_exporter_disabled(architecture: str) -> None:
     for pod in pod_specs(render(architecture, "exporter-disabled"), sentinels=True):
         assert "metrics-exporter" not in containers(pod)
 
 
-@every_topology
+@both_topologies
 def test_persistence(architecture: str) -> None:
     result = render(architecture, "persistence")
     shards = [one for one in result.of("StatefulSet") if "sentinel" not in one.name]
@@ -140,7 +141,7 @@ def test_persistence(architecture: str) -> None:
         assert claim.retain_on_delete
 
 
-@every_topology
+@both_topologies
 def test_pod_disruption_budget(architecture: str) -> None:
     result = render(architecture, "pod-disruption-budget")
     budget = result[f"PodDisruptionBudget {NAME}"].inputs["spec"]
@@ -149,14 +150,14 @@ def test_pod_disruption_budget(architecture: str) -> None:
     assert render_spec(architecture, {"podDisruptionBudget": {"mode": "Disabled"}}).of("PodDisruptionBudget") == []
 
 
-@every_topology
+@both_topologies
 def test_grace_period(architecture: str) -> None:
     # With persistence, the default differs from the example's value.
     for spec in (EXAMPLES["grace-period"], EXAMPLES["grace-period"] | EXAMPLES["persistence"]):
         assert {pod["terminationGracePeriodSeconds"] for pod in pod_specs(render_spec(architecture, spec))} == {60}
 
 
-@every_topology
+@both_topologies
 def test_private_registry(architecture: str) -> None:
     result = render(architecture, "private-registry")
     for pod in pod_specs(result, sentinels=True):
@@ -165,7 +166,7 @@ def test_private_registry(architecture: str) -> None:
         assert containers(pod)["server"]["image"] == "registry.example.com/valkey/valkey:9.0.0"
 
 
-@every_topology
+@both_topologies
 def test_scheduling(architecture: str) -> None:
     scheduling = EXAMPLES["scheduling"]["scheduling"]
     for pod in pod_specs(render(architecture, "scheduling")):
@@ -173,7 +174,7 @@ def test_scheduling(architecture: str) -> None:
         assert "topologySpreadConstraints" not in pod
 
 
-@every_topology
+@both_topologies
 def test_topology_spread_constraints(architecture: str, monkeypatch: pytest.MonkeyPatch) -> None:
     warnings: list[str] = []
     monkeypatch.setattr(pulumi.log, "warn", lambda message, *_: warnings.append(message))
@@ -185,7 +186,7 @@ def test_topology_spread_constraints(architecture: str, monkeypatch: pytest.Monk
     assert f"app.kubernetes.io/instance: {NAME}" in warning, "the example selects a label that only the operator sets"
 
 
-@every_topology
+@both_topologies
 def test_node_spread(architecture: str) -> None:
     for shard, pod in enumerate(pod_specs(render(architecture, "node-spread"))):
         ((strength, terms),) = pod["affinity"]["podAntiAffinity"].items()
@@ -194,7 +195,7 @@ def test_node_spread(architecture: str) -> None:
         assert "topologySpreadConstraints" not in pod
 
 
-@every_topology
+@both_topologies
 def test_zone_spread(architecture: str) -> None:
     for shard, pod in enumerate(pod_specs(render(architecture, "zone-spread"))):
         expected = {"maxSkew": 1, "whenUnsatisfiable": "ScheduleAnyway", **of_shard(shard, ZONE)}
@@ -202,7 +203,7 @@ def test_zone_spread(architecture: str) -> None:
         assert "affinity" not in pod
 
 
-@every_topology
+@both_topologies
 def test_tls(architecture: str) -> None:
     result = render(architecture, "tls")
     settings = directives(result, "valkey.conf") | directives(result, "live.conf")
@@ -214,7 +215,7 @@ def test_tls(architecture: str) -> None:
         assert "valkey-tls" in [volume.get("secret", {}).get("secretName") for volume in pod["volumes"]]
 
 
-@every_topology
+@both_topologies
 def test_users(architecture: str) -> None:
     result = render(architecture, "users")
     users = {user["name"]: user for user in json.loads(config_file(result, "users.json"))}
@@ -226,6 +227,6 @@ def test_users(architecture: str) -> None:
     assert "my-users-secret" in readable
 
 
-@every_topology
+@both_topologies
 def test_workload_type(architecture: str) -> None:
     assert render(architecture, "workload-type").of("StatefulSet") == render(architecture).of("StatefulSet")

@@ -174,6 +174,8 @@ def test_owner_is_not_in_the_template() -> None:
         ({"config": {"hz": "20"}}, False),
         ({"image": "valkey/valkey:9.1.1"}, True),
         ({"resources": {}}, True),
+        ({"persistence": {"size": "1Gi"}}, True),
+        ({"agent": {"log": "json"}}, True),
         ({"auth": {"passwordSecret": {"name": "mine"}}}, True),
         ({"agent": {"image": "python:3.12"}}, True),
         ({"timeoutSeconds": 60}, False),
@@ -188,7 +190,10 @@ def test_owner_is_not_in_the_template() -> None:
     ],
 )
 def test_template_changes_only_for_settings_that_need_restart(change: dict[str, Any], outdated: bool) -> None:  # noqa: FBT001
-    assert (template() != template(ClusterArgs.model_validate(change))) == outdated
+    programs = default_program(), program(ClusterArgs.model_validate(change))
+    before, after = (one["StatefulSet sessions-s0"].inputs["spec"]["template"] for one in programs)
+    revisions = {one["SlotAssignment sessions"].inputs["workload_revision"] for one in programs}
+    assert (before != after) == (len(revisions) == 2) == outdated
 
 
 def test_version_label_comes_from_image_tag() -> None:
