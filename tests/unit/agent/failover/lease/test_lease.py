@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from tests.unit.agent.failover.lease.annotations import request_switchover
-from tests.unit.agent.failover.lease.world import ONE, TWO, ZERO, World
+from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.records.desired_state import ReplicationSection
 
@@ -47,6 +47,8 @@ def test_replicas_do_not_recreate_lease(world: World) -> None:
     world.run(60.0)
     assert not world.lease
     assert world.primary is None
+    # Writes resume only after `pulumi up` has created the Lease.
+    world.put({"metadata": {}, "spec": {"holderIdentity": "t-s0-1", "leaseDurationSeconds": DURATION_S}})
 
 
 def test_delayed_lease_create_causes_no_second_primary(world: World) -> None:
