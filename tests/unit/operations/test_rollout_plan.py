@@ -175,6 +175,14 @@ def test_unreachable_outdated_replica_is_replaced() -> None:
     assert next_step(rollout, unreachable(rollout.world.view(), S11)) == Replace((S11,))
 
 
+def test_unreachable_replica_is_kept_while_slots_have_no_owner() -> None:
+    """It may have the last copy of those slots."""
+    rollout = simulate_rollout(spec_of(3, 1))
+    observed = ObservedCluster(rollout.spec, unreachable(rollout.world.view(), S11))
+    observed.has_lost_slots = True
+    assert isinstance(plan_rollout(observed, rollout.pods, rollout.options), Await)
+
+
 def test_unreachable_replicas_respect_parallel_limit() -> None:
     """A Kubernetes node that is briefly slow may hold valid copies of several shards."""
     rollout = simulate_rollout(spec_of(3, 2))

@@ -68,6 +68,11 @@ def test_primary_with_aof_does_not_wait_for_lagging_replica(offset: int, *, wait
     assert isinstance(decide(primary(aof_with_offset(970)), by_member(replica(live(offset))), 0.0), Hold) == waits
 
 
+def test_lower_offset_in_another_replication_stream_is_not_lag() -> None:
+    in_sync = replica(replace(live(969), replication_id="x" * 40))
+    assert isinstance(decide(primary(aof_with_offset(970)), by_member(in_sync), 0.0), Hold)
+
+
 def test_primary_with_fsynced_aof_starts_immediately() -> None:
     decision = decide(primary(aof(full=True)), by_member(replica(live())), 0.0)
     assert decision == Start("no other member of its shard has newer data than the local data (fsynced AOF)")

@@ -3,10 +3,20 @@
 from __future__ import annotations
 
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
-from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, NO_DEADLINE, Fence, PersistentState, boot_time
+from tests.unit.agent.failover.lease.servers import Server
+from valkeyctl.agent.failover.lease.fencing import (
+    FENCE_FILE,
+    NO_DEADLINE,
+    Clock,
+    Fence,
+    FencedServer,
+    PersistentState,
+    boot_time,
+)
 from valkeyctl.dataplane.model import Member
 
 
@@ -59,6 +69,21 @@ def test_invalid_fence_file_is_reset(tmp_path: Path, content: str) -> None:
     (tmp_path / FENCE_FILE).write_text(content)
     assert Fence(tmp_path).until is None
     assert read_fence(tmp_path) == "replica\n"
+
+
+def test_fence_stays_armed_until_a_switchover_has_finished(tmp_path: Path) -> None:
+    """During `FAILOVER TO` the server reports the replica role, but becomes the primary again if the target refuses."""
+    target = Member(0, 1)
+    server = Server(Member(0, 0), "run", upstream=target, switchover_target=target, demoted=True)
+    link = Mock(execute=lambda *commands: [server.do(command) for command in commands])
+    fence = Fence(tmp_path)
+    fence.arm(20.0)
+    fenced = FencedServer(Mock(connect=lambda: link), fence, Clock())
+    assert not fenced.demote(None)
+    assert fence.until == 20.0
+    server.switchover_target = None
+    assert fenced.demote(None)
+    assert fence.until is None
 
 
 def test_boot_time_matches_proc_uptime() -> None:
