@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.budget import examples
 from tests.unit.dataplane.cluster.views import DOWN, absent, change, formed, unreachable
 from tests.unit.operations.rollout_world import Rollout, simulate_rollout, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
@@ -389,7 +390,7 @@ def test_each_outdated_pod_is_replaced_exactly_once(rollout: Rollout) -> None:
 
 
 @given(rollout=rollouts(), data=st.data())
-@settings(max_examples=15)
+@settings(max_examples=examples(quick=6, full=30))
 def test_rollout_finishes_despite_faults_between_steps(rollout: Rollout, data: st.DataObject) -> None:
     """Between two steps, a Pod may be lost, a switchover may happen, or the template may change."""
     voters = sum(bool(slots) for slots in rollout.spec.layout)

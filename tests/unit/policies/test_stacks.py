@@ -5,6 +5,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -42,8 +43,13 @@ def as_pulumi_config(config: Config) -> dict[str, str]:
 
 
 def resources_of(config: Config) -> list[Resource]:
-    """Run the program with mocks and return its resources."""
-    problems, settings = parse(as_pulumi_config(config))
+    """Run the program with mocks and return its resources. Tests share the result, so they must not change it."""
+    return _record_resources(tuple(as_pulumi_config(config).items()))
+
+
+@cache
+def _record_resources(config: tuple[tuple[str, str], ...]) -> list[Resource]:
+    problems, settings = parse(dict(config))
     assert problems == []
     assert settings is not None
     parsed = settings
@@ -101,6 +107,7 @@ def test_commands_in_the_stack_file_name_their_stack(environment: str) -> None:
 def test_stack_passes_its_profile_without_warnings(environment: str, monkeypatch: pytest.MonkeyPatch) -> None:
     warnings: list[str] = []
     monkeypatch.setattr("pulumi.log.warn", lambda text, *_: warnings.append(text))
+    _record_resources.cache_clear()  # Only a program that runs logs its warnings.
     assert violations_of(environment, config_of(environment)) == []
     assert warnings == []
 
@@ -198,13 +205,9 @@ def _set(path: str, value: Any) -> Callable[[Config], None]:
     return change
 
 
-def _no_volumes(config: Config) -> None:
-    del config["valkey:defaults"]["persistence"], config["valkey:instances"]["catalog"]["persistence"]
-
-
 def _shared_certificate(config: Config) -> None:
-    for instance in config["valkey:instances"].values():
-        instance["networking"] = {"tls": {"certificate": {"secretName": "shared"}}}
+    instance = {"networking": {"tls": {"certificate": {"secretName": "shared"}}}}
+    config["valkey:instances"] = dict.fromkeys(("one", "other"), config["valkey:instances"]["sessions"] | instance)
 
 
 def _plain_password(config: Config) -> None:
@@ -240,7 +243,7 @@ MISTAKES: dict[str, tuple[Callable[[Config], None], str, str, str]] = {
         "maxmemory is 4089446400 bytes",
     ),
     "no replicas": (_set("replicas", 0), "replicas-declared", "StatefulSet", "the primary has no replica"),
-    "no volumes": (_no_volumes, "persistence-retained", "StatefulSet", "in memory only"),
+    "no volumes": (_set("persistence", None), "persistence-retained", "StatefulSet", "in memory only"),
     "volumes not retained": (
         _set("persistence.reclaimPolicy", "Delete"),
         "persistence-retained",
@@ -271,7 +274,8 @@ MISTAKES: dict[str, tuple[Callable[[Config], None], str, str, str]] = {
 @pytest.mark.parametrize("mistake", MISTAKES)
 def test_typical_mistake_fails_the_prod_profile(mistake: str) -> None:
     change, rule, kind, expected = MISTAKES[mistake]
-    config = copy.deepcopy(config_of("prod"))
+    config = config_of("prod")
+    del config["valkey:instances"]["catalog"]
     change(config)
     found = violations_of("prod", config)
     assert {name for name, _, _ in found} == {rule}
