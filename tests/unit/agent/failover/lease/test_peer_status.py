@@ -56,7 +56,7 @@ def test_lease_section_round_trips() -> None:
     ],
 )
 def test_malformed_lease_section_is_rejected(text: bytes) -> None:
-    with pytest.raises(ValueError, match=r"expected|missing|Expecting|invalid|s0-2"):
+    with pytest.raises(ValueError, match=r"\$\.lease|Expecting|s0-2"):
         MemberStatus.decode(b'{"member":"s0-1","lease":%b}' % text)
 
 
