@@ -55,7 +55,7 @@ def test_new_bundle_changes_pod_template(monkeypatch: pytest.MonkeyPatch) -> Non
     before = template()
     assert before["metadata"]["annotations"]["valkeyctl/agent"] == agent_bundle().digest
     monkeypatch.setattr("components.servers.bundle_digest", lambda: Bundle(b"another", {}).digest)
-    assert template() != before
+    assert template(ClusterArgs()) != before
 
 
 def test_agent_parses_rendered_environment() -> None:
