@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member, Spec, member_of_host
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.observe import observe as observe_group
@@ -187,9 +187,7 @@ def open_strategy(
 ) -> SwitchoverStrategy:
     """Return the failover mode of a replication group. Its connections close with `stack`."""
     if access is not None:
-        server_pool = stack.enter_context(ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL))
-        sentinel_pool = stack.enter_context(
-            ConnectionPool(access.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL)
-        )
+        server_pool = stack.enter_context(ConnectionPool(dialer, timeout_s=TIMEOUT_S))
+        sentinel_pool = stack.enter_context(ConnectionPool(access.dialer, timeout_s=TIMEOUT_S))
         return SentinelStrategy(access, discovery, server_pool, sentinel_pool, recorded)
     return LeaseStrategy(discovery.api, ref, members, recorded) if uses_lease else ManualStrategy(recorded)

@@ -7,7 +7,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 
 from valkeyctl.dataplane.connection.client import Client, Credentials
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize, pod_name
@@ -207,7 +207,7 @@ def _remove_from_sentinels(
             raise reply
         return True
 
-    with ConnectionPool(sentinels.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+    with ConnectionPool(sentinels.dialer, timeout_s=TIMEOUT_S) as pool:
         outcomes = pool.each(sentinels.discovery(), remove)
     failed = {member: outcome.problem for member, outcome in outcomes.items() if isinstance(outcome, ValkeyctlError)}
     if require_all:

@@ -21,7 +21,7 @@ WAIT_S = 5.0
 class Watcher:
     """An `ObjectWatch` running in a thread, with the values and errors that it reported."""
 
-    def __init__(self, fake: FakeApi, duration_s: int = 60) -> None:
+    def __init__(self, fake: FakeApi) -> None:
         self.values: list[Any] = []
         self.failures: list[KubeError] = []
         self.recoveries = 0
@@ -32,7 +32,6 @@ class Watcher:
             on_change=lambda found: self.values.append(found and found["data"]["n"]),
             on_error=self.failures.append,
             on_recovery=self._on_recovery,
-            duration_s=(duration_s, duration_s),
             backoff_s=(0.05, 0.2),
         )
         self.thread = threading.Thread(target=self.watch.run, daemon=True)
@@ -154,9 +153,10 @@ def test_forbidden_watch_is_not_retried_quickly(fake: FakeApi) -> None:
     assert not watcher.thread.is_alive()
 
 
-def test_watch_is_renewed_after_its_duration(fake: FakeApi) -> None:
+def test_watch_is_renewed_after_its_duration(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     put(fake, 1)
-    watcher = Watcher(fake, duration_s=1)
+    monkeypatch.setattr("valkeyctl.kube.api.watch.WATCH_DURATION_S", (1, 1))
+    watcher = Watcher(fake)
     eventually(lambda: len(requests(fake)) >= 2)
     put(fake, 2)
     eventually(lambda: watcher.values == [1, 2])

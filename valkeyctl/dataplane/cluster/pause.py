@@ -11,7 +11,7 @@ from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.connection.client import Client, Command, Dialer, raise_errors
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ReplyTimeoutError, ValkeyctlError
 from valkeyctl.dataplane.info import aof_problem, parse_info, persistence_problem
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
@@ -78,7 +78,7 @@ def _each_with_retry(
     dialer: Dialer, endpoints: Endpoints, query: Callable[[Client], ResultT]
 ) -> Mapping[Member, ResultT | ValkeyctlError]:
     """Call `query` for all members and retry timeouts, which a busy machine can cause. `query` must be idempotent."""
-    with ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+    with ConnectionPool(dialer, timeout_s=TIMEOUT_S) as pool:
         results = dict(pool.each(endpoints, query))
         for _ in range(MAX_ATTEMPTS - 1):
             timed_out = {

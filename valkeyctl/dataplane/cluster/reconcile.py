@@ -27,7 +27,7 @@ from valkeyctl.dataplane.cluster.steps import (
     summarize_steps,
 )
 from valkeyctl.dataplane.connection.client import Dialer
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import EndpointSource, Member, Spec, describe_endpoint, pluralize
 from valkeyctl.dataplane.operation import SILENT, Operation
@@ -64,7 +64,7 @@ def reconcile_cluster(
     # The wait for clients is not progress, so it must end well before the deadline.
     stall_timeout_s = deadline_s if deadline is None else deadline.stall_timeout_s
     redirects = RedirectTracker(spec.leaving, min(CLIENT_DRAIN_TIMEOUT_S, stall_timeout_s / 2))
-    with ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+    with ConnectionPool(dialer, timeout_s=TIMEOUT_S) as pool:
         members = MemberTracker[NodeView](
             discovery, lambda at: observe_over(pool, spec, at).outcomes, missing_since=missing_since
         )

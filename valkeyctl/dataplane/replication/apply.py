@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK, ROLE, is_primary
 from valkeyctl.dataplane.connection.client import Client, Command, Dialer
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member, pluralize
 from valkeyctl.dataplane.operation import SILENT, Operation
@@ -143,7 +143,7 @@ def reconcile_replication(
     `discovery` supplies the endpoints for the observations, `missing_since` is passed to `MemberTracker`, and `planner`
     is the planner. Observed progress extends `deadline`. See `reconcile.run` for the other arguments and the errors.
     """
-    with ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+    with ConnectionPool(dialer, timeout_s=TIMEOUT_S) as pool:
         tracker = MemberTracker[ServerView](
             discovery, lambda at: query_members(pool, spec, at), missing_since=missing_since
         )

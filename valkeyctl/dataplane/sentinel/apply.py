@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.connection.client import Client, Command, Credentials, Dialer, raise_errors
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool, MemberTracker
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, MemberTracker
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
 from valkeyctl.dataplane.operation import SILENT, Operation
@@ -336,8 +336,8 @@ def open_reconciler(
 ) -> Generator[MonitorReconciler]:
     """Yield a `MonitorReconciler` with new connection pools, and close them afterward."""
     with (
-        ConnectionPool(sentinel_dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as to_sentinels,
-        ConnectionPool(server_dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as to_servers,
+        ConnectionPool(sentinel_dialer, timeout_s=TIMEOUT_S) as to_sentinels,
+        ConnectionPool(server_dialer, timeout_s=TIMEOUT_S) as to_servers,
     ):
         yield MonitorReconciler(spec, sentinels, servers, (to_sentinels, to_servers), monitor_as)
 

@@ -36,7 +36,7 @@ class ObjectWatch:
 
     - `on_change` receives the object initially and after every change, and None after a deletion. It may receive the
       same state twice.
-    - `failed` receives each error that ends a request early.
+    - `on_error` receives each error that ends a request early.
     - `on_recovery` is called when a request is accepted after a failure.
 
     `access_pending` retries a forbidden request as soon as any other, for a permission that is about to be granted.
@@ -51,21 +51,20 @@ class ObjectWatch:
         on_change: Callable[[Object | None], None],
         on_error: Callable[[KubeError], None],
         on_recovery: Callable[[], None] = lambda: None,
-        duration_s: tuple[int, int] = WATCH_DURATION_S,
         backoff_s: tuple[float, float] = WATCH_BACKOFF_S,
         access_pending: bool = False,
     ) -> None:
         self._api, self._collection, self._name = api, collection, name
         self._access_pending = access_pending
         self._on_change, self._on_error, self._on_recovery = on_change, on_error, on_recovery
-        self._request_duration_s, self._backoff_range_s = duration_s, backoff_s
+        self._backoff_range_s = backoff_s
         self._version = ""
         self._stopped = threading.Event()
         self._stream: ResponseStream | None = None
         self._failures = 0
 
     def run(self) -> None:
-        """Watch until `stop` is called. API errors go to `failed`; other exceptions from the callbacks propagate."""
+        """Watch until `stop` is called. API errors go to `on_error`; other errors of the callbacks propagate."""
         while not self._stopped.is_set():
             started_at = time.monotonic()
             try:
@@ -92,7 +91,7 @@ class ObjectWatch:
             "watch": "true",
             "fieldSelector": f"metadata.name={self._name}",
             "allowWatchBookmarks": "true",
-            "timeoutSeconds": random.randint(*self._request_duration_s),  # noqa: S311 - jitter, not cryptography
+            "timeoutSeconds": random.randint(*WATCH_DURATION_S),  # noqa: S311 - jitter, not cryptography
         }
         if self._version:
             query["resourceVersion"] = self._version

@@ -35,7 +35,7 @@ from valkeyctl.dataplane.auth.system_secret import (
     previous_key,
 )
 from valkeyctl.dataplane.connection.client import Client, Command
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import join_names
 from valkeyctl.dataplane.sentinel import observe
@@ -193,7 +193,7 @@ class PasswordRotation:
             return {}
         credentials = read_credentials(self.api, self.namespace, operator_credentials(pods[0], self.target), "sentinel")
         dialer = dialer_for(self.transport, self.api, self.namespace, credentials)
-        with ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+        with ConnectionPool(dialer, timeout_s=TIMEOUT_S) as pool:
             results = {endpoints[member].pod: result for member, result in pool.each(endpoints, action).items()}
         ready = {pod["metadata"]["name"] for pod in pods if is_ready(pod)}
         return {pod: error.message for pod, error in results.items() if error is not None and pod in ready}

@@ -13,7 +13,7 @@ from valkeyctl.backup.bootstrap import refusal, treatment_of_existing_keys
 from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, format_keys
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.copy import Existing
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, ConnectionPool
+from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info
 from valkeyctl.dataplane.model import pluralize
@@ -88,7 +88,7 @@ def _count_keys(desired: AssignmentInputs) -> int:
         live = find_instance(desired.ref, port=desired.port, credentials=desired.credentials)
         if live is None:
             return 0
-        with ConnectionPool(live.dialer, timeout_s=REPLY_TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+        with ConnectionPool(live.dialer, timeout_s=REPLY_TIMEOUT_S) as pool:
             replies = pool.each(live.discovery(), lambda client: client.execute([("INFO", "keyspace")])[0])
         for member, reply in replies.items():
             if isinstance(reply, bytes):

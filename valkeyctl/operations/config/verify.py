@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, cast
 
 from valkeyctl.dataplane.connection.client import Client
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
@@ -69,7 +69,7 @@ def verify_config(session: AnySession, deadline: Deadline, operation: Operation)
     poll = Poll(
         "the agents to apply the config", min(VERIFY_TIMEOUT_S, deadline.remaining_s), _VERIFY_POLL_S, operation
     )
-    with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+    with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
         for _ in poll:
             diffs = [*_setting_differences(session, pool), *_user_differences(session, pool)]
             if not diffs:
@@ -138,7 +138,7 @@ def verify_modules(session: AnySession, paths: Sequence[str]) -> None:
         return {module[b"path"].decode(errors="replace") for module in modules}
 
     endpoints = {member: endpoint for member, endpoint in session.discovery().items() if member in session.members}
-    with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+    with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
         replies = pool.each(endpoints, loaded_paths)
     problems: list[str] = []
     for member in session.members:

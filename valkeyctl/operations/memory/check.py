@@ -14,7 +14,7 @@ from valkeyctl.dataplane.cluster.slots.capacity import (
     capacity_warning,
     describe_overfull,
 )
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, STATUS_TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
@@ -63,7 +63,7 @@ def check_lower_memory(olds: Props, news: Props) -> str:
         if live is None:
             return ""
         limits = read_limits(live.discovery)
-        with ConnectionPool(live.dialer, timeout_s=STATUS_TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+        with ConnectionPool(live.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
             servers = read_servers(pool, live.discovery())
     except ValkeyctlError as error:
         return f"{_NOT_CHECKED}{error.problem}" if olds else ""

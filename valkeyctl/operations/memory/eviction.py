@@ -11,7 +11,7 @@ from collections.abc import Mapping
 
 from valkeyctl.dataplane.cluster.slots.capacity import DEFAULT_POLICY, MAXMEMORY_POLICY, OVERFULL_RATIO
 from valkeyctl.dataplane.connection.client import Client
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, STATUS_TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Milestone
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.memory_budget import MemoryBudget, limit_for
@@ -47,7 +47,7 @@ def prepare_lower_limit(session: AnySession, context: UpdateContext) -> None:
     if not shrinking:
         return
     deadline, pending = context.reporter.deadline, ""
-    with ConnectionPool(session.dialer, timeout_s=STATUS_TIMEOUT_S, max_parallel=MAX_PARALLEL) as pool:
+    with ConnectionPool(session.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
         step = _Preparation(session, context, pool, limit, shrinking)
         for _ in Poll("the data to fit the lower limit", deadline, _POLL_INTERVAL_S):
             if not (pending := step.advance()):

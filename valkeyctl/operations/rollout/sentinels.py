@@ -14,7 +14,7 @@ from typing import Self
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, SENTINEL, listed_hashes, password_hash
 from valkeyctl.dataplane.connection.client import Client
-from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member
@@ -63,7 +63,7 @@ class SentinelAuthCheck:
             for user, other in (others.items() if reference is not None else ())
         }
         dialer = dialer_for(transport, api, namespace, read_credentials(api, namespace, reference, "sentinel"))
-        self._pool = ConnectionPool(dialer, timeout_s=TIMEOUT_S, max_parallel=MAX_PARALLEL)
+        self._pool = ConnectionPool(dialer, timeout_s=TIMEOUT_S)
 
     def query(self) -> tuple[Mapping[Member, Monitored], frozenset[Member]]:
         """Return the primaries that each reachable Sentinel monitors, and the Sentinels that lack a password.
