@@ -12,8 +12,8 @@ import json
 import re
 import subprocess
 import tempfile
-import time
 from collections.abc import Generator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import cast
@@ -22,6 +22,7 @@ import valkey
 
 from components.config.versions import RELEASES
 from local.toolchain import servers
+from valkeyctl.dataplane.wait import Poll
 
 TARGET = Path(__file__).parents[1] / "components" / "config" / "catalog.json"
 
@@ -79,16 +80,11 @@ def running(binary: Path, folder: str) -> Generator[valkey.Valkey]:
 
 def _wait_until_ready(client: valkey.Valkey) -> None:
     """Retry PING for up to 30 seconds. The socket file exists shortly before the server listens on it."""
-    deadline = time.monotonic() + 30
-    while True:
-        try:
+    for _ in Poll("the server to respond", 30, 0.02):
+        with suppress(valkey.ConnectionError):
             client.ping()
-        except valkey.ConnectionError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.02)
-        else:
             return
+    raise TimeoutError("the server did not respond to PING")
 
 
 def _can_be_set(client: valkey.Valkey, name: str, value: str) -> bool:
