@@ -181,7 +181,7 @@ def measure(kube: Kube, names: Sequence[str], keys: int, size: int, *, with_base
         stack.destroy()
         with baseline_namespace(kube, sandbox.namespace) as namespace:
             baseline_cluster.create(kube, namespace, scenarios.manifests[SHARDS], shards=SHARDS, replicas=REPLICAS)
-            workload = Workload(kube, namespace, Client(kube, namespace, outputs["secretName"], outputs["secretKey"]))
+            workload = Workload(kube, namespace, Client(kube, namespace, outputs))
             workload.fill(keys, size)
             scale_out = partial(baseline_cluster.scale_out, kube, namespace, scenarios.manifests[SHARDS + 1])
             scale_in = partial(baseline_cluster.scale_in, kube, namespace)

@@ -9,7 +9,7 @@ import io
 import json
 import uuid
 import zipfile
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from functools import cache
 from pathlib import Path
@@ -61,7 +61,7 @@ def sentinels(name: str, monitored: str) -> str:
 
 
 class Client:
-    """A client Pod in `namespace` that authenticates with the password under `key` in Secret `secret`.
+    """A client Pod in `namespace` that authenticates with the password that an instance's `outputs` name.
 
     `sentinel_secret` names the Secret with the Sentinel password, `node` pins the Pod to a Kubernetes node, and `tls`
     names the Secret with the CA certificate. With `present_certificate`, the client also uses the certificate in that
@@ -72,8 +72,7 @@ class Client:
         self,
         kube: Kube,
         namespace: str,
-        secret: str,
-        key: str = "password",
+        outputs: Mapping[str, Any],
         *,
         name: str = NAME,
         sentinel_secret: str | None = None,
@@ -82,7 +81,7 @@ class Client:
         present_certificate: bool = False,
     ) -> None:
         self._kube, self._namespace, self._name = kube, namespace, name
-        self._manifest = _pod(name, secret, key)
+        self._manifest = _pod(name, outputs["secretName"], outputs.get("secretKey", "password"))
         if sentinel_secret:
             _mount(self._manifest, "sentinel", sentinel_secret)
         if tls:
@@ -142,7 +141,7 @@ class Client:
 
     def writing(self, host: str, **more: Any) -> AbstractContextManager[Record]:
         """Run a background writer during the block. `more` goes to `writer.writing`."""
-        return writing(self._namespace, self._name, host, **more)
+        return writing((self._namespace, self._name), host, **more)
 
     def writing_directly(self, hosts: Sequence[str], *, every_ms: float = 20) -> AbstractContextManager[DirectWrites]:
         """Write to each of these servers directly during the block, to detect split brain."""

@@ -62,14 +62,7 @@ def client_of(sandbox: Sandbox, stack: Stack, *, instance: str = INSTANCE, **mor
     """Create a client Pod that uses the Secrets named in the stack outputs. `more` goes to `Client`."""
     output = stack.outputs()[instance]
     sentinel_secret = output.get("sentinelSecretName")
-    return Client(
-        sandbox.kube,
-        stack.namespace,
-        output["secretName"],
-        output["secretKey"],
-        sentinel_secret=sentinel_secret,
-        **more,
-    )
+    return Client(sandbox.kube, stack.namespace, output, sentinel_secret=sentinel_secret, **more)
 
 
 @dataclass(frozen=True)

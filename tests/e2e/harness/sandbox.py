@@ -89,7 +89,7 @@ class Sandbox:
     def client(self, stack: Stack, instance: str = INSTANCE, **more: Any) -> Client:
         """Create a client Pod that uses the Secret named in the stack outputs. `more` goes to `Client`."""
         output = stack.outputs()[instance]
-        return Client(self.kube, stack.namespace, output["secretName"], output.get("secretKey", "password"), **more)
+        return Client(self.kube, stack.namespace, output, **more)
 
     def keep(self, reason: str) -> Path:
         """Save Pulumi's output, the Kubernetes objects (except Secrets) and the container logs.

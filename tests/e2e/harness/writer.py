@@ -95,8 +95,7 @@ def find_split_brain(found: Iterable[DirectWrites]) -> list[str]:
 
 @contextmanager
 def writing(
-    namespace: str,
-    pod: str,
+    pod: tuple[str, str],
     host: str,
     *,
     every_ms: float = 20,
@@ -107,6 +106,8 @@ def writing(
     max_gap_ms: float | None = STALL_TIMEOUT_MS,
 ) -> Generator[Record]:
     """Write one key every `every_ms` during the block. The record is complete when the block has ended.
+
+    `pod` is the namespace and name of the client Pod.
 
     `wait` is the number of replicas that must confirm a write (WAIT) before it counts as acknowledged. With `detached`,
     the writer survives an outage of the API server. With `must_recover`, the writer ends only after one more
@@ -121,7 +122,7 @@ def writing(
     command, options = ["record", host, str(first), str(every_ms)], [str(wait), str(recovery_s)]
     if strict:
         options.append("strict")
-    with run(namespace, pod, command, options, END_S + recovery_s) as result:
+    with run(*pod, command, options, END_S + recovery_s) as result:
         yield record
     missing = frozenset(result["unconfirmed"])
     numbers = range(result["first"], result["first"] + result["acknowledged"])

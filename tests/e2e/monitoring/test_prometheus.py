@@ -87,7 +87,7 @@ def monitored(module_sandbox: Sandbox, kube: Kube) -> Iterator[Monitored]:
     installed = [kube.request("POST", CRDS, crd(kind)) for kind in ("PodMonitor", "PrometheusRule")]
     try:
         stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-        Client(kube, stack.namespace, "orders-auth", name="prometheus")
+        Client(kube, stack.namespace, {"secretName": "orders-auth"}, name="prometheus")
         scraper = Scraper(kube, stack.namespace, "prometheus")
         with run_prometheus(kube, stack.namespace, scraper, module_sandbox.folder / "prometheus") as prometheus:
             yield Monitored(kube, stack, without_crds, scraper, prometheus)
@@ -145,7 +145,7 @@ def test_healthy_instances_raise_no_alert(monitored: Monitored) -> None:
 
 def test_only_scrapers_reach_the_metrics_ports_and_nothing_else(monitored: Monitored) -> None:
     kube, namespace, pods = monitored.kube, monitored.stack.namespace, monitored.pods()
-    other = Client(kube, namespace, "orders-auth", name="other")
+    other = Client(kube, namespace, {"secretName": "orders-auth"}, name="other")
     server, sentinel = (pods[name]["status"]["podIP"] for name in ("orders-s0-0", "orders-sentinel-0"))
     assert other.connects(server, 6379)
     assert not any(

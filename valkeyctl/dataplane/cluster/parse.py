@@ -236,7 +236,7 @@ _TLS_PORT = "tls-port="
 # Most entries are identical across nodes and observations, so they are cached. The cache is bounded because entries
 # change constantly during a migration: each takes about 3 KB, which counts against the agent's memory limit.
 @lru_cache(maxsize=1 << 12)
-def _peer(node_id: str, address: str, flags: str, primary: str, rest: str, unanswered: bool) -> Peer:  # noqa: FBT001, PLR0917
+def _peer(node_id: str, address: str, flags: str, primary: str, rest: str, unanswered: bool) -> Peer:  # noqa: FBT001
     epoch, link, *slots = rest.split()
     if len(node_id) != 40:
         raise ValueError("a node ID must have 40 characters")

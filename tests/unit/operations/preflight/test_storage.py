@@ -159,7 +159,7 @@ def sizes_gi(fake: FakeApi, statefulset: str = SERVERS) -> list[int]:
         pytest.param([20, 10], 20, 20, [20, 20], id="recreated from the old claim template"),
     ],
 )
-def test_only_smaller_pvcs_are_resized(  # noqa: PLR0917
+def test_only_smaller_pvcs_are_resized(
     fake: FakeApi, key: str, statefulset: str, existing: list[int], old: int, new: int, expected: list[int]
 ) -> None:
     create_volumes(fake, existing, statefulset=statefulset, template=10)
