@@ -240,10 +240,12 @@ def test_restarted_agent_recovers_permit_state(tmp_path: Path) -> None:
     with harness.running():
         harness.request("t1")
         eventually(lambda: harness.permit == "t1")
-    assert not harness.new_gate().held
+    harness.new_gate()
+    assert not harness.failsafe.held
     harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.SERVING))
     harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
-    assert harness.new_gate().held
+    harness.new_gate()
+    assert harness.failsafe.held
 
 
 def test_empty_password_refuses_start_with_reason(tmp_path: Path) -> None:

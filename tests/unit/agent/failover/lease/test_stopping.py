@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -46,10 +47,10 @@ class BusyServer:
 
 def lease_failover(folder: Path, busy: BusyServer, fence: str) -> LeaseFailover:
     """Return the `LeaseFailover` of a new agent whose fence file contains `fence`."""
-    environment = make_environment(folder)
+    environment = replace(make_environment(folder), automatic_failover_s=10)
     (environment.run / FENCE_FILE).write_text(fence)
     local = Mock(environment=environment, log=Log(), monitor=busy.watch, connect=lambda: busy)
-    return LeaseFailover(local, Mock(held=False), Mock(spec=None), duration_s=10)
+    return LeaseFailover(local, Mock(held=False), Mock(spec=None))
 
 
 def switch_over(failover: LeaseFailover) -> None:
