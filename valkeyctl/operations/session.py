@@ -24,13 +24,6 @@ from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef
 
-# ----------------------------------------------------------------------------------------------------------------------
-# Authentication across password rotation.
-#
-# The password may change during a `pulumi up`. Running servers pick it up one by one as the kubelet updates their
-# mounted Secret, and accept the old password as well for a while. A Pod that starts in between accepts only the new
-# one.
-
 
 def dialer_by_secret(
     transport: str, api: Api, namespace: str, reference: Mapping[str, str | None] | None, *, instance: str
@@ -48,7 +41,11 @@ def dialer_by_secret(
 
 
 class SecretDialer:
-    """A Dialer that tries every set of credentials it has read from a Secret, newest first. Thread-safe."""
+    """A Dialer that tries every set of credentials it has read from a Secret, newest first. Thread-safe.
+
+    The password may change during a `pulumi up`. Running servers pick it up one by one, and accept the old password as
+    well for a while. A Pod that starts in between accepts only the new one.
+    """
 
     def __init__(self, read: Callable[[], Dialer]) -> None:
         """Call `read` once, and propagate its errors. `read` builds a dialer from the Secret's current content."""
@@ -84,10 +81,6 @@ class SecretDialer:
                 if all(newest.credentials != dialer.credentials for dialer in cached):
                     self._dialers = (newest, *cached)
         yield from self._dialers[: len(self._dialers) - len(cached)]
-
-
-# ----------------------------------------------------------------------------------------------------------------------
-# Sessions. Each provider call opens its own.
 
 
 @functools.cache
