@@ -13,7 +13,8 @@ from typer.testing import CliRunner, Result
 
 from tests.unit.agent.servers import Scripted
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, workload
+from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, with_memory_limit, workload
+from tests.unit.kube.test_discovery import out_of_memory
 from valkeyctl.cli.collect import Overview, find_instances, unhealthy_conditions
 from valkeyctl.cli.main import app, exit_code_of
 from valkeyctl.cli.tables import _condition_lines, _detail_lines
@@ -577,3 +578,14 @@ def test_stack_option_filters_instances(api: Api, fake: FakeApi, tmp_path: Path,
     result = run(fake, tmp_path, "-n", "valkey", "--stack", stack, "--transport", "direct")
     assert ("valkey/sessions" in result.output) == shown
     assert (f"No instance of stack {stack} in namespace valkey" in result.output) != shown
+
+
+def test_advice_after_an_oom_kill_is_given_once(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+    desired = DesiredState(shards=1, replicas=0, port=1)
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True, desired=desired))
+    fake.put(f"{SETS}/sessions-s0", workload(0, replicas=1))
+    killed = pod(0, podIP="127.0.0.1", containerStatuses=[out_of_memory(state={"running": {}})])
+    fake.put(f"{PODS}/sessions-s0-0", with_memory_limit(killed, spec=256 * 2**20, actual="256Mi"))
+    output = " ".join(run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output.lower().split())
+    assert output.count("raise the memory limit") == 1
+    assert "384mi" in output
