@@ -64,7 +64,7 @@ def test_new_pods_load_no_more_than_their_limit(env: RolloutEnv, monkeypatch: py
 def test_data_that_cannot_shrink_is_refused_and_keeps_its_pods(env: RolloutEnv) -> None:
     olds = env.inputs()
     templates = json.dumps([("sessions-s0", "", with_memory_limit({}, spec=LIMIT, actual="32Mi"))])
-    with pytest.raises(ChangeRefusedError, match=r"(?s)limit of 22Mi.*shard 0 would need about 4\d MB"):
+    with pytest.raises(ChangeRefusedError, match=r"shard 0 would need about 4\d MB \(`maxmemory` is about 23 MB\)"):
         check_lower_memory(olds, {**olds, "pod_templates": templates, "settings": {"maxmemory": MAXMEMORY}})
     # The data may also grow between the check and the rollout.
     with pytest.raises(UpdateFailedError, match="`volatile-lru` has no key to evict"):
