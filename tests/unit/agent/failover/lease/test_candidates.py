@@ -48,6 +48,7 @@ def test_sole_candidate_restarting_empty_passes_lease_to_replica(*, persistent: 
         world.run(10.0)
         assert world.settled(), world.logs()
         assert copied <= set(world.servers[world.primary].log)
+        world.assert_writes_resume()
 
 
 def test_departing_member_with_newest_data_gets_lease() -> None:
@@ -63,6 +64,7 @@ def test_departing_member_with_newest_data_gets_lease() -> None:
         world.run(4 * DURATION_S)
         assert world.primary in (ZERO, ONE), world.logs()
         assert copied <= set(world.servers[world.primary].log)
+        world.assert_writes_resume()
 
 
 def test_accepting_data_loss_does_not_replace_live_sole_candidate() -> None:
@@ -74,6 +76,7 @@ def test_accepting_data_loss_does_not_replace_live_sole_candidate() -> None:
         annotate(world, DATA_LOSS_ANNOTATION, ZERO)
         world.run(10 * DURATION_S)
         assert world.primary == ZERO, world.logs()
+        world.assert_writes_resume()
 
 
 def test_lost_sole_candidate_is_replaced_by_assigned_holder() -> None:
@@ -90,6 +93,7 @@ def test_lost_sole_candidate_is_replaced_by_assigned_holder() -> None:
         world.run(DURATION_S)
         assert world.primary in (ONE, TWO), world.logs()
         assert copied <= set(world.servers[world.primary].log)
+        world.assert_writes_resume()
 
 
 def sole_candidate_world(*, persistent: bool = False) -> World:

@@ -13,10 +13,6 @@ from valkeyctl.agent.server.client import Command
 from valkeyctl.dataplane.model import Member
 
 
-def test_assigned_holder_becomes_primary(world: World) -> None:
-    assert world.primary == ZERO
-
-
 def test_killed_server_causes_immediate_failover(world: World) -> None:
     world.kill_server(ZERO)
     world.run(3.0)
@@ -68,6 +64,7 @@ def test_holder_uses_its_own_duration_during_duration_change(durations: tuple[in
         world.cuts |= {frozenset((holder, other)) for other in (ZERO, ONE, TWO) if other != holder}
         world.run(max(durations) + 10.0)
         assert world.primary not in (holder, None), world.logs()
+        world.assert_writes_resume()
 
 
 def test_write_deadline_counts_from_before_lease_renewal(world: World) -> None:

@@ -86,3 +86,4 @@ def test_replica_with_full_disk_waits_for_persistent_primary() -> None:
         world.run(30.0)
         assert world.settled(), world.logs()
         assert not set(world.acknowledged) - set(world.servers[world.primary or ONE].log)
+        world.assert_writes_resume()

@@ -21,6 +21,7 @@ def test_restarted_primary_with_aof_wins_over_lagging_replica() -> None:
         world.run(5.0)
         assert world.primary == ZERO, world.logs()
         assert set(world.acknowledged) <= set(world.servers[ZERO].log)
+        world.assert_writes_resume()
 
 
 def test_holder_that_never_accepted_writes_is_not_last_primary() -> None:
@@ -40,6 +41,7 @@ def test_holder_that_never_accepted_writes_is_not_last_primary() -> None:
         world.run(40.0)
         assert world.settled(), world.logs()
         assert written <= set(world.servers[other].log)
+        world.assert_writes_resume()
 
 
 def test_fsynced_aof_wins_over_replicas_missing_last_writes() -> None:
@@ -61,6 +63,7 @@ def test_fsynced_aof_wins_over_replicas_missing_last_writes() -> None:
         assert world.settled(), world.logs()
         assert world.primary == holder
         assert written <= set(world.servers[holder].log)
+        world.assert_writes_resume()
 
 
 def test_long_disconnected_replica_waits_for_primary_disk() -> None:
@@ -71,12 +74,14 @@ def test_long_disconnected_replica_waits_for_primary_disk() -> None:
         world.run(30.0)
         assert world.settled(), world.logs()
         assert not set(world.acknowledged) - set(world.servers[ZERO].log)
+        world.assert_writes_resume()
 
 
 def test_briefly_disconnected_replica_is_promoted() -> None:
     with closing(partitioned_for(20.0)) as world:
         world.run(DURATION_S + 5.0)
         assert world.primary == ONE, world.logs()
+        world.assert_writes_resume()
 
 
 def test_disconnected_replica_is_promoted_if_primary_disk_is_empty() -> None:
@@ -86,6 +91,7 @@ def test_disconnected_replica_is_promoted_if_primary_disk_is_empty() -> None:
         world.cuts.clear()
         world.run(60.0)
         assert world.primary == ONE, world.logs()
+        world.assert_writes_resume()
 
 
 def test_best_replica_without_api_access_is_awaited_for_limited_time(world: World) -> None:
@@ -105,6 +111,7 @@ def test_data_loss_annotation_allows_promoting_stale_replica() -> None:
         world.run(DURATION_S + 5.0)
         assert world.primary == ONE, world.logs()
         assert DATA_LOSS_ANNOTATION not in world.lease["metadata"]["annotations"]
+        world.assert_writes_resume()
 
 
 def test_data_loss_annotation_does_not_skip_loading_replica() -> None:
@@ -130,6 +137,7 @@ def test_data_loss_annotation_does_not_skip_loading_replica() -> None:
         world.run(DURATION_S + 10.0)
         assert world.primary == TWO, world.logs()
         assert len(set(world.acknowledged) - set(world.servers[TWO].log)) <= 2, "only in-flight writes are lost"
+        world.assert_writes_resume()
 
 
 def partitioned_for(seconds: float) -> World:

@@ -124,6 +124,7 @@ def test_failover_goes_to_side_with_enough_replicas() -> None:
         partition(world, {ZERO, ONE})
         world.run(40.0)  # simulated agents that query simultaneously miss each other
         assert world.primary in {Member(0, ordinal) for ordinal in (2, 3, 4)}, world.logs()
+        world.assert_writes_resume()
 
 
 def test_long_partitioned_replicas_are_not_promoted() -> None:
@@ -140,6 +141,7 @@ def test_long_partitioned_replicas_are_not_promoted() -> None:
         world.run(20.0)
         assert world.settled(), world.logs()
         assert set(world.acknowledged) <= set(world.servers[ZERO].log)
+        world.assert_writes_resume()
 
 
 def partition(world: World, side: set[Member]) -> None:

@@ -19,6 +19,7 @@ def test_single_member_needs_neither_agent_nor_api_server() -> None:
         world.kill_server(ZERO)
         world.run(10.0)
         assert world.primary == ZERO, world.logs()
+        world.assert_writes_resume()
 
 
 def test_replacement_pod_does_not_wait_for_lease_expiry() -> None:
@@ -33,6 +34,7 @@ def test_replacement_pod_does_not_wait_for_lease_expiry() -> None:
         world.run(3.0 + 2.0)
         assert world.primary == ZERO, world.logs()
         assert world.lease["spec"]["holderIdentity"] == world.pods[ZERO].me.identity("t")
+        world.assert_writes_resume()
 
 
 def test_single_member_resumes_after_releasing_lease_without_api() -> None:
@@ -47,6 +49,7 @@ def test_single_member_resumes_after_releasing_lease_without_api() -> None:
         world.cut_from_api.add(ZERO)
         world.run(3.0)
         assert world.primary == ZERO, world.logs()
+        world.assert_writes_resume()
 
 
 def test_adding_replica_enables_fencing_and_failover() -> None:
@@ -59,3 +62,4 @@ def test_adding_replica_enables_fencing_and_failover() -> None:
         world.freeze_agent(ZERO, 60.0)
         world.run(DURATION_S + 4.0)
         assert world.primary == ONE, world.logs()
+        world.assert_writes_resume()

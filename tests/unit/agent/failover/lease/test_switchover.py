@@ -108,6 +108,8 @@ def test_primary_is_not_killed_during_shutdown_save() -> None:
         world.run(60.0)
         assert server.alive, world.logs()
         assert len(server.log) == accepted, "no write is accepted after the demotion"
+        world.kill_server(ZERO)  # the save ends, and the server exits
+        world.assert_writes_resume()
     finally:
         world.close()
 
