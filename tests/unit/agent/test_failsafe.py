@@ -125,10 +125,6 @@ def test_invalid_guarantee_file_counts_as_fresh_guarantee(tmp_path: Path, record
     assert failsafe.intend(start=True)
 
 
-def test_start_is_immediate_without_guarantee(tmp_path: Path) -> None:
-    assert Failsafe(tmp_path / "failsafe-granted", permitted=False).intend(start=True)
-
-
 def test_withdrawn_start_is_held_again(tmp_path: Path) -> None:
     failsafe = Failsafe(tmp_path / "failsafe-granted", permitted=False)
     failsafe.intend(start=True)

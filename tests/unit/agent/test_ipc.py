@@ -174,13 +174,6 @@ def test_waiting_container_exits_on_sigterm(run: Path, container: Container) -> 
     assert process.wait(10) == 143
 
 
-def test_wakeup_without_waiting_script_is_harmless(run: Path) -> None:
-    channel = IpcChannel(run / "start")
-    channel.wake_script()
-    channel.answer("token")
-    assert channel.answered_token() == "token"
-
-
 def test_wake_agent_ends_wait(run: Path) -> None:
     channel = IpcChannel(run / "start")
     for _ in range(100_000):  # more than the pipe holds

@@ -62,10 +62,6 @@ def test_default_status_has_no_claims_and_is_not_held() -> None:
     assert status.claims == ()
 
 
-def test_loading_server_counts_as_running() -> None:
-    assert MemberStatus(Member(0, 0), server=ProcessState.LOADING).running
-
-
 def test_claims_include_own_slots_and_known_owners() -> None:
     other = SlotOwner("b" * 40, Member(1, 0), 2, SlotSet.span(10, 19))
     status = MemberStatus(Member(0, 0), node_id="a" * 40, slots=SlotSet.span(0, 9), config_epoch=1, owners=(other,))

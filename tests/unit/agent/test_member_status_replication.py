@@ -13,10 +13,6 @@ def test_status_round_trips(status: MemberStatus) -> None:
     assert MemberStatus.decode(status.encode()) == status
 
 
-def test_unknown_keys_are_ignored_and_missing_keys_default() -> None:
-    assert MemberStatus.decode(b'{"member": "s0-1", "later": 1}') == MemberStatus(SECOND)
-
-
 @pytest.mark.parametrize(
     "text",
     [

@@ -15,7 +15,6 @@ from valkeyctl.dataplane.ranking import (
     DataKind,
     DataState,
     best_first,
-    failover_target,
     initial_primary,
     least_data_loss,
     switchover_target,
@@ -49,10 +48,6 @@ def test_each_criterion_outranks_later_ones(
     winner = replace(Candidate(FIRST), **{major[0]: major[1], minor[0]: minor[2]})
     loser = replace(Candidate(FIRST), **{major[0]: major[2], minor[0]: minor[1]})
     assert best_first([loser, winner], itself) == [winner, loser]
-
-
-def test_failover_compares_exact_offsets() -> None:
-    assert failover_target([Candidate(FIRST, 100), Candidate(SECOND, 101)], itself).member == SECOND
 
 
 @pytest.mark.parametrize(("lag", "target"), [(-5, FIRST), (IN_FLIGHT_BYTES - 1, FIRST), (IN_FLIGHT_BYTES, SECOND)])

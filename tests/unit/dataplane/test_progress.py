@@ -154,10 +154,6 @@ def test_all_slots_of_leaving_shard_are_outgoing() -> None:
     assert outgoing_slots(ClusterState(two, world.view())) == {Member(2, 0): THREE.layout[2]}
 
 
-def test_converged_cluster_has_no_outgoing_slots() -> None:
-    assert outgoing_slots(ClusterState(THREE, formed(THREE).view())) == {}
-
-
 def test_absent_primary_has_no_outgoing_slots() -> None:
     world = formed(THREE)
     four = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))

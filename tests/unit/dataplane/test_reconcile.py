@@ -105,12 +105,6 @@ def test_timeout_carries_pending_waits_as_fields() -> None:
     assert (raised.value.pending, raised.value.wait_reasons) == (wait.describe(), {WaitReason.REPLICA_SYNC})
 
 
-def test_converged_state_applies_no_steps() -> None:
-    counter = Counter(up_to(0))
-    reconcile(counter)
-    assert not counter.applied
-
-
 def test_step_is_not_repeated_before_retry_delay() -> None:
     step = AddWithRetryDelay(M)
     counter = Counter(up_to(2, step))

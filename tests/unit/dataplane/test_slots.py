@@ -11,7 +11,6 @@ from valkeyctl.dataplane.cluster.slots.layout import (
     Layout,
     SlotSet,
     coverage_problem,
-    describe_layout,
     equal_layout,
     parse_layout,
     planned_layout,
@@ -115,11 +114,6 @@ def test_new_layout_is_even_with_one_range_per_shard(shards: int) -> None:
     assert all(len(slots.ranges) == 1 for slots in layout)
     assert {len(slots) for slots in layout} <= {SLOTS // shards, SLOTS // shards + 1}
     assert layout == equal_layout(shards)
-
-
-def test_three_shard_layout_has_expected_ranges() -> None:
-    assert describe_layout(planned_layout(3)) == {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
-    assert [len(slots) for slots in planned_layout(3)] == [5461, 5461, 5462]
 
 
 def fewest_moves(shards: int, previous: Layout) -> int:

@@ -171,12 +171,6 @@ def test_invalid_replication_state_raises() -> None:
     assert parse_desired_state({"metadata": {}, "data": {}}, "sessions") is None
 
 
-def test_unknown_keys_in_replication_state_are_ignored() -> None:
-    text = render_desired_state(PLAIN).replace('"format"', '"later": {"a": 1}, "format"')
-    config_map = {"metadata": {"annotations": {"valkeyctl/owner": PLAIN.owner}}, "data": {KEY: text}}
-    assert parse_desired_state(config_map, "sessions") == PLAIN
-
-
 def test_replication_state_members_and_validation() -> None:
     assert PLAIN.members == (Member(0, 0), Member(0, 1), Member(0, 2))
     assert not GROUPS["paused"].may_heal

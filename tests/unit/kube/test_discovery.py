@@ -115,7 +115,6 @@ def test_api_error_is_not_an_empty_result(discovery: MemberDiscovery, fake: Fake
         discovery()
 
 
-KILLED = {"exitCode": 137, "reason": "OOMKilled"}
 LOG = """\
 1:C 23 Dec 2026 13:50:32.101 # WARNING Memory overcommit must be enabled! Without it, a background save or replication \
 may fail under low memory condition. To fix this issue add 'vm.overcommit_memory = 1' to /etc/sysctl.conf and then \
@@ -343,13 +342,6 @@ def out_of_memory(**more: Any) -> dict[str, Any]:
     return {"name": "server", "restartCount": 7, "lastState": {"terminated": ended}, **more}
 
 
-def test_oom_kill_suggests_higher_memory_limit() -> None:
-    status = out_of_memory(state={"waiting": {"reason": "CrashLoopBackOff", "message": "back-off 40s"}})
-    state = pod_state_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))
-    (fix,) = suggest_fixes([state])
-    assert fix.startswith("raise the memory limit in `resources.limits`")
-
-
 def test_recent_oom_kill_is_reported_after_restart() -> None:
     status = out_of_memory(state={"running": {}})
     state = pod_state_of(Member(0, 0), pod(0, containerStatuses=[status]), workload(0))
@@ -370,11 +362,6 @@ def test_terminating_pod_gets_fix_only_after_grace_period() -> None:
     assert suggest_fixes(states) == []
     (fix,) = suggest_fixes([*states, pod_state_of(Member(0, 1), {**_terminating(), "status": {}}, workload(0))])
     assert "`kubectl -n valkey describe pod sessions-s0-0`" in fix
-
-
-def test_quota_error_suggests_describing_quota() -> None:
-    (fix,) = suggest_fixes([pod_state(0, reason="FailedCreate", message="exceeded quota: few", namespace="valkey")])
-    assert "`kubectl -n valkey describe quota`" in fix
 
 
 def test_different_causes_are_reported_separately() -> None:

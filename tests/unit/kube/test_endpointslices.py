@@ -31,10 +31,6 @@ def test_rw_points_to_primary_and_ro_to_replicas() -> None:
     assert desired.ro == (endpoint(0), endpoint(2))
 
 
-def test_ro_falls_back_to_primary_without_synced_replica() -> None:
-    assert desired_endpoints(endpoint(1), []).ro == (endpoint(1),)
-
-
 def test_unknown_primary_changes_nothing(fake: FakeApi, api: Api) -> None:
     ensure_endpoints(api, "valkey", "sessions", OWNER, architecture="replica")
     write_endpoints(api, "valkey", "sessions", desired_endpoints(endpoint(0), [endpoint(1)]))

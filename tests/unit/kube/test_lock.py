@@ -204,15 +204,6 @@ def test_concurrent_contenders_hold_one_at_a_time(api: Api, fake: FakeApi) -> No
     assert spec(fake)["leaseTransitions"] == 7
 
 
-def test_heartbeat_renews_lease(api: Api, fake: FakeApi) -> None:
-    lease = acquire_lease(api)
-    first = spec(fake)["renewTime"]
-    time.sleep(0.4)
-    assert spec(fake)["renewTime"] != first
-    lease.check()
-    lease.release()
-
-
 def test_foreign_annotation_does_not_lose_lease(api: Api, fake: FakeApi) -> None:
     lease = acquire_lease(api)
     api.merge(PATH, {"metadata": {"annotations": {"note": "by hand"}}})

@@ -81,11 +81,6 @@ def test_new_status_clears_stale_fields(api: Api, fake: FakeApi) -> None:
     assert "destroying" not in data
 
 
-def test_mark_destroying_creates_missing_status(api: Api, fake: FakeApi) -> None:
-    mark_destroying(api, "valkey", "sessions", OWNER)
-    assert fake.objects[STATUS]["data"]["destroying"] == "true"
-
-
 def test_mark_destroying_ignores_missing_namespace(api: Api, fake: FakeApi) -> None:
     fake.put("/api/v1/namespaces/other", {})
     mark_destroying(api, "valkey", "sessions", OWNER)

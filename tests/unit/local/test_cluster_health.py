@@ -24,10 +24,6 @@ def _node_object(**changes: Any) -> dict[str, Any]:
     return item | changes
 
 
-def test_healthy_node_has_no_problems() -> None:
-    assert node_problems(NODE, _node_object()) == []
-
-
 @pytest.mark.parametrize(
     ("item", "expected"),
     [

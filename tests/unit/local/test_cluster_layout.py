@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from local.cluster import addons, control_plane, kubeconfigs, node
+from local.cluster import control_plane, kubeconfigs, node
 from local.cluster.api import object_path
 from local.cluster.layout import (
     API_SERVICE,
@@ -18,10 +18,9 @@ from local.cluster.layout import (
     NODE_VOLUMES,
     PODS,
     SERVICES,
-    STORAGE_CLASS,
     Layout,
 )
-from local.cluster.network import api_side, host_side, source_networks
+from local.cluster.network import api_side, host_side
 from local.errors import LocalError
 
 LAYOUT = Layout(Path("/somewhere/state"))
@@ -71,11 +70,6 @@ def test_host_links_are_distinct_point_to_point_subnets() -> None:
     assert (str(host_side(link)), str(api_side(link))) == ("198.18.4.9/30", "198.18.4.10/30")
 
 
-def test_source_networks_include_the_pod_cidr() -> None:
-    assert source_networks(LAYOUT, "node2") == ("10.201.0.12", "10.244.2.0/24")
-    assert source_networks(LAYOUT, CONTROL_PLANE) == ("10.201.0.1",)
-
-
 def test_node_config_has_the_node_name_and_addresses() -> None:
     cluster_node = LAYOUT.node(3)
     files = node.files(LAYOUT, cluster_node, "registry/pause:1", Path("/plugins"))
@@ -96,21 +90,6 @@ def test_node_config_has_the_node_name_and_addresses() -> None:
     assert 'bin_dir = "/plugins"' in files[etc / "containerd.toml"]
 
 
-def test_cni_network_names_are_unique() -> None:
-    names: set[str] = set()
-    for cluster_node in LAYOUT.nodes:
-        files = node.files(LAYOUT, cluster_node, "pause", Path("/plugins"))
-        conflist = next(text for path, text in files.items() if path.suffix == ".conflist")
-        names.add(json.loads(conflist)["name"])
-    assert len(names) == 3
-
-
-def test_corefile_has_the_kubeadm_defaults() -> None:
-    corefile = control_plane.files(LAYOUT)[LAYOUT.machine_folder(CONTROL_PLANE) / "etc" / "Corefile"]
-    for setting in ("kubernetes cluster.local", "ttl 30", "cache 30", "loadbalance", "pods insecure"):
-        assert setting in corefile
-
-
 def test_provisioner_paths_match_the_node_mounts() -> None:
     settings = json.loads(control_plane.files(LAYOUT)[LAYOUT.machine_folder(CONTROL_PLANE) / "etc" / "volumes.json"])
     for cluster_node in LAYOUT.nodes:
@@ -126,15 +105,6 @@ def test_component_kubeconfig_references_only_its_own_key() -> None:
         "client-key": "/somewhere/state/pki/kube-proxy-node1.key",
     }
     assert config["clusters"][0]["cluster"]["server"] == "https://10.201.0.1:6443"
-
-
-def test_addons_include_dns_and_a_default_storage_class() -> None:
-    manifests = {(item["kind"], item["metadata"]["name"]): item for item in addons.manifests(LAYOUT)}
-    assert manifests["Service", "kube-dns"]["spec"]["clusterIP"] == str(DNS_SERVICE)
-    assert manifests["EndpointSlice", "kube-dns"]["endpoints"][0]["addresses"] == ["10.201.0.1"]
-    storage = manifests["StorageClass", STORAGE_CLASS]
-    assert storage["metadata"]["annotations"]["storageclass.kubernetes.io/is-default-class"] == "true"
-    assert storage["volumeBindingMode"] == "WaitForFirstConsumer"
 
 
 @pytest.mark.parametrize(

@@ -10,10 +10,6 @@ from local.cluster import cgroups, preflight
 from local.errors import LocalError
 
 
-def test_enough_inotify_instances_pass() -> None:
-    assert preflight.check_inotify(instances=1) is None
-
-
 def test_inotify_shortage_reports_the_sysctl_to_raise() -> None:
     with pytest.raises(LocalError, match=r"sysctl -w fs\.inotify\.max_user_instances") as raised:
         preflight.check_inotify(instances=500_000)

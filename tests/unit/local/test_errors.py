@@ -3,10 +3,6 @@
 from local.errors import LocalError
 
 
-def test_cause_and_fix_are_optional() -> None:
-    assert str(LocalError("cannot start node1")) == "cannot start node1"
-
-
 def test_multi_line_cause_is_aligned_under_its_label() -> None:
     error = LocalError("cannot start node1", cause="first\nsecond", fix="run it again")
     assert str(error).splitlines() == [

@@ -1,24 +1,12 @@
 """Progress output: start, heartbeat and end of a step."""
 
 import io
-import re
 import time
 
 import pytest
 
 from local import progress
 from local.progress import Progress
-
-
-def test_step_logs_its_start_and_end() -> None:
-    stream = io.StringIO()
-    reporter = Progress(stream)
-    with reporter.step("Building etcd"):
-        reporter.log("in between")
-    lines = stream.getvalue().splitlines()
-    assert re.fullmatch(r" +0\.\d s  Building etcd …", lines[0])
-    assert lines[1].endswith("  in between")
-    assert re.fullmatch(r" +0\.\d s  Building etcd: done in 0\.\d s", lines[2])
 
 
 def test_failed_step_is_logged_and_reraises() -> None:

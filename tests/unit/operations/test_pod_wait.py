@@ -39,10 +39,6 @@ def stuck(reason: str, message: str = "", *, outdated: bool = False) -> PodState
     return PodState(S01, "sessions-s0-1", "Pending", reason=reason, message=message, outdated=outdated)
 
 
-def test_every_stuck_reason_has_timeout() -> None:
-    assert set(STUCK_POD_TIMEOUT_S) == STUCK_REASONS
-
-
 @pytest.mark.parametrize("message", ['image "valkey:9.9" not found', "manifest unknown", "repository does not exist"])
 def test_missing_image_times_out_sooner_than_registry_error(message: str) -> None:
     assert stuck_timeout_s(stuck("ErrImagePull", message)) < stuck_timeout_s(

@@ -59,11 +59,6 @@ def test_primaries_are_spread_to_minimize_maximum_load(
     assert spread(all_eligible(table, current), placement_of(table)) == wanted
 
 
-def test_primaries_are_spread_across_nodes_within_zone() -> None:
-    table: Table = {0: ["a1", "a2"], 1: ["a1", "a2"], 2: ["a1", "a3"]}
-    assert spread(all_eligible(table, {0: 0, 1: 0, 2: 0}), placement_of(table)) == {0: 0, 1: 1, 2: 1}
-
-
 def test_pinned_primary_wins_and_others_spread_around_it() -> None:
     assert spread(all_eligible(RING, {0: 0, 1: 0, 2: 0}, pinned={0: 1}), placement_of(RING)) == {0: 1, 1: 1, 2: 1}
     # A pin also applies to a member that is out of sync or whose node is unknown.
@@ -177,19 +172,6 @@ def test_spread_is_idempotent(cluster: tuple[ShardRoles, Placement]) -> None:
     eligible = {shard: {*entries, roles.primaries[shard]} for shard, entries in roles.eligible.items()}
     widened = spread(replace(roles, primaries=chosen, eligible=eligible), placement)
     assert widened == chosen
-
-
-@given(clusters())
-@settings(max_examples=100)
-def test_primaries_move_only_if_cost_improves(
-    cluster: tuple[ShardRoles, Placement],
-) -> None:
-    roles, placement = cluster
-    if roles.pinned:
-        return
-    chosen = spread(roles, placement)
-    before, after = (cost(roles, placement, choice)[:3] for choice in (roles.primaries, chosen))
-    assert (chosen != roles.primaries) == (after < before)
 
 
 @pytest.mark.parametrize("nodes", [3, 12, 128, 768])

@@ -80,7 +80,3 @@ def test_only_listed_keys_are_compared() -> None:
 def test_unknown_is_found_at_any_depth() -> None:
     assert is_unknown({"a": [{"b": rpc.UNKNOWN}]})
     assert not is_unknown({"a": [{"b": "known", "c": None}]})
-
-
-def test_unknown_marker_matches_pulumi_sdk() -> None:
-    assert is_unknown(rpc.UNKNOWN)

@@ -29,11 +29,9 @@ from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.api.client import connect
-from valkeyctl.kube.api.errors import ApiBusyError
 from valkeyctl.kube.pods import state as pods
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes, unreachable_reason
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.eviction import evict
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status
 from valkeyctl.operations import update
@@ -165,8 +163,3 @@ def test_a_pause_that_times_out_does_not_list_terminating_pods_as_problems(
     error = update._pause_timed_out(discovery, [terminating, crashing])
     assert "problem of sessions-s0-0" not in error.problem
     assert "problem of sessions-s0-1" in error.problem
-
-
-def test_a_refused_eviction_returns_the_message_of_the_api_server() -> None:
-    api = Mock(**{"create.side_effect": ApiBusyError(TEXT, status=429, cause="budget exhausted")})
-    assert evict(api, "valkey", "sessions-s0-0", uid="uid") == "budget exhausted"

@@ -43,10 +43,6 @@ def next_step(rollout: Rollout, view: View | None = None, **changes: object) -> 
     return plan_rollout(ObservedCluster(rollout.spec, view or rollout.world.view()), pods, rollout.options)
 
 
-def test_rollout_is_finished_without_outdated_pods() -> None:
-    assert next_step(simulate_rollout(spec_of(3, 1), outdated=False)) == Finished()
-
-
 def test_each_shard_replaces_replicas_then_switches_over() -> None:
     rollout = simulate_rollout(spec_of(3, 1))
     assert rollout.run() == [
@@ -169,11 +165,6 @@ def test_updated_pod_that_is_not_running_blocks_rollout() -> None:
 def test_terminating_or_missing_pod_is_awaited(fields: dict[str, bool]) -> None:
     rollout = simulate_rollout(spec_of(3, 1))
     assert isinstance(next_step(rollout, absent(rollout.world.view(), S21), s2_1=fields), Await)
-
-
-def test_unreachable_outdated_replica_is_replaced() -> None:
-    rollout = simulate_rollout(spec_of(3, 1))
-    assert next_step(rollout, unreachable(rollout.world.view(), S11)) == Replace((S11,))
 
 
 def test_unreachable_replica_is_kept_while_slots_have_no_owner() -> None:

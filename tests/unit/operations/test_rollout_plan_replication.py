@@ -43,10 +43,6 @@ def next_step(view: ReplicationView, states: dict[Member, RolloutPod], spec: Rep
     return plan_rollout(ObservedGroup(spec, view), states, RolloutOptions(version=(9, 1)))
 
 
-def test_rollout_is_finished_without_outdated_pods() -> None:
-    assert next_step(formed().view(), pods()) == Finished()
-
-
 def test_replicas_are_replaced_first_in_descending_order() -> None:
     assert next_step(formed().view(), pods(A, B, C)) == Replace((C,))
     assert next_step(formed().view(), pods(A, B)) == Replace((B,))

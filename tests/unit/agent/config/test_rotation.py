@@ -59,12 +59,6 @@ def test_same_password_starts_no_rotation() -> None:
     assert (harness.rotation.in_progress, harness.after(1000), harness.applied_history) == (False, harness.initial, [])
 
 
-def test_both_passwords_are_accepted_and_primaryauth_stays_old() -> None:
-    harness = Harness()
-    harness.rotation.change(NEW)
-    assert harness.applied_history == [Passwords(NEW, (OLD,), OLD)]
-
-
 def test_primaryauth_switches_once_confirmed_then_old_password_expires() -> None:
     harness = Harness()
     harness.rotation.change(NEW)

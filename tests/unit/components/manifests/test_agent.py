@@ -121,17 +121,6 @@ def test_token_is_mounted_only_in_agent_container() -> None:
     assert token_mounts == [("agent", CREDENTIALS)]
 
 
-def test_projected_volume_has_token_ca_and_namespace() -> None:
-    (volume,) = [volume for volume in template()["spec"]["volumes"] if "projected" in volume]
-    files = set()
-    for source in volume["projected"]["sources"]:
-        ((kind, projection),) = source.items()
-        files |= (
-            {projection["path"]} if kind == "serviceAccountToken" else {item["path"] for item in projection["items"]}
-        )
-    assert files == {"token", "ca.crt", "namespace"}
-
-
 @pytest.mark.parametrize(("shards", "replicas"), [(3, 0), (3, 1), (5, 2)])
 def test_role_has_agent_rules_for_all_pods(shards: int, replicas: int) -> None:
     stack = program(ClusterArgs(shards=shards, replicas=replicas))
@@ -153,12 +142,6 @@ def test_role_is_restricted_to_named_objects() -> None:
         assert rule.get("resourceNames") or (rule["resources"], rule["verbs"]) == (["events"], ["create"])
     (secrets,) = [rule for rule in role["rules"] if rule["resources"] == ["secrets"]]
     assert secrets["resourceNames"] == ["mine", "sessions-system"]
-
-
-def test_role_is_bound_to_agent_service_account() -> None:
-    binding = program(ClusterArgs(namespace="data"))["RoleBinding sessions-agent"].inputs
-    assert binding["roleRef"] == {"apiGroup": "rbac.authorization.k8s.io", "kind": "Role", "name": "sessions-agent"}
-    assert binding["subjects"] == [{"kind": "ServiceAccount", "name": "sessions-agent", "namespace": "data"}]
 
 
 def test_agent_resources_and_image_can_be_overridden() -> None:

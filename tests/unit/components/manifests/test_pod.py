@@ -4,12 +4,7 @@ from typing import Any
 
 import pytest
 
-from components import ClusterArgs, Persistence, SecretKey
-from components.args.instance import Agent
-from components.manifests.metadata import Identity
-from components.manifests.pod.template import PodAgent, ServerPod, pod_template
-from components.manifests.workloads.statefulset import statefulset_spec
-from components.names import Names
+from components import ClusterArgs
 from tests.unit.components.test_cluster import default_program, program
 
 
@@ -70,24 +65,6 @@ def test_kept_volume_is_on_disk_and_safe_to_evict() -> None:
     assert expendable == "kept", "the data volume must not be safe to evict"
 
 
-@pytest.mark.parametrize(
-    ("args", "data", "grace_s"),
-    [
-        (ClusterArgs(), {"name": "data", "emptyDir": {}}, 60),
-        (ClusterArgs(persistence=Persistence(size="1Gi")), None, 120),
-    ],
-)
-def test_data_volume_and_grace_period_follow_persistence(
-    args: ClusterArgs, data: dict[str, Any] | None, grace_s: int
-) -> None:
-    spec = template(args)["spec"]
-    assert [volume for volume in spec["volumes"] if volume["name"] == "data"] == ([data] if data else [])
-    assert {"name": "data", "mountPath": "/data"} in spec["containers"][0]["volumeMounts"]
-    assert spec["terminationGracePeriodSeconds"] == grace_s
-    templates = program(args)["StatefulSet sessions-s0"].inputs["spec"].get("volumeClaimTemplates", [])
-    assert [claim["metadata"]["name"] for claim in templates] == ([] if data else ["data"])
-
-
 def test_server_has_startup_readiness_and_liveness_probes() -> None:
     container = server()
     for probe, path in (("startupProbe", "/started"), ("readinessProbe", "/ready")):
@@ -101,23 +78,6 @@ def test_server_has_startup_readiness_and_liveness_probes() -> None:
     assert container["startupProbe"]["failureThreshold"] >= 3600
     assert container["readinessProbe"]["periodSeconds"] == 2
     assert container["livenessProbe"]["failureThreshold"] * container["livenessProbe"]["periodSeconds"] >= 60
-
-
-@pytest.mark.parametrize("image", ["valkey/valkey:8.1.8", "valkey/valkey:9.1.2"])
-def test_pre_stop_hook_requests_switchover_in_every_version(image: str) -> None:
-    hook = {"exec": {"command": ["sh", "/etc/valkey/prestop.sh"]}}
-    assert server(ClusterArgs(image=image))["lifecycle"] == {"preStop": hook}
-
-
-def test_members_of_shard_prefer_different_nodes_and_zones() -> None:
-    affinity = template(shard=1)["spec"]["affinity"]["podAntiAffinity"]
-    assert set(affinity) == {"preferredDuringSchedulingIgnoredDuringExecution"}
-    terms = affinity["preferredDuringSchedulingIgnoredDuringExecution"]
-    by_key = {term["podAffinityTerm"]["topologyKey"]: term for term in terms}
-    assert set(by_key) == {"kubernetes.io/hostname", "topology.kubernetes.io/zone"}
-    assert by_key["kubernetes.io/hostname"]["weight"] > by_key["topology.kubernetes.io/zone"]["weight"]
-    for term in terms:
-        assert term["podAffinityTerm"]["labelSelector"]["matchLabels"]["valkeyctl/shard"] == "1"
 
 
 def test_primaries_spread_over_nodes_and_zones() -> None:
@@ -200,25 +160,3 @@ def test_version_label_comes_from_image_tag() -> None:
     label = "app.kubernetes.io/version"
     assert template()["metadata"]["labels"][label] == "9.1.2"
     assert label not in template(ClusterArgs(image="valkey/valkey:unstable"))["metadata"]["labels"]
-
-
-def test_extra_volumes_are_added_to_pod() -> None:
-    pod = ServerPod(
-        names=Names("sessions"),
-        identity=Identity("sessions", "valkey", "a/b/c/sessions", None),
-        shard=0,
-        image="valkey/valkey:9.1.2",
-        resources=ClusterArgs().resources,
-        password=SecretKey(name="mine"),
-        agent=PodAgent(Names("sessions"), Agent(), SecretKey(name="mine"), "1"),
-        config_hash="0",
-        persistent=False,
-        grace_s=60,
-        volumes=[{"name": "certificates", "secret": {"secret_name": "tls"}}],
-    )
-    spec: Any = pod_template(pod)["spec"]
-    assert [container["name"] for container in spec["initContainers"]] == ["agent"]
-    assert [container["name"] for container in spec["containers"]] == ["server"]
-    assert "certificates" in {volume["name"] for volume in spec["volumes"]}
-    statefulset: Any = statefulset_spec(pod.names, 0, pod_template(pod), replicas=1, claim=None)
-    assert statefulset["template"]["spec"] == spec

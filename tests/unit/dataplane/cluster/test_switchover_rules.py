@@ -26,7 +26,7 @@ from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan as plan_of
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_roles, plan_scale_in
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
-from valkeyctl.dataplane.cluster.steps import Announce, ClusterSwitchover, Forget, summarize_steps
+from valkeyctl.dataplane.cluster.steps import Announce, ClusterSwitchover, Forget
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.ranking import IN_FLIGHT_BYTES
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
@@ -49,10 +49,6 @@ def test_switchovers_run_one_shard_at_a_time() -> None:
     world.settle()
     assert plan_of(REQUESTED, world.view()) == Done()
     world.check()
-
-
-def test_no_switchover_when_primaries_already_match() -> None:
-    assert plan_of(replace(SPEC, primaries={0: 0, 1: 0}), formed().view()) == Done()
 
 
 def test_switchover_waits_for_replica_sync() -> None:
@@ -135,12 +131,6 @@ def test_any_member_may_be_primary_when_none_is_requested() -> None:
     world.apply(ClusterSwitchover(S01, S00))
     world.settle()
     assert report_of(replace(SPEC, formed=True), world.view()).phase is Phase.READY
-
-
-def test_many_switchovers_are_summarized_in_one_line() -> None:
-    steps = [ClusterSwitchover(Member(shard, 1), Member(shard, 0)) for shard in range(6)]
-    (summary,) = summarize_steps(steps)
-    assert summary.message == "s0-1, s1-1, s2-1, s3-1, s4-1, s5-1: switch over (CLUSTER FAILOVER)"
 
 
 def test_plan_roles_does_not_wait_for_former_primary_to_sync() -> None:

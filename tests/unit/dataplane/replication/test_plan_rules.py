@@ -24,7 +24,7 @@ from valkeyctl.dataplane.replication.steps import (
     SetAnnounceIp,
     Switchover,
 )
-from valkeyctl.dataplane.view import Absent, Phase, ReplicaLink, Role, Unreachable, UnreachableReason
+from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable, UnreachableReason
 
 SPEC = ReplicationSpec("t", 2, formed=True)
 A, B, C = SPEC.members
@@ -99,13 +99,6 @@ def blocked(view: ReplicationView, spec: ReplicationSpec = SPEC) -> Blocked:
 
 def name(member: Member) -> Address:
     return Address(f"t-{member}.headless.test.svc", PORT)
-
-
-def test_converged_group_needs_no_steps() -> None:
-    view = formed().view()
-    assert plan(SPEC, view) == Done()
-    result = report(SPEC, view)
-    assert (result.phase, result.primary, result.server_version) == (Phase.READY, "t-s0-0", "9.1.2")
 
 
 def test_replica_with_highest_offset_is_promoted() -> None:

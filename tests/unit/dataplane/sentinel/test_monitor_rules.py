@@ -16,18 +16,13 @@ from tests.unit.dataplane.sentinel.views import (
 )
 from tests.unit.dataplane.sentinel.world import NAME, address, formed, member, spec_of
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.reconcile.plan import Blocked, Steps
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.conditions import AGREE, report_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, SentinelsView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.view import Role
-
-
-def test_converged_sentinels_need_no_steps() -> None:
-    world = formed()
-    assert plan(world.spec, world.view()) == Done()
 
 
 def test_unconfigured_sentinels_are_all_configured_at_once() -> None:

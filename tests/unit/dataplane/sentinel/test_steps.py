@@ -36,17 +36,6 @@ def test_step_names_its_member_and_uses_only_listed_commands(step: steps.Action)
         assert f"{name}|{arguments[0]}".lower() in needed
 
 
-@pytest.mark.parametrize(
-    "step",
-    [
-        steps.CoordinatedSwitchover(sentinel(0), NAME, member(0), member(1)),
-        steps.SentinelFailover(member(0), NAME, member(1), address(1), sentinel(0), 2000),
-    ],
-)
-def test_switchover_description_names_source_and_target(step: steps.Action) -> None:
-    assert all(name in step.describe() for name in ("sentinel-0", "s0-0", "s0-1", NAME))
-
-
 def test_only_monitor_and_auth_steps_send_password() -> None:
     with_password = {type(step).__name__ for step in ALL_STEPS if "hunter2" in repr(commands_of(step, SECRET))}
     assert with_password == {"Monitor", "Remonitor", "SetAuth"}

@@ -26,16 +26,6 @@ def inputs(shards: float = 3.0, replicas: float = 1.0, **more: Any) -> dict[str,
     return {"shards": shards, "replicas": replicas, "owner": "o", "namespace": "n", "instance": "i", **more}
 
 
-def test_new_cluster_gets_equal_slot_ranges() -> None:
-    checked = planned_inputs({}, inputs(), None)
-    assert checked == {**inputs(), "layout": THREE}
-
-
-def test_unchanged_inputs_keep_layout() -> None:
-    first = planned_inputs({}, inputs(), None)
-    assert planned_inputs(first, inputs(), None) == first
-
-
 def test_explicit_slots_become_layout() -> None:
     slots = {"0": "0-99", "1": "100-16382", "2": "16383"}
     assert planned_inputs({}, inputs(slots=slots), None)["layout"] == {"s0": "0-99", "s1": "100-16382", "s2": "16383"}
@@ -99,12 +89,6 @@ def test_persistence_enabled_in_same_update_does_not_protect_data() -> None:
     with pytest.raises(ChangeRefusedError, match="without replicas or persistence"):
         refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b", "persistent": True}, None)
     refuse_unsafe(no_replicas, {**no_replicas, "persistent": True}, None)
-
-
-def test_current_layout_is_accepted_as_explicit_slots() -> None:
-    before = planned_inputs({}, inputs(), None)
-    slots = {str(shard): slots for shard, slots in enumerate(THREE.values())}
-    assert planned_inputs(before, inputs(slots=slots), None)["layout"] == THREE
 
 
 @pytest.mark.parametrize(

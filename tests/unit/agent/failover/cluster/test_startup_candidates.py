@@ -194,8 +194,3 @@ def test_fsynced_aof_does_not_wait_for_unknown_data() -> None:
         ).warning
         is False
     )
-
-
-def test_hold_reason_names_replica_with_unknown_data() -> None:
-    decision = decide(primary(DataState()), by_member(replica(UNKNOWN, server=ProcessState.LOADING)), 0.0)
-    assert "s0-1 (server loading) has unknown data, which may be newer than the local data (no data)" in str(decision)

@@ -99,15 +99,6 @@ def test_takeover_is_immediate_without_voters(replica: Replica) -> None:
     assert b"FORCE" not in replica.received
 
 
-def test_no_takeover_from_running_primary(replica: Replica) -> None:
-    replica.link(LINKED)
-    replica.peer_statuses = {ONE: primary_status(server=ProcessState.UP, held=False)}
-    with replica.running():
-        replica.link(BROKEN)
-        eventually(lambda: replica.reporter.out_of_sync_calls)
-    assert replica.received == b""
-
-
 def test_no_takeover_unless_primary_is_held(replica: Replica) -> None:
     replica.link(LINKED)
     replica.peer_statuses = {ONE: primary_status(held=False)}

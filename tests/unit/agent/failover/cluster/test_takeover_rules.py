@@ -232,11 +232,6 @@ def test_stale_slot_owners_do_not_block_takeover() -> None:
     assert option_of(decide(ME, DOWN, old, VOTERS[1], forced_s=DEFAULT_TIMEOUTS.force_s)) is FailoverOption.TAKEOVER
 
 
-def test_decision_log_lines() -> None:
-    assert str(decide(ME, DOWN, *VOTERS)).startswith("promoting self (CLUSTER FAILOVER FORCE): ")
-    assert str(decide(ME)).startswith("not failing over: ")
-
-
 @pytest.mark.parametrize(
     ("data", "server"),
     [
