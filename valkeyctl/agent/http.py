@@ -120,6 +120,7 @@ TIMEOUT_S = 2.0
 MAX_CONNECTIONS = 64
 """Connections that are served at the same time; further ones wait in the listen queue."""
 _POLL_S = 1.0
+_MAX_REQUEST_LINE_BYTES = 4096
 
 Route = Callable[[Request], Response]
 Check = Callable[[], tuple[bool, str]]
@@ -206,7 +207,7 @@ class _Handler(socketserver.StreamRequestHandler):
 
     def _read(self) -> Request:
         """Read the request (RFC 9112). Raises HTTPException if it is malformed."""
-        match self.rfile.readline().decode("latin-1").split(maxsplit=3):
+        match self.rfile.readline(_MAX_REQUEST_LINE_BYTES).decode("latin-1").split(maxsplit=3):
             case ["GET" | "HEAD" | "POST" as method, target, "HTTP/1.0" | "HTTP/1.1"]:
                 headers = _lower_case_headers(parse_headers(self.rfile))
             case _:

@@ -132,6 +132,7 @@ def test_a_route_that_raises_is_logged_and_the_server_continues(server: Server) 
     [
         b"hello\r\n\r\n",
         b"DELETE /ready HTTP/1.1\r\n\r\n",
+        pytest.param(b"GET /ready?" + b"x" * 5000 + b" HTTP/1.1\r\n\r\n", id="long request line"),
         pytest.param(b"GET /ready HTTP/1.1\r\n" + b"X: x\r\n" * 101 + b"\r\n", id="too many headers"),
         b"GET /ready HTTP/1.1\r\nContent-Length: -1\r\n\r\n",
         b"GET /ready HTTP/1.1\r\nContent-Length: 1e3\r\n\r\n",
