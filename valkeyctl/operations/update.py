@@ -143,6 +143,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
             _publish(topology.desired, context.api, formed=True)
             bootstrap.run()
         result = updater.finish()
+        context.check_interrupted()  # Only the holder of the Lease may record success.
     except ValkeyctlError as error:
         raise _report_failure(error, updater, reporter) from error
     for condition in result.health.conditions:

@@ -63,8 +63,8 @@ from valkeyctl.operations.topology.source import SourceUpdate
 if TYPE_CHECKING:
     from valkeyctl.operations.topology.replication import ReplicationTopology
 
-FINAL_OBSERVATION_TIMEOUT_S = 5.0
-"""Seconds for which the final observation is repeated if it is not Ready."""
+FINAL_OBSERVATION_TIMEOUT_S = 15.0
+"""Seconds for which the final observation is repeated if it is not Ready: five attempts if a member times out."""
 ENDPOINT_WRITE_ATTEMPTS = 5
 """Maximum attempts to write the EndpointSlices when agents write them concurrently."""
 _RETRY_INTERVAL_S = 1.0
