@@ -1,7 +1,7 @@
 """Spec keys that server Pods and Sentinel Pods share: placement, customization, image pulls, disruptions and shutdown.
 
 Kubernetes objects are passed through in their API format. This module checks only their outer shape and the rules of
-this project. `manifests.customize` checks them against the Pod template, and the API server validates the result.
+this project. `manifests.pod.customize` checks them against the Pod template, and the API server validates the result.
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.operation import ProgressLog
 from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS
-from valkeyctl.dataplane.cluster.slots import rebalance
+from valkeyctl.dataplane.cluster.slots import migration_order
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout, union
 from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
@@ -102,8 +102,8 @@ def test_leaving_shards_are_measured_unless_unreachable_or_denied(version: str) 
 
 def test_progress_reports_slots_bytes_and_remaining_time(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The migration uses small batches, and reports progress after each."""
-    monkeypatch.setattr(rebalance, "MAX_KEYS_PER_JOB", 50)
-    monkeypatch.setattr(rebalance, "MAX_OPEN_SLOTS", 256)
+    monkeypatch.setattr(migration_order, "MAX_KEYS_PER_JOB", 50)
+    monkeypatch.setattr(migration_order, "MAX_OPEN_SLOTS", 256)
     monkeypatch.setattr(progress, "MEASURE_AFTER_S", 0.0)
     monkeypatch.setattr(progress, "REPORT_INTERVAL_S", 0.0)
     with Fleet(THREE, version) as fleet:

@@ -41,7 +41,7 @@ class DesiredConfig:
 
 
 def read_directives(text: str) -> dict[str, str]:
-    """Parse lines written by `dataplane.info.directive` into a map. The last entry for a name wins."""
+    """Parse lines written by `dataplane.settings.directive` into a map. The last entry for a name wins."""
     directives: dict[str, str] = {}
     for line in text.splitlines():
         match = _LINE.fullmatch(line)

@@ -169,7 +169,7 @@ class ReplicationServerState(ServerState):
 
     @property
     def is_candidate(self) -> bool:
-        """Return whether Sentinels may promote this replica. Replicas start with priority 0 (`sentinel_rules`)."""
+        """Return whether Sentinels may promote this replica. Replicas start with priority 0 (`config.render`)."""
         return self.is_replica and self.priority != 0
 
     @property

@@ -62,7 +62,7 @@ class LeaseSection:
     Attributes:
         member: The sender.
         token: The token in the sender's holder identity.
-        phase: The server's `monitor.Phase`.
+        phase: The server's `ServerPhase`.
         held: Whether no server is running and the startup gate is closed.
         has_current_data: Whether the server has been the primary, or in sync with one, since it started. If not, the
             age of its data is unknown.
@@ -75,7 +75,7 @@ class LeaseSection:
         aof_is_complete: Whether that AOF contains every acknowledged write (`appendfsync always`).
         replication_id: The replication ID from when the server was last a primary; "" if unknown.
         baseline_offset: The offset in `replication_id` that a replica without lag must have reached
-            (`monitor.ReplicaOffsets`); 0 if unknown.
+            (`ReplicaOffsets`); 0 if unknown.
         holder: The Lease holder as the sender last read it.
         failsafe_request_s: In a request, the seconds for which the receiver should promise not to take over (failsafe
             mode).

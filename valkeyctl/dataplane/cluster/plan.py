@@ -11,8 +11,8 @@ from valkeyctl.dataplane.cluster.scale_in import remove_drained_members
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.slots.assign import assign_slots, reset_banned_nodes, resolve_slot_conflicts
 from valkeyctl.dataplane.cluster.slots.layout import union
+from valkeyctl.dataplane.cluster.slots.migration_order import migrate_slots
 from valkeyctl.dataplane.cluster.slots.open_slots import close_open_slots
-from valkeyctl.dataplane.cluster.slots.rebalance import migrate_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import Action, SetClientAddress, SetNodeTimeout
 from valkeyctl.dataplane.model import (

@@ -58,7 +58,7 @@ def reconcile_cluster(
     """Reconcile a cluster to the desired state and return the final observation.
 
     `discovery` and `missing_since` are passed to `MemberTracker`, and `planner` is the planner. Observed progress
-    extends `deadline`. See `dataplane.reconcile.run` for the other arguments and the errors. If a key is too large to
+    extends `deadline`. See `reconcile.loop.run` for the other arguments and the errors. If a key is too large to
     migrate, the `errors.BlockedError` is an `errors.MigrationRefusedError`.
     """
     # The wait for clients is not progress, so it must end well before the deadline.

@@ -16,7 +16,7 @@ from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane import deadline as deadline_module
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import shards
-from valkeyctl.dataplane.cluster.slots import rebalance
+from valkeyctl.dataplane.cluster.slots import migration_order
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import Action, ClusterSwitchover, MigrateSlots
 from valkeyctl.dataplane.connection import pool
@@ -237,7 +237,7 @@ class SlowCluster:
 
 
 def test_slow_migration_completes_and_stalled_one_times_out(clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rebalance, "MAX_KEYS_PER_JOB", 1)
+    monkeypatch.setattr(migration_order, "MAX_KEYS_PER_JOB", 1)
     world = formed(THREE, writes=20)
     world.change_spec(target(4, 1, THREE.layout))
     slow = SlowCluster(world, clock, monkeypatch)

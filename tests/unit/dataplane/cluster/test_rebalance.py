@@ -18,7 +18,7 @@ from tests.unit.dataplane.cluster.views import actions, change
 from tests.unit.dataplane.cluster.world import PHASES, World
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.slots import rebalance
+from valkeyctl.dataplane.cluster.slots import migration_order
 from valkeyctl.dataplane.cluster.slots.layout import Layout, describe_layout, planned_layout, slots_moved, union
 from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Migration, Spec
@@ -30,8 +30,8 @@ from valkeyctl.dataplane.view import Job, JobState, Phase, Role, View
 def batch_limits() -> Iterator[None]:
     """Scale the batch limits to the model, which has few keys and all 16,384 slots."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(rebalance, "MAX_OPEN_SLOTS", 1000)
-        patch.setattr(rebalance, "MAX_KEYS_PER_JOB", 3)
+        patch.setattr(migration_order, "MAX_OPEN_SLOTS", 1000)
+        patch.setattr(migration_order, "MAX_KEYS_PER_JOB", 3)
         yield
 
 

@@ -10,7 +10,7 @@ from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S01, S10, S11, S20, SPEC, absent, change, formed
 from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.slots import rebalance
+from valkeyctl.dataplane.cluster.slots import migration_order
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, parse_layout
 from valkeyctl.dataplane.cluster.steps import AssignSlots, CloseSlot, DropSlots, Meet, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Migration
@@ -163,8 +163,8 @@ def test_large_dataset_is_migrated_in_batches() -> None:
 
 def test_batch_is_stable_under_concurrent_writes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Failures are counted per step, so a retry must produce an equal step."""
-    monkeypatch.setattr(rebalance, "MAX_KEYS_PER_JOB", 1000)
-    monkeypatch.setattr(rebalance, "MAX_OPEN_KEYS", 100)
+    monkeypatch.setattr(migration_order, "MAX_KEYS_PER_JOB", 1000)
+    monkeypatch.setattr(migration_order, "MAX_OPEN_KEYS", 100)
     desired = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     view = formed().view()
     for spec in (desired, replace(desired, migration=Migration(method="keys"))):

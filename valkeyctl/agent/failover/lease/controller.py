@@ -8,11 +8,10 @@ from dataclasses import replace
 from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.failover.lease import rules
 from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE, Clock, Fence, FencedServer, PersistentState
+from valkeyctl.agent.failover.lease.fencing_deadlines import DEMOTE_MARGIN_S, KILL_MARGIN_S
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseWrite
 from valkeyctl.agent.failover.lease.peers import LeasePeers
 from valkeyctl.agent.failover.lease.state import (
-    DEMOTE_MARGIN_S,
-    KILL_MARGIN_S,
     Action,
     AllowWritesUntil,
     DemoteSelf,

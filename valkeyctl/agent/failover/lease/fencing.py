@@ -14,7 +14,7 @@ from typing import Any
 
 from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.config.render import NO_PRIMARY
-from valkeyctl.agent.failover.lease.state import DEMOTE_MARGIN_S, MIN_REMAINING_S
+from valkeyctl.agent.failover.lease.fencing_deadlines import DEMOTE_MARGIN_S, MIN_REMAINING_S
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK

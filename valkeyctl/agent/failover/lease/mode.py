@@ -12,9 +12,9 @@ from valkeyctl.agent import http
 from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs
 from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseController
 from valkeyctl.agent.failover.lease.fencing import Clock, PersistentState, boot_time
+from valkeyctl.agent.failover.lease.fencing_deadlines import Timing
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient
 from valkeyctl.agent.failover.lease.peers import PATH, LeasePeers
-from valkeyctl.agent.failover.lease.state import Timing
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.api import InvalidMessageError
 from valkeyctl.agent.peers.group import ReplicationGroup

@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE
+from valkeyctl.agent.failover.lease.fencing_deadlines import MIN_REMAINING_S
 from valkeyctl.agent.failover.lease.state import (
-    MIN_REMAINING_S,
     RETRY_S,
     Action,
     AllowWritesUntil,

@@ -24,8 +24,8 @@ from tests.unit.agent.failover.lease.servers import PORT, Server, host_of
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.lease.controller import LeaseController
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, PersistentState
+from valkeyctl.agent.failover.lease.fencing_deadlines import Timing
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient
-from valkeyctl.agent.failover.lease.state import Timing
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import Command, Reply
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
