@@ -21,6 +21,7 @@ settings.load_profile("quick")
 def pytest_collection_finish() -> None:
     """Exempt the modules and the collected tests from garbage collection, which would scan them again and again."""
     gc.freeze()
+    gc.set_threshold(20_000)
 
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)

@@ -34,7 +34,7 @@ local-cluster: venv  ## create or repair the local Kubernetes cluster, without d
 
 # More workers than cores, because the tests of scripts and threads mostly wait.
 test-unit:
-	$(PYTEST) -n 4 --dist worksteal tests/unit
+	$(PYTEST) -n 3 --dist loadfile tests/unit
 
 test-core:
 	$(PYTEST) -n 4 --dist worksteal -m core tests/integration tests/dataplane tests/agent

@@ -171,7 +171,7 @@ def test_create_waits_until_a_pod_is_ready(env: ClusterEnv, monkeypatch: pytest.
             if len(polls) == 3:
                 env.publish()
 
-    monkeypatch.setattr(PulumiEngine, "waiting", pass_probes_on_third_poll)
+    monkeypatch.setattr(PulumiEngine, "keep_waiting", pass_probes_on_third_poll)
     env.publish(conditions=UNREADY)
     assert env.create()["phase"] == "Ready"
     assert len(polls) == 3

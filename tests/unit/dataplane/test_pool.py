@@ -9,6 +9,7 @@ import time
 import pytest
 from valkey import exceptions as valkey_errors
 
+from tests.operation import ProgressLog
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.dataplane.cluster.views import S00, S01, S10, endpoint
 from valkeyctl.dataplane import errors
@@ -19,7 +20,7 @@ from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer, translate_error, translating_errors
 from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile.progress import Progress, ProgressEmitter
+from valkeyctl.dataplane.reconcile.progress import ProgressEmitter
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 
 
@@ -151,8 +152,8 @@ def test_many_steps_of_one_type_are_summarized_in_one_line() -> None:
 
 
 def test_progress_is_emitted_only_on_change() -> None:
-    events: list[Progress] = []
-    emitter = ProgressEmitter(events.append)
+    log = ProgressLog()
+    emitter, events = ProgressEmitter(log), log.lines
     emitter.emit("forming", ("a",), new=(CompletedStep("s0-0: meet s0-1"),))
     emitter.emit("forming", ("a",))
     emitter.emit("forming", ("b",))

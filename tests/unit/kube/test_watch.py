@@ -3,7 +3,7 @@
 import threading
 import time
 from collections.abc import Callable, Iterator
-from typing import Any
+from typing import Any, ClassVar
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
@@ -21,6 +21,8 @@ WAIT_S = 5.0
 class Watcher:
     """An `ObjectWatch` running in a thread, with the values and errors that it reported."""
 
+    started: ClassVar[list[ObjectWatch]] = []
+
     def __init__(self, fake: FakeApi) -> None:
         self.values: list[Any] = []
         self.failures: list[KubeError] = []
@@ -36,6 +38,7 @@ class Watcher:
         )
         self.thread = threading.Thread(target=self.watch.run, daemon=True)
         self.thread.start()
+        self.started.append(self.watch)
 
     def _on_recovery(self) -> None:
         self.recoveries += 1
@@ -45,6 +48,8 @@ class Watcher:
 def fake() -> Iterator[FakeApi]:
     server = FakeApi()
     yield server
+    while Watcher.started:
+        Watcher.started.pop().stop()
     server.close()
 
 

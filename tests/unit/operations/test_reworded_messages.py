@@ -55,10 +55,8 @@ def reporter(fake: FakeApi) -> Any:
 @pytest.fixture
 def agent_reporter() -> Any:
     """An agent's `ReconcileReporter` whose collaborators are mocks."""
-    runtime = Mock(environment=SimpleNamespace(namespace="valkey", instance="sessions", pod="sessions-s0-0"))
-    return ReconcileReporter(
-        Mock(runtime=runtime), Mock(), Mock(conditions=()), InstanceStatus("Ready"), _recorder=Mock()
-    )
+    local = Mock(environment=SimpleNamespace(namespace="valkey", instance="sessions", pod="sessions-s0-0"))
+    return ReconcileReporter(Mock(local=local), Mock(), Mock(conditions=()), InstanceStatus("Ready"), _recorder=Mock())
 
 
 def test_up_warns_about_steps_that_discard_writes(reporter: Any) -> None:
@@ -94,8 +92,8 @@ def test_up_stores_the_pod_problems_of_a_failure_separately(reporter: Any) -> No
 
 def test_the_agent_warns_about_a_takeover(agent_reporter: Any) -> None:
     agent_reporter.report(Progress(TEXT, new=(CompletedStep("TAKE OVER"), CompletedStep(TEXT, step_type=TakeOver))))
-    agent_reporter.context.runtime.log.info.assert_called_once_with("leader", "TAKE OVER")
-    agent_reporter.context.runtime.log.warning.assert_called_once_with("leader", TEXT)
+    agent_reporter.context.local.log.info.assert_called_once_with("leader", "TAKE OVER")
+    agent_reporter.context.local.log.warning.assert_called_once_with("leader", TEXT)
 
 
 def test_the_agent_marks_only_its_own_failures(agent_reporter: Any, monkeypatch: pytest.MonkeyPatch) -> None:
