@@ -5,6 +5,8 @@
 
 A name is the UTC start time and a random suffix, such as `20261130-030000-4f9c`.
 
+Every manifest ever written must stay readable, so a new field needs a default (ADR 31).
+
 The functions that take a `Storage` raise StorageError.
 """
 
@@ -20,11 +22,10 @@ from pathlib import Path
 
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.storage import CHUNK_BYTES, NotFoundError, Storage, copy_to_file
+from valkeyctl.kube.records.compatibility import RELEASE, RELEASE_KEY, refuse_newer
 from valkeyctl.kube.records.serialization import decode, encode
 
 MANIFEST_FILE = "manifest.json"
-#: The format version. Increment it if an older reader would misinterpret a backup.
-FORMAT = 1
 #: The name that selects the newest backup.
 LATEST = "latest"
 NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
@@ -34,7 +35,11 @@ _MAX_LISTED_NAMES = 5
 
 
 class InvalidManifestError(PermanentError):
-    """A manifest is damaged, or has another format version."""
+    """A manifest cannot be read. Retention never deletes such a backup."""
+
+
+class NewerBackupError(InvalidManifestError):
+    """A newer release wrote the backup."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -158,7 +163,7 @@ def start_time_of(name: str) -> datetime | None:
 def write_manifest(storage: Storage, manifest: Manifest) -> None:
     """Write the manifest, which completes the backup."""
     with storage.open_write(f"{manifest.name}/{MANIFEST_FILE}") as file:
-        file.write(json.dumps({"format": FORMAT, **encode(manifest)}, indent=1).encode())
+        file.write(json.dumps({RELEASE_KEY: RELEASE, **encode(manifest)}, indent=1).encode())
 
 
 def read_manifest(storage: Storage, name: str) -> Manifest:
@@ -167,14 +172,13 @@ def read_manifest(storage: Storage, name: str) -> Manifest:
     with storage.open_read(path) as file:
         text = b"".join(iter(lambda: file.read(CHUNK_BYTES), b""))
     try:
-        document = json.loads(text)
-        if document["format"] == FORMAT:
-            return decode(Manifest, {**document, "name": name})
-        cause = f"it has format {document['format']}, and this version reads format {FORMAT}"
+        document = {**json.loads(text), "name": name}
+        refuse_newer(f"backup {name} in {storage.location}", document.get(RELEASE_KEY), NewerBackupError)
+        return decode(Manifest, document)
     except ValueError as error:
         cause = str(error)
-    except (KeyError, TypeError):
-        cause = "it has no format version"
+    except TypeError:
+        cause = "it is not a JSON object"
     raise InvalidManifestError(f"{storage.location}/{path} is invalid", cause=cause, remedy="Use another backup.")
 
 
@@ -204,6 +208,7 @@ def find_backup(storage: Storage, name: str | None = None, *, owner: str = "") -
     PermanentError if it would have to choose among the backups of several instances.
     """
     if name is None or name == LATEST:
+        _refuse_newer_latest(storage)
         if backups := list_backups(storage):
             return _latest(storage, [backup for backup in backups if owner and backup.owner == owner] or backups)
         raise NotFoundError(
@@ -219,6 +224,19 @@ def find_backup(storage: Storage, name: str | None = None, *, owner: str = "") -
         cause=f"the newest backups are {', '.join(names[-_MAX_LISTED_NAMES:])}" if names else "it has no backups",
         remedy="Check the name and `path`.",
     )
+
+
+def _refuse_newer_latest(storage: Storage) -> None:
+    """Raise NewerBackupError if a newer release wrote the newest backup, because `LATEST` must not skip good data."""
+    for name in filter(start_time_of, reversed(backup_names(storage.files()))):
+        try:
+            read_manifest(storage, name)
+        except NewerBackupError as error:
+            error.remedy += " To use an older backup instead, name it."
+            raise
+        except (InvalidManifestError, NotFoundError):
+            continue
+        return
 
 
 def _latest(storage: Storage, backups: Sequence[Manifest]) -> Manifest:

@@ -24,6 +24,7 @@ from rich.text import Text
 from valkeyctl.backup.manifest import LATEST, NAME_PATTERN
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT
+from valkeyctl.version import VERSION
 
 if TYPE_CHECKING:
     from valkeyctl.cli.collect import FoundInstance, Overview
@@ -84,8 +85,17 @@ Transport = Annotated[
 ]
 
 
+def _print_version(requested: bool) -> None:  # noqa: FBT001 - the signature of a Typer callback
+    if requested:
+        typer.echo(f"valkeyctl {VERSION}")
+        raise typer.Exit
+
+
 @app.callback()
-def main() -> None:
+def main(
+    *,
+    _version: Annotated[bool, typer.Option("--version", callback=_print_version, help="Print the version.")] = False,
+) -> None:
     """Inspect and back up Valkey instances on Kubernetes."""
 
 

@@ -148,11 +148,11 @@ def test_only_incomplete_backups_beyond_the_time_limit_are_abandoned(storage: Di
     ("pattern", "replacement", "cause"),
     [
         (r"(?s)(?<=.{40}).*", "", "line"),
-        ('"format": 1', '"format": 2', "format 2"),
+        ('"release": "[^"]+"', '"release": "99.1"', "needs valkey-pulumi 99.1"),
         ("shard-0", "../other/shard-0", "file name"),
-        ("(?s).+", "[]", "no format"),
+        ("(?s).+", "[]", "JSON object"),
     ],
-    ids=["truncated", "newer format", "path outside the backup", "not a map"],
+    ids=["truncated", "newer release", "path outside the backup", "not a map"],
 )
 def test_invalid_manifest_is_skipped_unless_it_is_named(
     storage: DirectoryStorage, pattern: str, replacement: str, cause: str
@@ -165,6 +165,17 @@ def test_invalid_manifest_is_skipped_unless_it_is_named(
     assert bad.name in warnings[0]
     with pytest.raises(InvalidManifestError, match=cause):
         find_backup(storage, bad.name)
+
+
+def test_backup_of_a_newer_release_is_neither_skipped_by_latest_nor_deleted(storage: DirectoryStorage) -> None:
+    _, newer = store(storage, 2), store(storage, 1)
+    Path(storage.location, newer.name, "manifest.json").write_text('{"release": "99.1", "shards": "changed"}')
+    with pytest.raises(PermanentError, match=r"needs valkey-pulumi 99\.1"):
+        find_backup(storage, "latest")
+    newest = store(storage, 0)
+    delete_expired(storage, Retention(count=1), newest, REPORT)
+    assert {path.name for path in Path(storage.location).iterdir()} == {newer.name, newest.name}
+    assert find_backup(storage, "latest") == newest
 
 
 def test_missing_backup_error_names_the_existing_ones(storage: DirectoryStorage) -> None:
