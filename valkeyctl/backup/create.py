@@ -16,9 +16,10 @@ from hashlib import sha256
 from itertools import cycle
 
 from valkeyctl.backup.dataset import volatile_hash_count
-from valkeyctl.backup.manifest import Manifest, ShardFile, new_name, write_manifest
+from valkeyctl.backup.manifest import Manifest, ShardFile, list_backups, new_name, write_manifest
 from valkeyctl.backup.report import PermanentError, Reporter, Throttle, timestamp
 from valkeyctl.backup.retention import delete_backup
+from valkeyctl.backup.series import Creator
 from valkeyctl.backup.snapshot import open_snapshot, rdb_version
 from valkeyctl.backup.sources import Servers, ServerState, Shard, plan_shards
 from valkeyctl.backup.storage import Storage, StorageError
@@ -44,10 +45,8 @@ class BackupRun:
     servers: Servers
     storage: Storage
     report: Reporter
-    instance: str
-    namespace: str
+    creator: Creator
     architecture: str
-    owner: str = ""
     wait_s: float = WAIT_S
     catch_up_s: float = CATCH_UP_S
     name: str = field(init=False)
@@ -170,9 +169,11 @@ class BackupRun:
     def _manifest(self, files: list[ShardFile]) -> Manifest:
         return Manifest(
             name=self.name,
-            instance=self.instance,
-            namespace=self.namespace,
-            owner=self.owner,
+            instance=self.creator.instance,
+            namespace=self.creator.namespace,
+            owner=self.creator.owner,
+            kubernetes_cluster=self.creator.kubernetes_cluster,
+            series=self.creator.series_in(list_backups(self.storage)),
             architecture=self.architecture,
             version=max(sorted(self._versions), key=lambda version: minor_version_tuple(version) or (0, 0)),
             started_at=timestamp(self._start),

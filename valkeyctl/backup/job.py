@@ -9,6 +9,7 @@ from pathlib import Path
 
 from valkeyctl.backup import scratch
 from valkeyctl.backup.report import PermanentError, Reporter
+from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import Storage, storage_from
 from valkeyctl.dataplane.connection.client import Client, Credentials, DirectDialer
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
@@ -18,6 +19,7 @@ from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.labels import WorkloadKind, desired_state_name
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
+from valkeyctl.kube.records.status import read_status
 
 #: Seconds for which a read from the API server is retried. A new Pod's NetworkPolicy may take a moment to apply.
 API_RETRY_S = 30.0
@@ -46,11 +48,6 @@ class Job:
         return self.required("POD_NAMESPACE")
 
     @property
-    def owner(self) -> str:
-        """The instance's owner annotation, `<organization>/<project>/<stack>/<instance>`, or "" if it is unknown."""
-        return self.variables.get("INSTANCE_OWNER", "")
-
-    @property
     def architecture(self) -> str:
         """`cluster`, `replica` or `failover`."""
         return self.required("VALKEY_ARCHITECTURE")
@@ -65,6 +62,13 @@ class Job:
         if value := self.variables.get(name):
             return value
         raise PermanentError(f"the environment variable {name} is missing")
+
+    def creator(self) -> Creator:
+        """Return the identity of the instance, which selects its backups. Raises KubeError."""
+        if not (owner := self.variables.get("INSTANCE_OWNER")):  # The command does not run for an instance.
+            return Creator("", "")
+        status = read_status(self.api(), self.namespace, self.instance)
+        return Creator.from_status(self.namespace, self.instance, owner, status)
 
     def storage(self) -> Storage:
         """Return the storage that the Job reads or writes."""

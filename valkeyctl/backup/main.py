@@ -83,7 +83,7 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
     with _warning_on_error(report):
         delete_abandoned(storage, paths, timeout_s=args.timeout, now=datetime.now(UTC), report=report)
     servers = Servers(partial(_endpoints_to_back_up, job), job.credentials)
-    manifest = BackupRun(servers, storage, report, job.instance, job.namespace, job.architecture, job.owner).run()
+    manifest = BackupRun(servers, storage, report, job.creator(), job.architecture).run()
     with _warning_on_error(report):
         last = LastBackup(manifest.name, manifest.started_at, manifest.keys, manifest.size_bytes)
         write_last_backup(job.api(), job.namespace, job.instance, last)
@@ -120,5 +120,5 @@ def _list(job: Job, _args: argparse.Namespace) -> Result:
 
 def _verify(job: Job, args: argparse.Namespace) -> Result:
     storage = job.storage()
-    manifest = find_backup(storage, args.name, owner=job.owner)
+    manifest = find_backup(storage, args.name, creator=job.creator())
     return verify_backup(storage, manifest, Scratch(job.scratch, job.report), job.report)

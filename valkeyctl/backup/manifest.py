@@ -21,6 +21,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 from valkeyctl.backup.report import PermanentError
+from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import CHUNK_BYTES, NotFoundError, Storage, copy_to_file
 from valkeyctl.kube.records.compatibility import RELEASE, RELEASE_KEY, refuse_newer
 from valkeyctl.kube.records.serialization import decode, encode
@@ -82,13 +83,15 @@ class ShardFile:
 class Manifest:
     """The description of a complete backup. Times are in RFC 3339 format, and `version` is the newest source's.
 
-    `owner` is the instance's owner annotation. It distinguishes stacks that use the same names and the same bucket.
+    `series` identifies the instance across renames and recoveries. See `Creator` for `owner` and `kubernetes_cluster`.
     """
 
     name: str
     instance: str
     namespace: str
     owner: str = ""
+    kubernetes_cluster: str = ""
+    series: str = ""
     architecture: str
     version: str
     started_at: str
@@ -100,6 +103,8 @@ class Manifest:
             raise ValueError("a backup must have at least one shard")
         if self.start_time.tzinfo is None:
             raise ValueError("started_at must have a time zone")
+        if not self.series:
+            object.__setattr__(self, "series", Creator(self.namespace, self.instance, self.owner).series_in(()))
 
     @property
     def creator(self) -> str:
@@ -134,6 +139,10 @@ class Manifest:
         """Return the totals, as a Job reports them."""
         return {
             "name": self.name,
+            "series": self.series,
+            "namespace": self.namespace,
+            "instance": self.instance,
+            "owner": self.owner,
             "startedAt": self.started_at,
             "finishedAt": self.finished_at,
             "version": self.version,
@@ -201,16 +210,16 @@ def list_backups(storage: Storage, warn: Callable[[str], None] | None = None) ->
     return sorted(manifests, key=lambda manifest: (manifest.start_time, manifest.name))
 
 
-def find_backup(storage: Storage, name: str | None = None, *, owner: str = "") -> Manifest:
+def find_backup(storage: Storage, name: str | None = None, *, creator: Creator | None = None) -> Manifest:
     """Return the backup `name`, or the newest valid one for None or `LATEST`.
 
-    If `owner` has backups, the newest is chosen among those. Raises NotFoundError, InvalidManifestError, or
+    If `creator` has backups, the newest is chosen among those. Raises NotFoundError, InvalidManifestError, or
     PermanentError if it would have to choose among the backups of several instances.
     """
     if name is None or name == LATEST:
         _refuse_newer_latest(storage)
         if backups := list_backups(storage):
-            return _latest(storage, [backup for backup in backups if owner and backup.owner == owner] or backups)
+            return _latest(storage, (creator and creator.own_backups(backups)) or backups)
         raise NotFoundError(
             f"there is no complete backup in {storage.location}",
             remedy="Check `path`. It defaults to <namespace>/<instance>, so it must be set to read the backups of "
@@ -240,11 +249,11 @@ def _refuse_newer_latest(storage: Storage) -> None:
 
 
 def _latest(storage: Storage, backups: Sequence[Manifest]) -> Manifest:
-    """Return the last of `backups`, which are ordered oldest first. Raises PermanentError if their creators differ."""
-    newest = {backup.creator: backup.name for backup in backups}
+    """Return the last of `backups`, which are ordered oldest first. Raises PermanentError if their series differ."""
+    newest = {backup.series: backup for backup in backups}
     if len(newest) == 1:
         return backups[-1]
-    choices = sorted((f"{name} of {creator}" for creator, name in newest.items()), reverse=True)
+    choices = sorted((f"{backup.name} of {backup.creator}" for backup in newest.values()), reverse=True)
     raise PermanentError(
         f"`{LATEST}` is ambiguous, because {storage.location} has the backups of several instances",
         cause=f"their newest backups are {', '.join(choices[:_MAX_LISTED_NAMES])}",

@@ -37,13 +37,13 @@ class Retention:
     def expired(self, backups: Sequence[Manifest], newest: Manifest) -> list[Manifest]:
         """Return those of `backups`, which are ordered oldest first, that expire now that `newest` is complete.
 
-        These are only older backups of the same instance and stack, never `newest` itself. The last backup that has
+        These are only older backups of the same series, never `newest` itself. The last backup that has
         keys never expires either, because empty ones follow a `FLUSHALL` or the loss of all data.
         """
         older = [
             backup
             for backup in backups
-            if backup.creator == newest.creator
+            if backup.series == newest.series
             and backup.start_time < newest.start_time
             and start_time_of(backup.name) is not None
         ]

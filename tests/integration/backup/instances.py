@@ -19,6 +19,7 @@ from tests.dataplane.test_scale import formed_spec
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.manifest import Manifest, ShardFile, download
 from valkeyctl.backup.report import Reporter
+from valkeyctl.backup.series import Creator
 from valkeyctl.backup.sources import Servers
 from valkeyctl.backup.storage import Storage
 from valkeyctl.dataplane.auth import acl
@@ -61,7 +62,7 @@ def backup_run(
     access = Servers(servers.directory, lambda: Credentials(acl.BACKUP, PASSWORD))
     architecture = "cluster" if isinstance(servers, Fleet) else "replica"
     report = report or Reporter(io.StringIO())
-    return BackupRun(access, storage, report, INSTANCE, NAMESPACE, architecture, **options)
+    return BackupRun(access, storage, report, Creator(NAMESPACE, INSTANCE), architecture, **options)
 
 
 @contextmanager

@@ -25,6 +25,7 @@ from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import Manifest, read_manifest
 from valkeyctl.backup.report import Record, RecordType, Reporter, parse_record
 from valkeyctl.backup.scratch import server_arguments
+from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import DirectoryStorage
 from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.cluster.slots.layout import equal_layout
@@ -230,7 +231,7 @@ def store_backup(servers: Servers, directory: Path, name: str = BACKUP) -> Manif
     """Back up the primaries as the product does, and rename the backup to `name`."""
     access = sources.Servers(lambda: endpoints_of(servers.primaries), lambda: Credentials(password=PASSWORD))
     storage = DirectoryStorage(directory)
-    manifest = BackupRun(access, storage, Reporter(io.StringIO()), "sessions", "test", "cluster").run()
+    manifest = BackupRun(access, storage, Reporter(io.StringIO()), Creator("test", "sessions"), "cluster").run()
     (directory / manifest.name).rename(directory / name)
     return read_manifest(storage, name)
 

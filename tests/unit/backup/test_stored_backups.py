@@ -25,6 +25,7 @@ from valkeyctl.backup.manifest import (
 )
 from valkeyctl.backup.report import PermanentError, Reporter, timestamp
 from valkeyctl.backup.retention import Retention, delete_abandoned, delete_backup, delete_expired
+from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import DirectoryStorage, NotFoundError, StorageError
 
 NOW = datetime(2026, 11, 30, 3, tzinfo=UTC)
@@ -95,7 +96,7 @@ def test_retention_spares_what_is_not_an_older_backup_of_the_instance(storage: D
 
 
 def store_of(storage: DirectoryStorage, days_ago: float, stack: str) -> Manifest:
-    manifest = replace(store(storage, days_ago), owner=f"acme/valkey/{stack}/sessions")
+    manifest = replace(store(storage, days_ago), owner=f"acme/valkey/{stack}/sessions", series="")
     write_manifest(storage, manifest)
     return manifest
 
@@ -115,9 +116,9 @@ def test_latest_is_refused_in_a_path_that_several_instances_use(storage: Directo
 
 def test_latest_of_an_owner_ignores_other_stacks(storage: DirectoryStorage) -> None:
     prod, _ = store_of(storage, 1, "prod"), store_of(storage, 0, "drill")
-    assert find_backup(storage, "latest", owner=prod.owner) == prod
+    assert find_backup(storage, "latest", creator=Creator("valkey", "sessions", prod.owner)) == prod
     with pytest.raises(PermanentError, match="acme/valkey/drill/sessions"):
-        find_backup(storage, "latest", owner="acme/valkey/new/sessions")
+        find_backup(storage, "latest", creator=Creator("valkey", "sessions", "acme/valkey/new/sessions"))
 
 
 def test_empty_backups_do_not_displace_the_last_one_with_keys(storage: DirectoryStorage) -> None:

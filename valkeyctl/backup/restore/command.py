@@ -54,7 +54,7 @@ def origin_of(job: Job, args: Namespace) -> Origin:
     storage, scratch = job.storage(), Scratch(job.scratch, job.report)
     if args.rdb:
         return RdbOrigin(storage, args.rdb, args.sha256, scratch)
-    return BackupOrigin(storage, find_backup(storage, args.backup), scratch)
+    return BackupOrigin(storage, find_backup(storage, args.backup, creator=job.creator()), scratch)
 
 
 def instance_of(job: Job) -> Instance:

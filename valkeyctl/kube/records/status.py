@@ -17,7 +17,7 @@ from typing import TypeVar
 from valkeyctl.dataplane.model import member_of_host
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiNotFoundError
+from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, timestamp
 from valkeyctl.kube.labels import (
     CLUSTER,
@@ -158,6 +158,7 @@ class InstanceStatus:
         history: The stored history of primaries. Writes derive it from `primaries`, and ignore this field.
         bootstrap: The progress of the bootstrap, or None if there was none. Only `write_bootstrap` writes it.
         last_backup: The latest complete backup. Only `write_last_backup` writes it.
+        kubernetes_cluster: The ID of the Kubernetes cluster, or "". Only `record_kubernetes_cluster` writes it.
     """
 
     phase: str
@@ -182,6 +183,7 @@ class InstanceStatus:
     history: PrimaryHistory = field(default=PrimaryHistory(), compare=False)
     last_backup: LastBackup | None = field(default=None, compare=False)
     bootstrap: BootstrapRecord | None = field(default=None, compare=False)
+    kubernetes_cluster: str = field(default="", compare=False)
 
     @property
     def incomplete_bootstrap(self) -> BootstrapRecord | None:
@@ -277,6 +279,16 @@ def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRe
     api.merge(_path(namespace, instance), {"data": {"bootstrap": None if record is None else _json(record)}})
 
 
+def record_kubernetes_cluster(api: Api, namespace: str, instance: str) -> None:
+    """Record the UID of `kube-system` for the Jobs, if RBAC allows reading it. Idempotent. Raises KubeError.
+
+    Kubernetes has no cluster ID. OpenTelemetry's `k8s.cluster.uid` uses the same substitute.
+    """
+    with suppress(ApiForbiddenError, ApiNotFoundError):
+        uid = api.get(path_of("v1", "namespaces", None, "kube-system"))["metadata"]["uid"]
+        api.merge(_path(namespace, instance), {"data": {"kubernetesCluster": uid}})
+
+
 def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:
     """Mark the instance as being deleted, so that its guards allow the deletion and its agents stop healing.
 
@@ -362,6 +374,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         bootstrap=_load(data, "bootstrap", BootstrapRecord),
         last_backup=_load(data, "lastBackup", LastBackup),
         owner=owner_of(config_map),
+        kubernetes_cluster=data.get("kubernetesCluster", ""),
     )
 
 

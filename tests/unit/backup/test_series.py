@@ -1,0 +1,71 @@
+"""Which backups an instance treats as its own, after a rename, a recovery or a clone."""
+
+from dataclasses import replace
+
+import pytest
+
+from valkeyctl.backup.manifest import Manifest, ShardFile
+from valkeyctl.backup.series import Creator
+
+PROD = Creator("valkey", "sessions", "acme/valkey/prod/sessions", "east")
+OTHER_STACK = "acme/valkey/other/sessions"
+
+
+def history(*creators: Creator) -> list[Manifest]:
+    """Return one backup by each creator, named 0, 1 and so on."""
+    backups: list[Manifest] = []
+    for creator in creators:
+        time = f"2026-11-30T03:00:0{len(backups)}Z"
+        backup = Manifest(
+            name=str(len(backups)),
+            instance=creator.instance,
+            namespace=creator.namespace,
+            owner=creator.owner,
+            kubernetes_cluster=creator.kubernetes_cluster,
+            series=creator.series_in(backups),
+            architecture="replica",
+            version="9.1.2",
+            started_at=time,
+            finished_at=time,
+            shards=(ShardFile(shard=0, file="shard-0.rdb", size_bytes=1, sha256="", keys=1),),
+        )
+        backups.append(backup)
+    return backups
+
+
+SUCCESSORS = {
+    "renamed, without access to kube-system": replace(PROD, owner=OTHER_STACK, kubernetes_cluster="", last_backup="0"),
+    "lost namespace, without access to kube-system": replace(PROD, kubernetes_cluster=""),
+    "lost namespace, new stack": replace(PROD, owner=OTHER_STACK),
+    "lost Kubernetes cluster": replace(PROD, kubernetes_cluster="west", restored_backup="0"),
+}
+NEIGHBORS = {
+    "clone in another namespace": replace(PROD, namespace="staging", owner=OTHER_STACK, restored_backup="0"),
+    "clone with another name": replace(PROD, instance="copy", restored_backup="0"),
+    "clone in another cluster": replace(PROD, owner=OTHER_STACK, kubernetes_cluster="west", restored_backup="0"),
+    "clone in an unknown cluster": replace(PROD, owner=OTHER_STACK, kubernetes_cluster="", restored_backup="0"),
+    "same stack name in another backend": replace(PROD, kubernetes_cluster="west"),
+}
+
+
+@pytest.mark.parametrize("case", SUCCESSORS)
+def test_successor_continues_the_series(case: str) -> None:
+    first, second = history(PROD, SUCCESSORS[case])
+    assert first.series == second.series
+
+
+@pytest.mark.parametrize("case", NEIGHBORS)
+def test_instances_that_may_both_run_keep_separate_series(case: str) -> None:
+    backups = history(PROD, NEIGHBORS[case], replace(PROD, last_backup="0"), replace(NEIGHBORS[case], last_backup="1"))
+    assert PROD.own_backups(backups) == backups[::2]
+    assert NEIGHBORS[case].own_backups(backups) == backups[1::2]
+
+
+def test_instance_that_returns_after_its_recovery_starts_another_series() -> None:
+    _, recovered, returned = history(PROD, SUCCESSORS["lost Kubernetes cluster"], replace(PROD, last_backup="0"))
+    assert returned.series != recovered.series
+
+
+def test_backup_without_a_series_is_continued() -> None:
+    old = replace(history(PROD)[0], series="", kubernetes_cluster="")
+    assert replace(PROD, last_backup="deleted").series_in([old]) == old.series
