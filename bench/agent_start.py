@@ -20,7 +20,7 @@ from pathlib import Path
 from bench.checkout import checkout
 from bench.record import argument_parser, print_sample, save
 from bench.table import Row, report
-from components.manifests.pod.template import PYTHON
+from components.manifests.pod.code import PYTHON
 from tests.agent.pods import CHECKOUT, NAMESPACE, Pod
 from tests.dataplane.cluster_helpers import spec_of
 from tests.dataplane.servers import new_address
@@ -33,10 +33,13 @@ from valkeyctl.kube.labels import secret_name, system_secret_name
 
 TARGET_GATE_RATIO, TARGET_TOTAL_RATIO = 0.35, 0.6
 DURATION_S = 30
-#: The provider's module has this function in every revision.
+#: Older revisions have the function in the provider's module.
 PRINT_BUNDLE = """
 import sys
-from valkeyctl.providers.agent_bundle import agent_bundle
+try:
+    from valkeyctl.providers.bundle.archive import agent_bundle
+except ImportError:
+    from valkeyctl.providers.agent_bundle import agent_bundle
 sys.stdout.buffer.write(agent_bundle().content)
 """
 

@@ -10,6 +10,7 @@ from itertools import combinations
 from valkeyctl.dataplane.model import MAX_SHARDS
 from valkeyctl.kube.labels import (
     CLUSTER,
+    agent_name,
     backup_name,
     bootstrap_name,
     config_name,
@@ -67,7 +68,7 @@ class Names:
 
     @property
     def config_map(self) -> str:
-        """The ConfigMap with the server settings and the scripts."""
+        """The ConfigMap with the server settings and the users."""
         return config_name(self.instance)
 
     @property
@@ -97,8 +98,8 @@ class Names:
 
     @property
     def agent(self) -> str:
-        """The agent's ServiceAccount, Role and RoleBinding, and the ConfigMap with the agent bundle."""
-        return f"{self.instance}-agent"
+        """The agent's ServiceAccount, Role and RoleBinding, and the prefix of the ConfigMaps with the Pods' code."""
+        return agent_name(self.instance)
 
     @property
     def dashboard(self) -> str:
@@ -173,7 +174,7 @@ class SentinelNames:
 
     @property
     def set_name(self) -> str:
-        """The name shared by the StatefulSet, Service, PodDisruptionBudget, NetworkPolicy, ConfigMap and Secret."""
+        """The name shared by the StatefulSet, Service, PodDisruptionBudget, NetworkPolicy, code and Secret."""
         return sentinel_set_name(self.name)
 
     @property

@@ -32,8 +32,9 @@ from .manifests.metadata import NO_WAIT, selector, template_labels
 from .manifests.network.policy import sentinel_policy_spec
 from .manifests.network.tls import CertificateNames, credentials_with_tls, preflight_input
 from .manifests.pod import exporter
+from .manifests.pod.code import Code, sentinel_code
 from .manifests.pod.scheduling import dry_run_placement, selector_warnings
-from .manifests.sentinel import SentinelIdentity, SentinelPods, config_data, start_hash
+from .manifests.sentinel import SentinelIdentity, SentinelPods, config_data
 from .manifests.workloads import statefulset
 from .names import SentinelNames, sentinel_name_problem
 from .provider import access_of
@@ -231,7 +232,7 @@ class ValkeySentinel(pulumi.ComponentResource):
     def _create_prerequisites(self, children: Children) -> Iterator[pulumi.Resource]:
         """Create the resources that must exist before the first Pod."""
         name, args, identity, derive = self._names.set_name, self._args, self._identity, self._derive
-        yield children.config_map(name, derive(lambda: _config_files(args)))
+        yield children.code(name, lambda: _code(self._names, args))
         yield children.service(name, sentinel.headless_spec(identity))
         yield from children.passwords(name, name, derive(lambda: args.rotate))
         if args.budget_mode != "Disabled":
@@ -258,9 +259,10 @@ def _refuse_access(name: str, args: SentinelArgs) -> None:
         )
 
 
-def _config_files(args: SentinelArgs) -> dict[str, str]:
+def _code(names: SentinelNames, args: SentinelArgs) -> Code:
     client_auth = args.tls.client_auth if args.tls else "none"
-    return config_data(tls=args.tls is not None, client_auth=client_auth, anonymous=args.anonymous_discovery)
+    settings = config_data(tls=args.tls is not None, client_auth=client_auth, anonymous=args.anonymous_discovery)
+    return sentinel_code(names, settings)
 
 
 def _tls_secret(name: str, args: SentinelArgs, *, owned: bool) -> str | None:
@@ -276,7 +278,7 @@ def sentinel_pods(name: str, args: SentinelArgs, *, owned: bool) -> SentinelPods
         owner=owner_of(name),
         image=args.server_image,
         settings=args,
-        config_hash=start_hash(_config_files(args)),
+        code=_code(names, args),
         tls=_tls_secret(name, args, owned=owned),
         cluster_domain=args.networking.cluster_domain,
         exporter=args.exporter,

@@ -21,7 +21,6 @@ from valkeyctl.kube.labels import (
     system_credentials,
 )
 from valkeyctl.kube.records.serialization import encode
-from valkeyctl.providers.bundle.archive import bundle_digest
 from valkeyctl.providers.preflight import PreflightArgs, ServerInputs, TopologyInputs
 
 from .args.cluster import ClusterArgs
@@ -47,6 +46,7 @@ from .manifests.jobs.bootstrap import bootstrap_input
 from .manifests.metadata import Identity, selector, template_labels
 from .manifests.network import tls
 from .manifests.network.external_access import access_input
+from .manifests.pod.code import server_code
 from .manifests.pod.exporter import with_exporter
 from .manifests.pod.scheduling import Labels, colocation_warnings, dry_run_placement, selector_warnings
 from .manifests.pod.template import PodAgent, ServerPod, pod_template
@@ -102,7 +102,7 @@ class Servers(Generic[ArgsT_co]):
         self.jobs = [settings for settings in (args.backup, args.bootstrap_job) if settings is not None]
         self.password = args.auth.password_secret or SecretKey(name=self.names.secret, key=PASSWORD_KEY)
         self.credentials = self.derive(lambda: tls.credentials_with_tls(system_credentials(name), self._tls_secret))
-        self.agent_digest = bundle_digest()
+        self.code = server_code(self.names)
         self.files = inputs.cached(lambda: {**config_data(args), USERS: json.dumps(encode(self.users), indent=1)})
         #: The Pod template of the first shard. Those of the others differ only in the shard label.
         self._template = inputs.cached(lambda: pod_template(self._pod(0)))
@@ -239,7 +239,7 @@ class Servers(Generic[ArgsT_co]):
                 self.names,
                 args.agent,
                 self.password,
-                self.agent_digest,
+                self.code,
                 self._environment(),
                 self._agent_mounts(),
                 announces_node_ports=args.cluster_mode and is_9_or_newer(args.server_image),

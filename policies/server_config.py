@@ -10,7 +10,11 @@ from typing import Any
 from .model import Resource
 from .parsing import OPERATORS, as_list, as_map, as_str, at, has_unknown, parse_arguments, parse_config
 from .pods import pod_spec, same_namespace
-from .servers import server_arguments, server_command, server_container
+from .servers import is_sentinel, server_arguments, server_command, server_container
+
+_POD_CODE = "pulumi-python:dynamic/valkey:PodCode"
+#: In the components' Pods, a sidecar mounts this volume, and passes the settings on to the server or the Sentinel.
+_SERVER_VOLUME, _SENTINEL_VOLUME = "config", "code-source"
 
 
 def server_settings(
@@ -84,6 +88,8 @@ def _mounted_files(workload: Resource, server: Any, resources: Sequence[Resource
     found: dict[str, str] = {}
     has_unresolved = False
     mounts = {as_str(at(entry, "name")): entry for entry in as_list(at(server, "volumeMounts"))}
+    if workload.is_from_component and mounts:
+        mounts.setdefault(_SENTINEL_VOLUME if is_sentinel(workload) else _SERVER_VOLUME, {})
     sub_path_mounts = [entry for entry in as_list(at(server, "volumeMounts")) if as_str(at(entry, "subPath"))]
     for volume in as_list(at(pod_spec(workload), "volumes")):
         if mounts and at(volume, "name") not in mounts:
@@ -109,6 +115,8 @@ def _mounted_files(workload: Resource, server: Any, resources: Sequence[Resource
 
 def _config_map_data(name: str, workload: Resource, resources: Sequence[Resource]) -> Mapping[str, str] | None:
     for resource in resources:
+        if resource.type == _POD_CODE and at(resource.props, "config_map") == name:
+            return {str(file): as_str(text) for file, text in as_map(at(resource.props, "texts")).items()}
         if resource.kind == "ConfigMap" and resource.is_kubernetes and same_namespace(resource, workload):
             resource_name = at(resource.props, "metadata", "name") or resource.name
             data = at(resource.props, "data")

@@ -9,14 +9,12 @@ import yaml
 
 from bench.baseline.common import Manifests, export_manifests
 from tests.e2e.harness.program import Stack
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox
+from tests.e2e.harness.sandbox import Sandbox
 from tests.golden.render import record_config
 from tests.unit.components.recording import Program
 from valkeyctl.operations.namespaces import RESTRICTED
 
 _PROGRAM = Path(__file__).with_name("pulumi_program.py")
-#: The objects that the product's dynamic resources write, besides the Namespace, the status and the Lease.
-_WRITTEN = {("Secret", f"{INSTANCE}-auth"), ("Secret", f"{INSTANCE}-system"), ("ConfigMap", f"{INSTANCE}-agent")}
 
 
 def render(stack: Stack) -> Program:
@@ -28,7 +26,7 @@ def render(stack: Stack) -> Program:
 def written_objects(sandbox: Sandbox) -> Manifests:
     """Return the generated Secrets and the agent's ConfigMap of the instance that runs in the sandbox."""
     manifests = export_manifests(sandbox.kube, sandbox.namespace)
-    return [item for item in manifests if (item["kind"], item["metadata"]["name"]) in _WRITTEN]
+    return [item for item in manifests if item["kind"] == "Secret" or item.get("immutable")]
 
 
 def bare_stack(sandbox: Sandbox, product: Stack, written: Manifests) -> Stack:

@@ -6,8 +6,6 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
-from valkeyctl.providers.bundle.archive import BUNDLE_FILE
-
 from ..manifests import admission, rbac
 from ..manifests.jobs.bootstrap import source_config
 from ..manifests.network.policy import source_policy_spec
@@ -16,11 +14,11 @@ from .context import Children
 
 
 def create_agent_resources(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
-    """Create the ConfigMap with the agent bundle, the ServiceAccount, and what grants or limits its access."""
+    """Create the ConfigMap with the Pods' code, the ServiceAccount, and what grants or limits its access."""
     name, opts = servers.names.agent, children.object_options()
     rules = servers.derive(lambda: rbac.policy_rules((*servers.rbac_rules(), *rbac.user_rules(servers.users))))
     return [
-        children.code(name, BUNDLE_FILE, servers.agent_digest),
+        children.code(name, lambda: servers.code),
         kubernetes.core.v1.ServiceAccount(
             name, metadata=servers.identity.metadata(name), automount_service_account_token=False, opts=opts
         ),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -12,7 +12,8 @@ import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.kube.labels import system_secret_name
-from valkeyctl.providers import AgentCode, Password, Preflight, SystemPasswords
+from valkeyctl.providers import Password, PodCode, Preflight, SystemPasswords
+from valkeyctl.providers.code import PodCodeArgs
 from valkeyctl.providers.password import SecretLocation
 
 from ..args.access import Access
@@ -21,6 +22,7 @@ from ..inputs import Inputs
 from ..manifests import rbac
 from ..manifests.metadata import NO_WAIT, Identity
 from ..manifests.network.external_access import service_annotations
+from ..manifests.pod.code import Code
 from ..manifests.sentinel import SentinelIdentity
 from ..manifests.workloads import statefulset
 from ..provider import KubernetesAccess
@@ -119,19 +121,21 @@ class Children:
         spec["resources"] = {"requests": {"storage": size}}
         return kubernetes.core.v1.PersistentVolumeClaim(name, metadata=metadata, spec=spec, opts=opts)
 
-    def code(self, name: str, file: str, digest: str) -> pulumi.Resource:
-        """Create the ConfigMap with the bundle `file`."""
-        self.preflight.add_object("v1", "ConfigMap", name)
-        return AgentCode(
-            name,
-            connection=self.access.connection,
-            namespace=self.identity.namespace,
-            file=file,
-            digest=digest,
+    def code(self, family: str, code: Callable[[], Code]) -> pulumi.Resource:
+        """Create the immutable ConfigMap with `code`, which may read arguments that are Outputs."""
+        derive = self.inputs.derive
+        args = PodCodeArgs(
             owner=self.identity.owner,
+            namespace=self.identity.namespace,
             labels=self.identity.labels(),
-            opts=self.options(),
+            family=family,
+            config_map=derive(lambda: code().config_map),
+            texts=derive(lambda: code().texts),
+            bundle=derive(lambda: code().bundle),
+            digest=derive(lambda: code().digest),
         )
+        self.preflight.add_object("v1", "ConfigMap", args.config_map)
+        return PodCode(self.access.connection, args, self.options())
 
     def passwords(
         self, target: str, client_secret: str | None, rotate: pulumi.Input[str | None]

@@ -9,7 +9,6 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 
 from valkeyctl.providers import UpgradeBackup
-from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, bundle_digest
 from valkeyctl.providers.upgrade_backup import UpgradeBackupArgs
 
 from ..config.versions import version_label
@@ -17,6 +16,7 @@ from ..manifests import rbac
 from ..manifests.jobs.backup import backup_cron_job_spec, verify_cron_job_spec
 from ..manifests.jobs.bootstrap import bootstrap_cron_job_spec
 from ..manifests.network.policy import job_policy_spec
+from ..manifests.pod.code import job_code
 from ..servers import Args, Servers
 from .context import Children
 
@@ -51,7 +51,7 @@ def _create_shared_objects(children: Children, servers: Servers[Args]) -> list[p
     )
     rules = rbac.job_rules(servers.instance, servers.all_members, servers.workload_kind)
     resources = [
-        children.code(name, JOB_BUNDLE_FILE, bundle_digest(JOB_BUNDLE_FILE)),
+        children.code(name, lambda: job_code(servers.names)),
         kubernetes.core.v1.ServiceAccount(
             name, metadata=metadata, automount_service_account_token=False, opts=children.object_options()
         ),

@@ -1,4 +1,4 @@
-"""The data of an instance's ConfigMap: `valkey.conf` and the shell scripts."""
+"""The data of an instance's ConfigMap: `valkey.conf` and the settings that the agents apply."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from hashlib import sha256
 from itertools import chain
-from pathlib import Path, PurePosixPath
+from pathlib import PurePosixPath
 from typing import Any
 
 from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER
@@ -33,7 +33,6 @@ from .versions import (
     start_only_of,
 )
 
-SCRIPTS = ("start.sh", "memory.sh", "probe.sh", "cli.sh", "prestop.sh", "repair.sh")
 #: Entry point of the `replica` topology. It runs the server, and stops a primary that may no longer accept writes.
 WATCHDOG = "watchdog.sh"
 DATA_DIR = "/data"
@@ -59,13 +58,7 @@ Settings = ClusterSettings | ReplicationSettings
 
 
 def config_data(args: Settings) -> dict[str, str]:
-    """Return the data of the instance's ConfigMap, as a map from file name to contents.
-
-    A replication group gets the scripts of both `replica` and `failover`, because Pods of the old template still need
-    theirs while the topology changes.
-    """
-    script_dir = Path(__file__).parents[1] / "scripts"
-    scripts = (*SCRIPTS, WATCHDOG) if isinstance(args, ReplicationSettings) else SCRIPTS
+    """Return the data of the instance's ConfigMap, as a map from file name to contents."""
     limit = args.resources.limits.memory
     return {
         BASE: base_file(args),
@@ -73,7 +66,6 @@ def config_data(args: Settings) -> dict[str, str]:
         DEFAULTS: json.dumps(_server_defaults(args), sort_keys=True),
         NEWER: json.dumps(_unsupported_by_older_versions(args), sort_keys=True),
         MEMORY: str(size_bytes(limit)) if limit else "",
-        **{name: (script_dir / name).read_text() for name in scripts},
     }
 
 
@@ -83,12 +75,8 @@ def start_script(args: Settings) -> str:
 
 
 def start_hash(data: Mapping[str, str]) -> str:
-    """Return a hash of the files in `data` that take effect only when a server restarts.
-
-    It excludes the settings that the agents apply at run time, and the scripts that are read on each invocation.
-    """
-    read_at_start = "\0".join(data[name] for name in (BASE, "start.sh", "memory.sh", WATCHDOG) if name in data)
-    return sha256(read_at_start.encode()).hexdigest()[:16]
+    """Return a hash of the settings in `data` that take effect only when a server restarts."""
+    return sha256(data[BASE].encode()).hexdigest()[:16]
 
 
 def base_file(args: Settings) -> str:

@@ -25,8 +25,6 @@ if TYPE_CHECKING:
 
 #: Pod template annotation with the hash of the files that require a restart. A change marks the Pods as outdated.
 CONFIG_ANNOTATION = "valkeyctl/config"
-#: Pod template annotation with the digest of the agent bundle, because a running agent does not reload its code.
-AGENT_ANNOTATION = "valkeyctl/agent"
 #: Pod template annotation with the value of `restart`. A new value replaces all Pods.
 RESTART_ANNOTATION = "valkeyctl/restart"
 #: Otherwise Pulumi waits for Pods or endpoints, and one stuck Pod would block the `pulumi up` that fixes it. The

@@ -1,11 +1,10 @@
-"""The ConfigMap, StatefulSet and related objects of a set of Sentinels."""
+"""The settings, StatefulSet and related objects of a set of Sentinels."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from hashlib import sha1, sha256
-from pathlib import Path
+from hashlib import sha1
 from typing import TYPE_CHECKING
 
 import pulumi
@@ -14,6 +13,7 @@ from valkeyctl.dataplane.auth.acl import DEFAULT, RULES_ON_SENTINELS, User, rend
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, sentinel
 from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
+    CODE_ANNOTATION,
     DATA_VOLUME,
     INSTANCE_LABEL,
     NAME_LABEL,
@@ -39,13 +39,14 @@ from ..args.sentinel import SentinelSettings
 from ..config.render import DATA_DIR
 from ..config.versions import version_label
 from ..names import SentinelNames
-from .metadata import CONFIG_ANNOTATION, FORCE_APPLY
+from .metadata import FORCE_APPLY
 from .network.external_access import pod_service_spec
 from .network.tls import ENVIRONMENT, MOUNT, client_auth_directive, listener_directives, volume
+from .pod.code import INSTALL_DIR, INSTALLER_MOUNTS, SCRIPT_DIR, SCRIPT_MOUNT, Code, command_after_install
 from .pod.customize import customize, restricted_security_context
 from .pod.exporter import sentinel_exporter
 from .pod.scheduling import PodGroups, scheduling_fields
-from .pod.template import CONFIG_DIR, base_pod_spec, from_field, resource_requirements
+from .pod.template import base_pod_spec, from_field, resource_requirements
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.apps.v1 import StatefulSetSpecArgsDict
@@ -67,26 +68,16 @@ CONFIG, USERS = "sentinel.conf", "sentinel-users.conf"
 START = "sentinel.sh"
 #: Wrapper around `START` that restarts the Sentinel when its certificate is renewed.
 START_WITH_TLS = "sentinel_tls.sh"
-SCRIPTS = (START, "sentinel_names.sh", "sentinel_probe.sh")
 
 
 def config_data(*, tls: bool = False, client_auth: ClientAuth = "none", anonymous: bool = False) -> dict[str, str]:
-    """Return the data of the Sentinels' ConfigMap, as a map from file name to contents."""
-    script_dir, scripts = Path(__file__).parents[1] / "scripts", {*SCRIPTS, start_script(tls=tls)}
-    texts = {name: (script_dir / name).read_text() for name in sorted(scripts)}
-    return {CONFIG: config_file(tls=tls, client_auth=client_auth), USERS: users_file(anonymous=anonymous), **texts}
+    """Return the Sentinels' configuration files, as a map from file name to contents."""
+    return {CONFIG: config_file(tls=tls, client_auth=client_auth), USERS: users_file(anonymous=anonymous)}
 
 
 def start_script(*, tls: bool) -> str:
     """Return the name of the script that the Sentinel container runs."""
     return START_WITH_TLS if tls else START
-
-
-def start_hash(data: Mapping[str, str]) -> str:
-    """Return a hash of the files in `data` that take effect only when a Sentinel restarts."""
-    names = (CONFIG, USERS, START, "sentinel_names.sh", START_WITH_TLS)
-    read_at_start = "\0".join(data[name] for name in names if name in data)
-    return sha256(read_at_start.encode()).hexdigest()[:16]
 
 
 def config_file(*, tls: bool = False, client_auth: ClientAuth = "none") -> str:
@@ -172,7 +163,7 @@ class SentinelPods(SentinelIdentity):
     """The inputs of the Pod template of a set of Sentinels.
 
     Attributes:
-        config_hash: Hash of the files that require a Sentinel restart.
+        code: The scripts and the configuration files.
         tls: Name of the Secret with the certificates, or None without TLS.
         cluster_domain: The value of `networking.clusterDomain`.
         exporter: Settings of the exporter sidecar.
@@ -182,7 +173,7 @@ class SentinelPods(SentinelIdentity):
 
     image: str
     settings: SentinelSettings
-    config_hash: str
+    code: Code
     tls: str | None = None
     cluster_domain: str | None = None
     exporter: Exporter = field(default=Exporter(), hash=False)
@@ -234,7 +225,7 @@ def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
             "labels": pods.labels() | NO_MESH_LABELS | ({VERSION_LABEL: version} if version else {}),
             "annotations": {
                 **NO_MESH_ANNOTATIONS,
-                CONFIG_ANNOTATION: pods.config_hash,
+                CODE_ANNOTATION: pods.code.version,
                 **({REVISION_ANNOTATION: pods.revision} if pods.revision else {}),
             },
         },
@@ -264,7 +255,7 @@ def _container(pods: SentinelPods) -> ContainerArgsDict:
         "name": SENTINEL_CONTAINER,
         "image": pods.image,
         "image_pull_policy": "IfNotPresent",
-        "command": ["sh", f"{CONFIG_DIR}/{start_script(tls=pods.tls is not None)}"],
+        "command": ["sh", f"{SCRIPT_DIR}/{start_script(tls=pods.tls is not None)}"],
         "env": _environment(pods),
         "ports": [{"name": SENTINEL, "container_port": SENTINEL_PORT, "protocol": "TCP"}],
         "resources": resource_requirements(pods.settings.resources),
@@ -274,7 +265,7 @@ def _container(pods: SentinelPods) -> ContainerArgsDict:
         "readiness_probe": _probe(period_s=5, failures=2),
         "liveness_probe": _probe(period_s=10, failures=3),
         "volume_mounts": [
-            {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
+            SCRIPT_MOUNT,
             {"name": "secret", "mount_path": SECRETS_DIR, "read_only": True},
             {"name": DATA_VOLUME, "mount_path": DATA_DIR},
             # The kubelet does not manage /etc/hosts if a volume is mounted there.
@@ -285,22 +276,22 @@ def _container(pods: SentinelPods) -> ContainerArgsDict:
 
 
 def _hosts_sidecar(pods: SentinelPods) -> ContainerArgsDict:
-    """Return the native sidecar that creates `/etc/hosts` before the Sentinel starts, and updates it (ADR 0016)."""
-    script = f"{CONFIG_DIR}/sentinel_names.sh"
+    """Return the sidecar that installs the code before the Sentinel starts, and maintains `/etc/hosts` (ADR 0016)."""
+    script = "sentinel_names.sh"
     return {
         "name": NAMES_CONTAINER,
         "image": pods.image,
         "image_pull_policy": "IfNotPresent",
         "restart_policy": "Always",
-        "command": ["sh", script],
+        "command": pods.code.shell_command(script),
         "env": [*_environment(pods), {"name": "RES_OPTIONS", "value": "timeout:1 attempts:2"}],
-        "lifecycle": {"post_start": {"exec_": {"command": ["sh", script, "init"]}}},
+        "lifecycle": {"post_start": {"exec_": {"command": command_after_install(INSTALL_DIR, f"{script} init")}}},
         # It needs less, but the Sentinel's values are known to satisfy any ResourceQuota or LimitRange.
         "resources": resource_requirements(pods.settings.resources),
         "security_context": restricted_security_context(),
         "termination_message_policy": "FallbackToLogsOnError",
         "volume_mounts": [
-            {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
+            *INSTALLER_MOUNTS,
             {"name": DATA_VOLUME, "mount_path": DATA_DIR, "read_only": True},
             {"name": _NAMES, "mount_path": _NAMES_DIR},
         ],
@@ -309,7 +300,7 @@ def _hosts_sidecar(pods: SentinelPods) -> ContainerArgsDict:
 
 def _volumes(pods: SentinelPods) -> list[VolumeArgsDict]:
     volumes: list[VolumeArgsDict] = [
-        {"name": "config", "config_map": {"name": pods.names.set_name}},
+        *pods.code.volumes,
         {"name": _NAMES, "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}},
         {
             "name": "secret",
@@ -346,7 +337,7 @@ def _environment(pods: SentinelPods) -> list[EnvVarArgsDict]:
 def _probe(*, period_s: int, failures: int) -> ProbeArgsDict:
     """Return an exec probe. A TCP probe is not enough, because the port of a frozen process accepts connections."""
     return {
-        "exec_": {"command": ["sh", f"{CONFIG_DIR}/sentinel_probe.sh"]},
+        "exec_": {"command": ["sh", f"{SCRIPT_DIR}/sentinel_probe.sh"]},
         "period_seconds": period_s,
         "timeout_seconds": 5,
         "failure_threshold": failures,

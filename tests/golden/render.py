@@ -14,12 +14,11 @@ import yaml
 from components import ManagedProvider, Namespace, create_instances
 from settings import Settings, parse
 from tests.unit.components.recording import STACK, Program, record
-from valkeyctl.providers.bundle.archive import Bundle
 
 SPECS = Path(__file__).parent / "specs"
 MANIFESTS = Path(__file__).parent / "manifests"
-#: Replaces the digest of the agent bundle, so that editing the agent's code does not change the manifests.
-AGENT_DIGEST = "<agent-digest>"
+#: Replaces the digests of the code, so that editing the agent or a script does not change the manifests.
+CODE_DIGEST = "<code-digest>"
 
 
 def spec_names() -> list[str]:
@@ -55,7 +54,7 @@ def resources(spec_name: str) -> Program:
     """Return every resource that the program registers for a spec. Raises ValueError if the spec is invalid."""
     settings = settings_of(spec_name)
     # The digest is replaced before rendering, because the Pod template's revision is a hash that includes it.
-    with mock.patch.object(Bundle, "digest", property(lambda _: AGENT_DIGEST)):
+    with mock.patch("components.manifests.pod.code.digest_of", return_value=CODE_DIGEST):
         return record(lambda: _declare(settings))
 
 
@@ -82,7 +81,7 @@ def _declare(settings: Settings) -> None:
 
 
 def _abbreviate(manifest: dict[str, Any]) -> dict[str, Any]:
-    """Replace the scripts, the catalog of server defaults and the dashboard in a ConfigMap with their hashes.
+    """Replace the catalog of server defaults and the dashboard in a ConfigMap with their hashes.
 
     They are long, repeat in every instance, and are reviewed in their source files. The hash still reveals a change.
     """
@@ -90,7 +89,7 @@ def _abbreviate(manifest: dict[str, Any]) -> dict[str, Any]:
         return manifest
     data = dict(manifest["data"])
     for key, text in data.items():
-        if key.endswith(".sh") or key == "defaults.json" or "grafana_dashboard" in manifest["metadata"]["labels"]:
+        if key == "defaults.json" or "grafana_dashboard" in manifest["metadata"]["labels"]:
             data[key] = f"<sha256:{sha256(text.encode()).hexdigest()[:16]}>"
     return {**manifest, "data": data}
 

@@ -1,33 +1,17 @@
 """The entry point of a code bundle: `__main__.py` in `agent.pyz` and in the Jobs' `backup.pyz` (ADR 0011).
 
-Modules are imported from memory, for two reasons. The container's root file system is read-only. And the kubelet
-replaces the mounted file when the ConfigMap changes, so a later import from the file would mix two versions.
+The container's command verifies the bundle, and handles SIGTERM, before it runs this module. Modules are imported from
+memory, because the container's root file system is read-only.
 """
 
 from __future__ import annotations
 
-import _signal  # pyright: ignore[reportMissingImports]
-import os
+import bz2
+import io
+import json
 import sys
-
-
-def _exit_on_signal(number: int, _frame: object) -> None:
-    # Not 0, with which a Job would count as complete.
-    os._exit(128 + number)
-
-
-if __name__ == "__main__":
-    # The kernel drops a signal for PID 1 that has no handler, so a Pod that is deleted while it starts would stay for
-    # its whole grace period. Handle SIGTERM before any import that must be compiled, `signal` included.
-    _signal.signal(_signal.SIGTERM, _exit_on_signal)  # pyright: ignore[reportUnknownMemberType]
-    # Otherwise Python serializes each module that it compiles, only to fail on the read-only file system.
-    sys.dont_write_bytecode = True
-
-import bz2  # noqa: E402
-import io  # noqa: E402
-import json  # noqa: E402
-from importlib.machinery import ModuleSpec  # noqa: E402
-from typing import TYPE_CHECKING, Any  # noqa: E402
+from importlib.machinery import ModuleSpec
+from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
     from types import ModuleType

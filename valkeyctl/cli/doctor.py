@@ -38,7 +38,7 @@ DEPLOYER_PERMISSIONS: Mapping[str, Sequence[str]] = {
 #: The further verbs that a feature needs, by feature and resource.
 _OPTIONAL_PERMISSIONS: Mapping[str, Mapping[str, Sequence[str]]] = {
     "the dry run of the Pods": {"pods": ("create",)},
-    "`workloadType: Deployment`": {"deployments.apps": _MANAGE},
+    "`workloadType: Deployment`": {"deployments.apps": _MANAGE, "replicasets.apps": ("list",)},
     "`backup` or `bootstrap`": {"cronjobs.batch": _MANAGE, "jobs.batch": ("get", "list"), "pods/log": ("get",)},
     "`issuerRef`": {"certificates.cert-manager.io": _MANAGE},
     "`monitoring.podMonitor`": {"podmonitors.monitoring.coreos.com": _MANAGE},

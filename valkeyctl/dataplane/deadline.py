@@ -36,6 +36,7 @@ class Milestone(Enum):
     DATA_RECEIVED = auto()  # The bytes received in a full synchronization.
     SYNC_LOADED = auto()  # The bytes read from the RDB file of a full synchronization.
     IN_SYNC = auto()
+    STAYED_READY = auto()  # The first Pod with new code, and the seconds.
     SWITCHED_OVER = auto()
     SLOTS_OWNED = auto()  # A shard, and the number of slots that it has ever owned.
     KEYS_MIGRATED = auto()  # An open slot, and the negated number of keys on its source.

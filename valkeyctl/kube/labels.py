@@ -40,6 +40,8 @@ NO_MESH_ANNOTATIONS = {"linkerd.io/inject": "disabled"}
 #: On a Pod and its workload's template: the revision of the desired template. Unlike `controller-revision-hash`, it
 #: is known before the template is applied.
 REVISION_ANNOTATION = "valkeyctl/revision"
+#: On a server or Sentinel Pod: a digest of its agent and scripts.
+CODE_ANNOTATION = "valkeyctl/code"
 
 #: On an EndpointSlice: its Service, and the controller that manages it.
 SERVICE_LABEL = "kubernetes.io/service-name"
@@ -209,6 +211,11 @@ def desired_state_name(instance: str) -> str:
 def config_name(instance: str) -> str:
     """Return the name of the ConfigMap with the server settings."""
     return f"{instance}-config"
+
+
+def agent_name(instance: str) -> str:
+    """Return the name of the agents' RBAC objects, and the prefix of the ConfigMaps with their code."""
+    return f"{instance}-agent"
 
 
 def backup_name(instance: str) -> str:

@@ -1,10 +1,8 @@
-"""Writes that respect ownership: owner checks, field managers, terminating objects and the bundle's ConfigMap."""
+"""Writes that respect ownership: owner checks, field managers and terminating objects."""
 
 from __future__ import annotations
 
-import base64
-import binascii
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 
@@ -12,7 +10,7 @@ from valkeyctl.dataplane.model import join_names
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundError, OwnershipError
+from valkeyctl.kube.api.errors import ApiError, ApiNotFoundError, OwnershipError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, terminating
 from valkeyctl.kube.labels import OWNER_ANNOTATION, REVISION_ANNOTATION
 from valkeyctl.kube.pods.workloads import kind_of, workload_path
@@ -264,60 +262,3 @@ def wait_for_deletion(
         remedy=f"Find the Pods that do not stop with `kubectl -n {namespace} get pods -o wide`. If their node "
         "is permanently lost, run `kubectl delete node`. Then run `pulumi up` again.",
     )
-
-
-_ATTEMPTS = 3
-
-
-def read_bundle(api: Api, namespace: str, name: str) -> Object | None:
-    """Return the ConfigMap, or None if it does not exist. Raises KubeError if the request fails."""
-    return api.find(path_of("v1", "configmaps", namespace, name))
-
-
-def binary_file(config_map: Object | None, key: str) -> bytes:
-    """Return the decoded `binaryData[key]`, or b"" if the ConfigMap or the key is missing or the value is invalid."""
-    encoded = ((config_map or {}).get("binaryData") or {}).get(key) or ""
-    try:
-        return base64.b64decode(encoded, validate=True)
-    except binascii.Error:
-        return b""
-
-
-def write_bundle(
-    api: Api,
-    namespace: str,
-    name: str,
-    *,
-    files: Mapping[str, str],
-    owners: Sequence[str],
-    labels: Mapping[str, str],
-) -> None:
-    """Create or update the ConfigMap so that its `binaryData` has `files` (file name to base64). Idempotent.
-
-    `owners` is the current owner followed by its former names. Raises OwnershipError if the ConfigMap exists with
-    another owner, and KubeError if a request fails.
-    """
-    collection = path_of("v1", "configmaps", namespace)
-    metadata: Object = {"labels": dict(labels), "annotations": {OWNER_ANNOTATION: owners[0]}}
-    body: Object = {"apiVersion": "v1", "kind": "ConfigMap", "binaryData": dict(files)}
-    for attempt in range(_ATTEMPTS):
-        existing = read_bundle(api, namespace, name)
-        try:
-            if existing is None:
-                api.create(collection, {**body, "metadata": {**metadata, "name": name, "namespace": namespace}})
-            elif (owner := owner_of(existing)) in owners:
-                # With the resourceVersion, a concurrent write causes a conflict, and the owner is checked again.
-                version = {"resourceVersion": existing["metadata"]["resourceVersion"]}
-                api.merge(f"{collection}/{name}", {**body, "metadata": {**metadata, **version}})
-            else:
-                cause = f"belongs to {owner}" if owner else f"has no {OWNER_ANNOTATION} annotation"
-                raise OwnershipError(
-                    "cannot write the agent bundle",
-                    cause=f"ConfigMap '{name}' exists and {cause}",
-                    remedy="Delete the ConfigMap, or choose another name for the instance.",
-                )
-        except (ApiConflictError, ApiNotFoundError):
-            if attempt == _ATTEMPTS - 1:
-                raise
-        else:
-            return

@@ -16,6 +16,7 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.labels import agent_name, backup_name
 from valkeyctl.kube.ownership import prune_stale_managed_fields
 from valkeyctl.kube.pods.diagnosis import (
     as_remedy,
@@ -35,6 +36,7 @@ from valkeyctl.operations.config.verify import verify_config, verify_modules
 from valkeyctl.operations.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import ProgressReporter, UpdateFailedError
+from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.pods.egress import EgressWatch
 from valkeyctl.operations.pods.repair import restore_replica_counts, restore_selector_labels
 from valkeyctl.operations.pods.watch import wait_for_sidecars
@@ -87,7 +89,10 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
             cleanup=cleanup,
             egress=cleanup.enter_context(EgressWatch(discovery, desired.members, formed=formed_before)),
         )
-        return _pause(topology, context, discovery) if desired.paused else _reconcile(topology, context)
+        outputs = _pause(topology, context, discovery) if desired.paused else _reconcile(topology, context)
+    for family in (agent_name(ref.instance), backup_name(ref.instance)):
+        CodeStore(api, ref.namespace, family, [ref.owner]).delete_unused(engine)
+    return outputs
 
 
 def _publish(desired: AssignmentInputs, api: Api, *, formed: bool) -> None:

@@ -1,9 +1,9 @@
 """The dynamic resources. The only package of `valkeyctl` that imports Pulumi; its import paths are permanent."""
 
-from valkeyctl.providers.agent_bundle import AgentCode
 from valkeyctl.providers.assignment import PrimaryAssignment, ShardGuard, SlotAssignment
 from valkeyctl.providers.base import Connection
 from valkeyctl.providers.certificate import IssuedCertificate
+from valkeyctl.providers.code import PodCode
 from valkeyctl.providers.namespace import Namespace
 from valkeyctl.providers.password import Password, SystemPasswords
 from valkeyctl.providers.preflight import Preflight
@@ -12,11 +12,11 @@ from valkeyctl.providers.sentinels import SentinelMonitor
 from valkeyctl.providers.upgrade_backup import UpgradeBackup
 
 __all__ = [
-    "AgentCode",
     "Connection",
     "IssuedCertificate",
     "Namespace",
     "Password",
+    "PodCode",
     "Preflight",
     "PrerequisiteGuard",
     "PrimaryAssignment",

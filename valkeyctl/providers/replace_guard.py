@@ -85,7 +85,7 @@ def _location(connection: ConnectionKey) -> InstanceRef:
 #: Provider class, API server address and object names: what a resource manages, whatever its URN.
 _Identity = tuple[str, ...]
 #: The first of these properties names a resource in its namespace. The order matters: an instance also has a Secret.
-_NAME_KEYS = ("instance", "set_name", "config_map", "secret_name")
+_NAME_KEYS = ("instance", "set_name", "family", "secret_name")
 
 
 class KnownUrns:

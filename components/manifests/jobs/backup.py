@@ -27,7 +27,6 @@ from valkeyctl.kube.labels import (
     job_selector,
 )
 from valkeyctl.operations.bootstrap.spec import NAMESPACE_REFERENCE
-from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE
 
 from ...args.backup import S3, Backup, Destination, JobSettings, Pvc
 from ...args.instance import InstanceSettings
@@ -35,16 +34,17 @@ from ...args.pod import PodSettings
 from ...names import Names
 from ..metadata import Identity
 from ..network import tls
+from ..pod.code import INSTALLER_MOUNTS, job_code
 from ..pod.customize import added_container, customize, restricted_security_context
 from ..pod.scheduling import job_scheduling
-from ..pod.template import PYTHON, SYSTEM_DIR, TOKEN_DIR, base_pod_spec, from_field, resource_requirements, token_volume
+from ..pod.template import SYSTEM_DIR, TOKEN_DIR, base_pod_spec, from_field, resource_requirements, token_volume
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import PodTemplateSpecArgsDict
 
 Object = dict[str, Any]
 
-_CODE_DIR, _RCLONE_DIR, _CA_DIR, _PVC_DIR = "/opt/backup", "/opt/rclone", "/etc/storage-ca", "/backups"
+_RCLONE_DIR, _CA_DIR, _PVC_DIR = "/opt/rclone", "/etc/storage-ca", "/backups"
 _TMP_DIR = "/tmp"  # noqa: S108 - a volume of the Pod
 _RCLONE_IN_IMAGE = "/usr/local/bin/rclone"
 #: Seconds in which a terminating Job deletes its unfinished files.
@@ -177,7 +177,7 @@ def job_pod_template(pod: JobPod) -> Object:
         _Part(pod.env, pod.mounts, pod.volumes),
     ]
     container = {
-        **_container(JOB_CONTAINER, spec.agent.image, [*PYTHON, f"{_CODE_DIR}/{JOB_BUNDLE_FILE}"]),
+        **_container(JOB_CONTAINER, spec.agent.image, job_code(pod.names).python_command()),
         "args": list(pod.args),
         "env": [variable for part in parts for variable in part.env],
         "resources": resource_requirements(pod.settings.resources),
@@ -239,12 +239,12 @@ def _base_part(pod: JobPod) -> _Part:
     return _Part(
         env=[from_field("POD_NAMESPACE", "metadata.namespace"), *_variables(identity)],
         mounts=[
-            _read_only("job-code", _CODE_DIR),
+            *INSTALLER_MOUNTS,
             _read_only("job-api", TOKEN_DIR),
             {"name": "job-tmp", "mountPath": _TMP_DIR},
         ],
         volumes=[
-            {"name": "job-code", "configMap": {"name": pod.names.backup}},
+            *job_code(pod.names).volumes,
             token_volume("job-api"),
             {"name": "job-tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}},
         ],

@@ -11,6 +11,7 @@ from valkeyctl.dataplane.model import CLIENT_PORT, Member, pod_name
 from valkeyctl.kube.labels import (
     AGENT_CONTAINER,
     CLUSTER_DOMAIN_VARIABLE,
+    CODE_ANNOTATION,
     DATA_VOLUME,
     MEMORY_LIMIT_VARIABLE,
     NO_MESH_ANNOTATIONS,
@@ -21,7 +22,6 @@ from valkeyctl.kube.labels import (
     SYSTEM_VOLUME,
     pod_host,
 )
-from valkeyctl.providers.bundle.archive import BUNDLE_FILE
 
 from ...args.instance import Agent
 from ...args.pod import PodSettings
@@ -29,7 +29,8 @@ from ...args.resources import Amounts, Resources
 from ...args.validation import SecretKey, size_bytes
 from ...config.render import DATA_DIR
 from ...names import Names
-from ..metadata import AGENT_ANNOTATION, CONFIG_ANNOTATION, RESTART_ANNOTATION, Identity, selector
+from ..metadata import CONFIG_ANNOTATION, RESTART_ANNOTATION, Identity, selector
+from .code import INSTALLER_MOUNTS, SCRIPT_DIR, SCRIPT_MOUNT, Code, command_after_install
 from .customize import customize, restricted_security_context
 from .scheduling import PodGroups, scheduling_fields
 
@@ -48,7 +49,7 @@ if TYPE_CHECKING:
     )
 
 
-#: Mount paths, which are the same in every container.
+#: Mount paths. Only the agent mounts the ConfigMap with the settings, because it is mutable.
 CONFIG_DIR = "/etc/valkey"
 SECRET_DIR = "/etc/valkey-secret"  # noqa: S105 - a directory, not a secret
 SYSTEM_DIR = "/etc/valkey-system"
@@ -114,23 +115,20 @@ def _amounts(amounts: Amounts) -> dict[str, str]:
 
 
 AGENT_METRICS_PORT_NAME = "agent-metrics"
-BUNDLE_DIR = "/opt/agent"
-#: Unbuffered output, isolated from PYTHON* variables, and no site-packages, which would only slow the start.
-PYTHON = ("python", "-u", "-I", "-S")
 #: The standard path at which Kubernetes clients find the ServiceAccount credentials.
 TOKEN_DIR = "/var/run/secrets/kubernetes.io/serviceaccount"  # noqa: S105 - a directory, not a secret
 #: The token lifetime that Kubernetes uses by default. The kubelet renews the token well before it expires.
 TOKEN_LIFETIME_S = 3607
 #: Mount path of the desired state. It only shows the agent that one exists; the agent reads it from the API server.
 DESIRED_STATE_DIR = "/etc/valkey-declared"
-_CODE, _DESIRED_STATE, _TOKEN = "agent", "declared", "agent-api"
+_DESIRED_STATE, _TOKEN = "declared", "agent-api"
 
 
 @dataclass(frozen=True)
 class PodAgent:
     """The inputs of the agent container.
 
-    `digest` identifies the agent bundle, and a new one marks the Pods as outdated. `environment` and `mounts` are the
+    `code` is what the agent installs, for itself and for the server container. `environment` and `mounts` are the
     additions for the topology and TLS. `announces_node_ports` is whether the server is able to announce a node port to
     clients, whether or not it is exposed, so that exposing it replaces no Pod. `memory_limit` is the server's.
     """
@@ -138,7 +136,7 @@ class PodAgent:
     names: Names
     settings: Agent
     password: SecretKey
-    digest: str
+    code: Code
     environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
     mounts: Sequence[VolumeMountArgsDict] = ()
     announces_node_ports: bool = False
@@ -157,7 +155,7 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
         "image": agent.settings.image,
         "image_pull_policy": "IfNotPresent",
         "restart_policy": "Always",
-        "command": [*PYTHON, f"{BUNDLE_DIR}/{BUNDLE_FILE}"],
+        "command": agent.code.python_command(),
         "env": [
             *pod_environment(agent.names, agent.environment, hostname),
             *([from_field("NODE_IP", "status.hostIP")] if agent.announces_node_ports else []),
@@ -190,7 +188,7 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
             {"name": SAVED_CONFIG_VOLUME, "mount_path": SAVED_CONFIG_DIR},
             # The agent reads the replication offset from the files of a stopped server.
             {"name": DATA_VOLUME, "mount_path": DATA_DIR, "read_only": True},
-            {"name": _CODE, "mount_path": BUNDLE_DIR, "read_only": True},
+            *INSTALLER_MOUNTS,
             {"name": _DESIRED_STATE, "mount_path": DESIRED_STATE_DIR, "read_only": True},
             {"name": _TOKEN, "mount_path": TOKEN_DIR, "read_only": True},
             *agent.mounts,
@@ -204,13 +202,12 @@ def agent_http_get(path: str) -> HTTPGetActionArgsDict:
 
 
 def agent_volumes(names: Names) -> list[VolumeArgsDict]:
-    """Return the volumes of the agent: its bundle, the desired state, and the ServiceAccount token.
+    """Return the volumes of the agent: the desired state and the ServiceAccount token.
 
     The token is projected explicitly, because automounting would expose it to every container. The desired state is
     optional, because it may be created after the first Pods.
     """
     return [
-        {"name": _CODE, "config_map": {"name": names.agent}},
         {"name": _DESIRED_STATE, "config_map": {"name": names.desired_state, "optional": True}},
         token_volume(_TOKEN),
     ]
@@ -307,7 +304,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
             "annotations": {
                 **NO_MESH_ANNOTATIONS,
                 CONFIG_ANNOTATION: pod.config_hash,
-                AGENT_ANNOTATION: pod.agent.digest,
+                CODE_ANNOTATION: pod.agent.code.version,
                 # Otherwise this emptyDir, which holds only a copy of the settings, blocks the autoscaler's scale-down.
                 "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes": SAVED_CONFIG_VOLUME,
                 **({RESTART_ANNOTATION: pod.restart} if pod.restart else {}),
@@ -324,7 +321,7 @@ def _server_container(pod: ServerPod) -> ContainerArgsDict:
         "name": SERVER_CONTAINER,
         "image": pod.image,
         "image_pull_policy": "IfNotPresent",
-        "command": ["sh", f"{CONFIG_DIR}/{pod.script}"],
+        "command": command_after_install(SCRIPT_DIR, pod.script),
         "env": pod_environment(pod.names, pod.environment, pod.hostname),
         "ports": [{"name": "valkey", "container_port": CLIENT_PORT, "protocol": "TCP"}],
         "resources": resource_requirements(pod.resources),
@@ -340,7 +337,7 @@ def _server_container(pod: ServerPod) -> ContainerArgsDict:
         "liveness_probe": _exec_probe("live", period_s=20, failures=3),
         "lifecycle": _lifecycle(),
         "volume_mounts": [
-            {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
+            SCRIPT_MOUNT,
             {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},
             {"name": "run", "mount_path": RUN_DIR},
             {"name": DATA_VOLUME, "mount_path": DATA_DIR},
@@ -354,7 +351,7 @@ def _lifecycle() -> LifecycleArgsDict:
 
     A script requests that from inside the container, because the agent's HTTP port is not restricted to the kubelet.
     """
-    return {"pre_stop": {"exec_": {"command": ["sh", f"{CONFIG_DIR}/prestop.sh"]}}}
+    return {"pre_stop": {"exec_": {"command": ["sh", f"{SCRIPT_DIR}/prestop.sh"]}}}
 
 
 def _agent_probe(path: str, *, period_s: int, failures: int) -> ProbeArgsDict:
@@ -370,7 +367,7 @@ def _agent_probe(path: str, *, period_s: int, failures: int) -> ProbeArgsDict:
 def _exec_probe(probe: str, *, period_s: int, failures: int) -> ProbeArgsDict:
     """Return a probe that checks the server directly, by running `probe.sh` in its container."""
     return {
-        "exec_": {"command": ["sh", f"{CONFIG_DIR}/probe.sh", probe]},
+        "exec_": {"command": ["sh", f"{SCRIPT_DIR}/probe.sh", probe]},
         "period_seconds": period_s,
         "timeout_seconds": 5,
         "failure_threshold": failures,
@@ -397,4 +394,4 @@ def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
     ]
     if not pod.persistent:
         volumes.append({"name": DATA_VOLUME, "empty_dir": {}})
-    return [*volumes, *agent_volumes(pod.names), *pod.volumes]
+    return [*volumes, *pod.agent.code.volumes, *agent_volumes(pod.names), *pod.volumes]

@@ -82,7 +82,7 @@ def test_rbac_rules_are_exactly_those_of_the_role(formed: FormedCluster, kube: K
         ("update", "secrets", f"{INSTANCE}-system"),
         ("patch", "configmaps", f"{INSTANCE}-declared"),
         ("patch", "configmaps", f"{INSTANCE}-config"),
-        ("patch", "configmaps", f"{INSTANCE}-agent"),
+        ("create", "configmaps", ""),
         ("patch", "statefulsets.apps", f"{INSTANCE}-s0"),
         ("create", "leases.coordination.k8s.io", ""),
         ("patch", "roles.rbac.authorization.k8s.io", f"{INSTANCE}-agent"),
@@ -119,7 +119,7 @@ def test_agent_container_is_hardened(formed: FormedCluster, kube: Kube) -> None:
     assert facts["NoNewPrivs"] == ["1"]
     assert facts["Seccomp"] == ["2"]
     tries = (
-        "for path in ('/x', '/tmp/x', '/opt/agent/x', '/data/x', '/etc/valkey/x', '/etc/valkey-secret/x',\n"
+        "for path in ('/x', '/tmp/x', '/opt/valkey-source/x', '/data/x', '/etc/valkey/x', '/etc/valkey-secret/x',\n"
         "             '/etc/valkey-system/x'):\n"
         "    try:\n        open(path, 'w')\n        print('wrote', path)\n"
         "    except OSError as error:\n        print(error.strerror)\n"
@@ -132,12 +132,9 @@ def test_agent_container_is_hardened(formed: FormedCluster, kube: Kube) -> None:
 
 def test_agent_bundle_is_reproducible(formed: FormedCluster, kube: Kube) -> None:
     bundle = build(sources() / "valkeyctl")
-    script = "import hashlib; print(hashlib.sha256(open('/opt/agent/agent.pyz', 'rb').read()).hexdigest())"
+    script = "import hashlib; print(hashlib.sha256(open('/opt/valkey-code/agent.pyz', 'rb').read()).hexdigest())"
     for pod in (PODS[0], PODS[5]):
         assert in_agent(kube, formed, pod, script).strip() == sha256(bundle.content).hexdigest()
-        found = kube.get("pods", formed.namespace, pod)
-        assert found is not None
-        assert found["metadata"]["annotations"]["valkeyctl/agent"] == bundle.digest
 
 
 def test_agent_starts_before_server(formed: FormedCluster, kube: Kube) -> None:

@@ -9,6 +9,9 @@ from pathlib import Path
 
 import pytest
 
+from components.manifests.pod.code import server_code
+from components.names import Names
+
 pytestmark = pytest.mark.core
 
 CHECKOUT = Path(__file__).parents[3]
@@ -30,12 +33,13 @@ mocks.set_mocks(Engine())
 
 import components  # this program's own
 from valkey_components import ClusterArgs, ValkeyCluster
-from valkey_components.config.render import config_data
+from valkey_components.manifests.pod.code import server_code
+from valkey_components.names import Names
 
 assert components.MINE
 cluster = ValkeyCluster("sessions", ClusterArgs(shards=1, allow_few_shards=True, namespace="data"))
 print(cluster._type)
-print(sorted(config_data(ClusterArgs())))
+print(server_code(Names("sessions")).digest)
 print(ClusterArgs.__module__, ValkeyCluster.__module__)
 """
 
@@ -72,13 +76,9 @@ def test_installed_package_works_in_another_program(program: Path) -> None:
         check=False,
     )
     assert result.returncode == 0, result.stderr
-    kind, files, modules = result.stdout.splitlines()
+    kind, digest, modules = result.stdout.splitlines()
     assert kind == "valkey:index:Cluster"
-    scripts, metadata = (
-        ["cli.sh", "memory.sh", "prestop.sh", "probe.sh", "repair.sh", "start.sh"],
-        ["defaults.json", "memory-limit", "newer.json"],
-    )
-    assert files == str(sorted([*scripts, *metadata, "live.conf", "valkey.conf"]))
+    assert digest == server_code(Names("sessions")).digest
     assert modules == "valkey_components.args.cluster valkey_components.cluster"
 
 

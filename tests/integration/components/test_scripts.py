@@ -16,6 +16,8 @@ import valkey
 
 from components import ClusterArgs
 from components.config.render import config_data, start_hash
+from components.manifests.pod.code import server_code
+from components.names import Names
 from tests.core import core_on
 from tests.dataplane.servers import VERSIONS, binary
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
@@ -47,7 +49,7 @@ class Pod:
         for name in ("config", "run", "run-kept", "data"):
             (folder / name).mkdir()
         self.port = _free_port()
-        files = config_data(ClusterArgs(version=line, replicas=0))
+        files = config_data(ClusterArgs(version=line, replicas=0)) | server_code(Names("sessions")).texts
         replacements = {'dir "/data"': f'dir "{folder / "data"}"', 'port "6379"': f'port "{self.port}"'}
         for text, replacement in replacements.items():
             assert text in files["valkey.conf"]
@@ -409,13 +411,6 @@ def test_cli_reads_commands_from_stdin(pod: Pod) -> None:
 def test_start_hash_changes_only_for_settings_that_need_restart(change: dict[str, object], differs: bool) -> None:  # noqa: FBT001
     plain, other = (start_hash(config_data(ClusterArgs.model_validate(args))) for args in ({}, change))
     assert (plain != other) == differs
-
-
-@pytest.mark.core
-def test_start_hash_ignores_scripts_read_on_each_invocation() -> None:
-    data = config_data(ClusterArgs())
-    assert start_hash(data) == start_hash(data | {"probe.sh": "exit 0", "cli.sh": ""})
-    assert start_hash(data) != start_hash(data | {"start.sh": "exit 0"})
 
 
 def _eventually(condition: Callable[[], bool], timeout_s: float = 15) -> None:

@@ -12,7 +12,9 @@ from pathlib import Path
 import pytest
 import valkey
 
+from components.manifests.pod.code import sentinel_code
 from components.manifests.sentinel import config_data, sentinel_id
+from components.names import SentinelNames
 from tests.dataplane.servers import VERSIONS, binary
 from tests.passwords import mount_secret
 from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
@@ -44,7 +46,7 @@ class SentinelPod:
         self.host = host or f"{self.pod}.sessions-sentinel.data.svc"
         for name in ("config", "secrets", "data"):
             (folder / name).mkdir(parents=True)
-        files = config_data(anonymous=anonymous)
+        files = sentinel_code(SentinelNames("sessions"), config_data(anonymous=anonymous)).texts
         replacements = {
             # This changes both the listening port and the announced port.
             "port 26379": f"port {self.port}",

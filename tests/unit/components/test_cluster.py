@@ -40,7 +40,7 @@ DYNAMIC_RESOURCES = {
     "Preflight sessions",
     "Password sessions-auth",
     "SystemPasswords sessions-system",
-    "AgentCode sessions-agent",
+    "PodCode sessions-agent",
     "PrerequisiteGuard sessions",
     "ShardGuard sessions-s0",
     "ShardGuard sessions-s1",
@@ -182,7 +182,8 @@ def test_objects_have_fixed_names_owner_and_labels() -> None:
 def test_preflight_lists_every_written_object() -> None:
     stack = program(ClusterArgs(persistence=Persistence(size="1Gi")))
     listed = {f"{entry['kind']} {entry['name']}" for entry in stack["Preflight sessions"].inputs["objects"]}
-    assert listed == OBJECTS | CLAIMS | {"Secret sessions-auth", "Secret sessions-system", "ConfigMap sessions-agent"}
+    code = f"ConfigMap {stack['PodCode sessions-agent'].inputs['config_map']}"
+    assert listed == OBJECTS | CLAIMS | {"Secret sessions-auth", "Secret sessions-system", code}
     for entry in stack["Preflight sessions"].inputs["objects"]:
         written = [r for r in stack if r.label == f"{entry['kind']} {entry['name']}"]
         assert all(resource.inputs["apiVersion"] == entry["apiVersion"] for resource in written)
@@ -220,7 +221,7 @@ def test_preflight_inherits_depends_on_of_component() -> None:
 def test_statefulsets_precede_only_guards_and_slot_assignment() -> None:
     stack = program(ClusterArgs(persistence=Persistence(size="1Gi")))
     before = OBJECTS - {f"StatefulSet sessions-s{n}" for n in range(3)}
-    before |= {"Password sessions-auth", "SystemPasswords sessions-system", "AgentCode sessions-agent"}
+    before |= {"Password sessions-auth", "SystemPasswords sessions-system", "PodCode sessions-agent"}
     assert stack["PrerequisiteGuard sessions"].depends_on == before
     for shard in range(3):
         name = f"sessions-s{shard}"

@@ -101,7 +101,7 @@ def test_certificate_covers_short_qualified_and_additional_names() -> None:
 def test_client_auth_applies_to_servers_without_restart_and_to_sentinels(client_auth: str, value: str) -> None:
     stack, default = (declare("failover", tls={**ISSUED, **more}) for more in ({"clientAuth": client_auth}, {}))
     assert f'tls-auth-clients "{value}"\n' in stack["ConfigMap sessions-config"].inputs["data"]["live.conf"]
-    assert f"tls-auth-clients {value}\n" in stack["ConfigMap sessions-sentinel"].inputs["data"]["sentinel.conf"]
+    assert f"tls-auth-clients {value}\n" in stack["PodCode sessions-sentinel"].inputs["texts"]["sentinel.conf"]
     assert stack["StatefulSet sessions-s0"].inputs == default["StatefulSet sessions-s0"].inputs
 
 

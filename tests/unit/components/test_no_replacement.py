@@ -212,12 +212,12 @@ def test_switching_between_replica_and_failover_replaces_nothing(
 @pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
 def test_new_agent_bundle_replaces_nothing(custom_provider: bool, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: FBT001
     before = base(custom_provider=custom_provider)
-    monkeypatch.setattr("components.servers.bundle_digest", lambda: Bundle(b"another", {}).digest)
+    monkeypatch.setattr(Bundle, "content", property(lambda _: b"another"))
     after = program({}, custom_provider=custom_provider)
     assert list(replaced(before, after)) == []
     changed = {one.label for one in after if one.inputs != before[one.label].inputs}
     # Only the bundle, the Pod templates and the workload revision change.
-    assert changed == {"AgentCode sessions-agent", "Preflight sessions", "SlotAssignment sessions"} | {
+    assert changed == {"PodCode sessions-agent", "Preflight sessions", "SlotAssignment sessions"} | {
         f"StatefulSet sessions-s{n}" for n in range(3)
     }
 

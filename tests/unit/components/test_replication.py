@@ -25,7 +25,6 @@ from components import (
 from components.args.networking import Networking
 from components.args.resources import Amounts
 from components.args.sentinel import SentinelResources
-from components.config.render import start_hash
 from tests.unit.components.recording import Program, record
 
 OBJECTS = {
@@ -45,16 +44,14 @@ DYNAMIC_RESOURCES = {
     "Preflight sessions",
     "Password sessions-auth",
     "SystemPasswords sessions-system",
-    "AgentCode sessions-agent",
+    "PodCode sessions-agent",
     "PrerequisiteGuard sessions",
     "PrimaryAssignment sessions",
 }
-SENTINELS = {
-    f"{kind} sessions-sentinel"
-    for kind in ("ConfigMap", "Service", "PodDisruptionBudget", "NetworkPolicy", "StatefulSet")
-}
+SENTINELS = {f"{kind} sessions-sentinel" for kind in ("Service", "PodDisruptionBudget", "NetworkPolicy", "StatefulSet")}
 SENTINEL_DYNAMIC_RESOURCES = {
     "Password sessions-sentinel",
+    "PodCode sessions-sentinel",
     "SystemPasswords sessions-sentinel-system",
     "SentinelMonitor sessions-sentinel",
 }
@@ -100,7 +97,8 @@ def test_preflight_lists_and_precedes_every_written_object(program: Any) -> None
     secrets = {"Secret sessions-auth", "Secret sessions-system"}
     if program is failover:
         secrets |= {"Secret sessions-sentinel", "Secret sessions-sentinel-system"}
-    assert listed == written | secrets | {"ConfigMap sessions-agent"}
+    code = {f"ConfigMap {one.inputs['config_map']}" for one in stack if one.type.endswith(":PodCode")}
+    assert listed == written | secrets | code
     for one in stack:
         if one.type.startswith("kubernetes:"):
             assert "Preflight sessions" in stack.below(one.label), one.label
@@ -144,7 +142,7 @@ def test_resources_are_created_in_dependency_order() -> None:
     workload, assignment = stack["StatefulSet sessions-s0"], stack["PrimaryAssignment sessions"]
     claims = {f"PersistentVolumeClaim data-sessions-s0-{ordinal}" for ordinal in range(3)}
     guard = stack["PrerequisiteGuard sessions"]
-    assert guard.depends_on >= (OBJECTS - {"StatefulSet sessions-s0"}) | {"AgentCode sessions-agent"}
+    assert guard.depends_on >= (OBJECTS - {"StatefulSet sessions-s0"}) | {"PodCode sessions-agent"}
     assert workload.depends_on >= {guard.label} | claims
     # Servers and Sentinels start in parallel; `PrimaryAssignment` waits for both.
     assert "StatefulSet sessions-sentinel" in workload.depends_on
@@ -257,11 +255,7 @@ def test_watchdog_starts_server_only_with_lease_failover() -> None:
     for program, script in ((replica, "watchdog.sh"), (failover, "start.sh")):
         stack = program()
         pod = stack["StatefulSet sessions-s0"].inputs["spec"]["template"]
-        assert pod["spec"]["containers"][0]["command"] == ["sh", f"/etc/valkey/{script}"]
-        # Both scripts are present, because outdated Pods may restart during an architecture change.
-        assert {"watchdog.sh", "start.sh"} <= stack["ConfigMap sessions-config"].inputs["data"].keys()
-    files = replica()["ConfigMap sessions-config"].inputs["data"]
-    assert start_hash(files) != start_hash({**files, "watchdog.sh": "another"}), "a new script requires a restart"
+        assert pod["spec"]["containers"][0]["command"][-1].endswith(f"exec sh /etc/valkey/{script}")
 
 
 @pytest.mark.parametrize("version", ["9.1", "8.1"])
@@ -398,7 +392,7 @@ def test_server_and_sentinel_selectors_do_not_overlap() -> None:
     for label in ("Service sessions", "Service sessions-headless", "PodDisruptionBudget sessions"):
         selector = stack[label].inputs["spec"]["selector"]
         assert not labels.items() >= selector.get("matchLabels", selector).items()
-    for label in SENTINELS - {"ConfigMap sessions-sentinel", "StatefulSet sessions-sentinel"}:
+    for label in SENTINELS - {"StatefulSet sessions-sentinel"}:
         object_spec = stack[label].inputs["spec"]
         selector = object_spec.get("selector") or object_spec["podSelector"]
         assert selector.get("matchLabels", selector) == spec["selector"]["matchLabels"]
@@ -440,7 +434,7 @@ def test_sidecar_writes_hosts_file_before_sentinel_starts() -> None:
     pod = failover()["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
     (container, _exporter), (sidecar,) = pod["containers"], pod["initContainers"]
     assert sidecar["restartPolicy"] == "Always"
-    assert sidecar["lifecycle"]["postStart"]["exec"]["command"] == [*sidecar["command"], "init"]
+    assert sidecar["lifecycle"]["postStart"]["exec"]["command"][-1].endswith("/sentinel_names.sh init")
     (hosts,) = (mount for mount in container["volumeMounts"] if mount["mountPath"] == "/etc/hosts")
     (written,) = (mount for mount in sidecar["volumeMounts"] if mount["name"] == hosts["name"])
     assert (hosts["subPath"], written["mountPath"]) == ("hosts", "/run/names")

@@ -17,6 +17,8 @@ from policies.checks.network import COMPONENT_BUS_PORTS
 from policies.evaluate import evaluate, evaluate_stack
 from policies.model import Context, Resource
 from policies.rules import BY_NAME
+from policies.server_config import server_settings
+from policies.servers import is_sentinel
 from settings import parse
 from tests.unit.components.recording import record
 from tests.unit.policies.objects import resource
@@ -308,3 +310,9 @@ def test_open_bus_port_of_a_component_is_reported() -> None:
         "opens the cluster bus (a port from 20000 to 29999) to all sources"
     ]
     assert details(16379) == []
+
+
+def test_the_settings_of_sentinels_are_read_from_their_code() -> None:
+    resources = resources_of(with_architecture("dev", "failover"))
+    sentinels = next(filter(is_sentinel, resources))
+    assert (server_settings(sentinels, resources) or {})["port"] == ["26379"]

@@ -23,8 +23,8 @@ from valkeyctl.providers.bundle.archive import (
     Bundle,
     agent_bundle,
     build,
-    bundle_digest,
 )
+from valkeyctl.providers.bundle.sources import strip
 
 PACKAGE = Path(valkeyctl.__file__).parent
 
@@ -113,21 +113,9 @@ def test_modules_that_the_agent_does_not_import_do_not_change_the_bundle(package
 @pytest.mark.parametrize(
     "path", ["agent/main.py", "kube/leases/reconcile.py", "dataplane/cluster/plan.py", "agent/bootstrap.py"]
 )
-def test_code_that_the_agent_runs_changes_the_digest(package: Path, path: str) -> None:
+def test_code_that_the_agent_runs_changes_the_bundle(package: Path, path: str) -> None:
     append(package / path, "CHANGED = True\n")
-    assert build(package).digest != agent_bundle().digest
-
-
-@pytest.mark.parametrize("file", [BUNDLE_FILE, JOB_BUNDLE_FILE])
-def test_the_program_and_the_provider_compute_the_same_digest(file: str) -> None:
-    assert bundle_digest(file) == agent_bundle(file).digest
-
-
-def test_a_library_counts_by_its_pinned_version(monkeypatch: pytest.MonkeyPatch) -> None:
-    digest = Bundle(b"", {"urllib3/_version.py": "one build"}).digest
-    assert Bundle(b"", {"urllib3/_version.py": "another build"}).digest == digest
-    monkeypatch.setitem(LIBRARIES, "urllib3", "99.0")
-    assert Bundle(b"", {"urllib3/_version.py": "one build"}).digest != digest
+    assert build(package) != agent_bundle()
 
 
 @pytest.mark.parametrize(
@@ -146,19 +134,19 @@ def test_the_package_pins_the_bundled_libraries() -> None:
 
 def test_the_file_format_is_the_same_on_every_python() -> None:
     content = Bundle(b"pass", {"b.py": "x = 'é'", "a/__init__.py": ""}).content
-    assert sha256(content).hexdigest() == "ca526267d846943e04f22f4c7d05d4df6e5ebb3793ea178f0e2a2cc1a714b14a"
+    assert sha256(content).hexdigest() == "ec693126bacf751e4879d67b3c9b0aed6c7f5b913ddd8b904c73eb6f8965eeae"
 
 
 def test_the_bundle_fits_into_a_config_map() -> None:
     # The API server accepts 1 MiB for the whole ConfigMap.
-    assert len(agent_bundle().base64) < 600 * 1024
+    assert len(agent_bundle().content) < 450 * 1024
 
 
 def test_stripping_preserves_the_code_of_every_module() -> None:
     modules = {**agent_bundle().modules, **agent_bundle(JOB_BUNDLE_FILE).modules}
     del modules[f"{MAIN_MODULE}.py"]  # It is generated.
-    for path, source in modules.items():
-        assert normalized_ast(source) == normalized_ast(original_file(path).read_bytes()), path
+    for file in map(original_file, modules):
+        assert normalized_ast(strip(file)) == normalized_ast(file.read_bytes()), file
 
 
 def test_every_module_that_a_bundled_module_imports_is_bundled() -> None:

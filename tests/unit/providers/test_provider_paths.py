@@ -21,7 +21,7 @@ PACKAGES = ("components", "valkeyctl")
 
 #: Type token -> import path of the provider class.
 PROVIDERS = {
-    "pulumi-python:dynamic/valkey:AgentCode": "valkeyctl.providers.agent_bundle.AgentCodeProvider",
+    "pulumi-python:dynamic/valkey:PodCode": "valkeyctl.providers.code.PodCodeProvider",
     "pulumi-python:dynamic/valkey:PrimaryAssignment": "valkeyctl.providers.assignment.PrimaryAssignmentProvider",
     "pulumi-python:dynamic/valkey:IssuedCertificate": "valkeyctl.providers.certificate.IssuedCertificateProvider",
     "pulumi-python:dynamic/valkey:Namespace": "valkeyctl.providers.namespace.NamespaceProvider",

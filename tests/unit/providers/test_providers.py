@@ -20,10 +20,10 @@ from valkeyctl.kube.records.status import InstanceStatus, parse_status, render_s
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION
 from valkeyctl.providers import assignment
-from valkeyctl.providers.agent_bundle import AgentCodeProvider
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider, ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.base import Provider
 from valkeyctl.providers.certificate import IssuedCertificateProvider
+from valkeyctl.providers.code import PodCodeProvider
 from valkeyctl.providers.namespace import NamespaceProvider
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
@@ -43,7 +43,7 @@ PROVIDERS: list[type[Provider]] = [
     PrerequisiteGuardProvider,
     ShardGuardProvider,
     SlotAssignmentProvider,
-    AgentCodeProvider,
+    PodCodeProvider,
     PrimaryAssignmentProvider,
     SentinelMonitorProvider,
     IssuedCertificateProvider,

@@ -12,8 +12,15 @@ from valkeyctl.dataplane.model import Member, Spec, one_line, pluralize
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.kube.api.objects import Object, age_s, path_of, terminating
-from valkeyctl.kube.labels import CORE_CONTAINERS, MAX_FAILED_STARTS, SERVER_CONTAINER, ZONE_LABEL, WorkloadKind
+from valkeyctl.kube.api.objects import Object, age_s, annotation_of, path_of, terminating
+from valkeyctl.kube.labels import (
+    CODE_ANNOTATION,
+    CORE_CONTAINERS,
+    MAX_FAILED_STARTS,
+    SERVER_CONTAINER,
+    ZONE_LABEL,
+    WorkloadKind,
+)
 from valkeyctl.kube.pods.discovery import M, MemberDiscovery, PodDiscovery, is_server_running
 from valkeyctl.kube.pods.workloads import (
     ChangedImage,
@@ -100,6 +107,7 @@ class PodState:
         container: The container that `reason` or `recent_oom_kill` refers to. `image` is its image.
         revision: The Pod's revision annotation, or "".
         template_revision: The revision annotation of the workload's template, or "".
+        code: The digest of the Pod's agent and scripts, or "".
         missing_labels: The selector labels that the Pod lacks, each as `name=value`, if its StatefulSet has released
             it.
         stuck_terminating: The Pod is still terminating well after its grace period.
@@ -132,6 +140,7 @@ class PodState:
     image: str = ""
     revision: str = ""
     template_revision: str = ""
+    code: str = ""
     namespace: str = ""
     missing_labels: tuple[str, ...] = ()
     stuck_terminating: bool = False
@@ -203,6 +212,7 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         container=problem.container,
         image=_image_of(pod, problem.container),
         revision=revision_of(pod),
+        code=annotation_of(pod, CODE_ANNOTATION),
         template_revision=revision_of(template_of(workload or {})),
         namespace=str(metadata.get("namespace") or ""),
         # `deletionTimestamp` is the end of the grace period.

@@ -28,6 +28,7 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.operations.pods.watch import SidecarWatch
 from valkeyctl.operations.primary.placement import with_placed_primaries
 from valkeyctl.operations.primary.switchover import GroupLoop
+from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.evict import EVICTION_RETRY_S, PodReplacer
 from valkeyctl.operations.rollout.model import (
     Await,
@@ -46,7 +47,7 @@ from valkeyctl.operations.rollout.model import (
 from valkeyctl.operations.rollout.plan import plan_rollout
 from valkeyctl.operations.session import ClusterSession
 
-_POLL_S = 0.1
+_POLL_S, _MAX_POLL_S = 0.1, 1.0
 
 SpecT = TypeVar("SpecT")
 ViewT = TypeVar("ViewT", View, ReplicationView)
@@ -59,6 +60,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         self._replacer = replacer
         self._options = options
         self._sidecars = SidecarWatch()
+        self._canary = Canary(replacer.discovery, replacer.reporter.deadline)
 
     def plan_pass(self, spec: SpecT, view: ViewT) -> Plan[StepT]:
         """Return the reconcile plan, or Done to return control to the rollout as soon as a Pod can be replaced."""
@@ -86,14 +88,15 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
             self._execute(step, view)
             if replacer.outdated and replacer.reporter.deadline.has_passed:
                 break
-            poll.interval_s = _POLL_S if isinstance(step, Await | Finished) else 0.0
+            backoff_s = min(max(poll.interval_s * 1.2, _POLL_S), _MAX_POLL_S)
+            poll.interval_s = backoff_s if isinstance(step, Await | Finished) else 0.0
         raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
 
     def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
         replacer = self._replacer
         step = plan_rollout(self._observed(spec, view), rollout_pods(replacer.pods), self._options)
         disrupts = isinstance(step, SwitchPrimaries) or (isinstance(step, Replace) and not step.not_running)
-        if disrupts and (reason := self._sidecars.pending(replacer.pods)):
+        if disrupts and (reason := self._sidecars.pending(replacer.pods) or self._canary.pending(step, replacer.pods)):
             replacer.operation.progress(reason)
             return Await(reason)
         return step

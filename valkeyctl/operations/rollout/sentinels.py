@@ -30,9 +30,11 @@ from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY
+from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.pods.repair import restore_selector_labels
 from valkeyctl.operations.pods.watch import PodStartDeadline, SidecarWatch, has_failing_sidecar
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
+from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.evict import Evictor, describe_replacement, is_refused_by
 from valkeyctl.operations.rollout.model import Await, Finished, Pods, Replace, RolloutPod, rollout_pods
 from valkeyctl.operations.rollout.plan import describe_image_drift
@@ -199,6 +201,7 @@ def roll_out_sentinels(props: Props, engine: Engine) -> None:
     evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name)
     with sentinels.connect() as connections:
         _SentinelRollout(sentinels, connections, evictor, engine, Deadline.after(sentinels.timeout_s)).run()
+    CodeStore(discovery.api, discovery.namespace, discovery.set_name, [sentinels.ref.owner]).delete_unused(engine)
 
 
 @dataclass
@@ -216,6 +219,7 @@ class _SentinelRollout:
     _ignored_names: frozenset[str] = frozenset()
 
     def run(self) -> None:
+        canary = Canary(self.sentinels.discovery, self.deadline)
         # `_report_wait` enforces the deadline, because its error names the reason.
         for _ in Poll("the Sentinel rollout", float("inf"), _POLL_S):
             self.engine.check_interrupted()
@@ -239,6 +243,8 @@ class _SentinelRollout:
                 return
             elif isinstance(step, Await):
                 self._report_wait(step.reason, pods)
+            elif reason := canary.pending(step, pods):
+                self._report_wait(reason, pods)
             elif rejecting := self.connections.servers_rejecting_password():
                 self._report_wait(f"waiting for {', '.join(rejecting)} to accept the Sentinels' new password", pods)
             else:

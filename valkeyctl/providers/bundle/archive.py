@@ -1,13 +1,12 @@
 """The agent bundle, `agent.pyz`: the code that the sidecar runs on a stock Python image (ADR 0011).
 
-The bundle's digest is part of the Pod template, so a new digest replaces every Pod. The digest therefore covers only
+The bundle's digest is part of the Pod template, so a new digest replaces every Pod. The bundle therefore has only
 code that the agent imports, without docstrings and comments, and is the same on every machine that runs Pulumi.
 The Jobs that move data have a bundle of their own, `backup.pyz`, so that a change to their code replaces no Pod.
 """
 
 from __future__ import annotations
 
-import base64
 import bz2
 import io
 import json
@@ -31,16 +30,22 @@ BUNDLE_FILE, JOB_BUNDLE_FILE = "agent.pyz", "backup.pyz"
 LIBRARIES = {"prometheus_client": "0.27.0", "urllib3": "2.8.0", "valkey": "6.2.0"}
 
 _ENTRY_MODULES = {BUNDLE_FILE: "valkeyctl.agent.main", JOB_BUNDLE_FILE: "valkeyctl.backup.main"}
+_NOTICES = "NOTICES.txt"
 _ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
 _ZIP_SYSTEM_UNIX = 3
+#: Builds of one release of urllib3 differ in this generated file, so the bundle has its own.
+_URLLIB3_VERSION_FILE = "urllib3/_version.py"
+#: The two bundles share libraries.
+_compress = cache(bz2.compress)
 
 
 @dataclass(frozen=True)
 class Bundle:
-    """The contents of a bundle: the source of its `__main__.py`, and the source of each module by path."""
+    """The contents of a bundle: the source of its `__main__.py`, the source of each module by path, and licenses."""
 
     loader: bytes
     modules: Mapping[str, str] = field(repr=False)
+    notices: str = field(default="", repr=False)
 
     @cached_property
     def content(self) -> bytes:
@@ -50,24 +55,22 @@ class Bundle:
         between zlib, zlib-ng and others.
         """
         by_package = groupby(sorted(self.modules.items()), lambda module: _package_of(module[0]))
-        packages = {name: bz2.compress(_to_json(dict(modules))) for name, modules in by_package}
+        packages = {name: _compress(_to_json(dict(modules))) for name, modules in by_package}
         sizes = json.dumps({name: len(package) for name, package in packages.items()}).encode()
-        return _zip({"__main__.py": self.loader, MODULES_ENTRY: sizes + b"\n" + b"".join(packages.values())})
+        modules = sizes + b"\n" + b"".join(packages.values())
+        return _zip({"__main__.py": self.loader, MODULES_ENTRY: modules, _NOTICES: self.notices.encode()})
 
-    @cached_property
-    def base64(self) -> str:
-        """The value for the ConfigMap's `binaryData`."""
-        return base64.b64encode(self.content).decode()
 
-    @cached_property
-    def digest(self) -> str:
-        """The version of the code, as 16 hexadecimal digits.
+def code_files(texts: Mapping[str, str], bundle: str | None) -> dict[str, bytes]:
+    """Return the files of a code ConfigMap by name: `texts`, and the named bundle, if any. Raises as `build`."""
+    files = {name: text.encode() for name, text in texts.items()}
+    return files | ({bundle: agent_bundle(bundle).content} if bundle else {})
 
-        A library counts by its pinned version, not by its files: builds of one release differ in generated files such
-        as `urllib3/_version.py`.
-        """
-        own = {path: source for path, source in self.modules.items() if _package_of(path) not in LIBRARIES}
-        return sha256(self.loader + _to_json(own) + _to_json(LIBRARIES)).hexdigest()[:16]
+
+def digest_of(files: Mapping[str, bytes]) -> str:
+    """Return the hash that `sha256sum FILES | sha256sum` prints for the files in the order of their names."""
+    listing = "".join(f"{sha256(content).hexdigest()}  {name}\n" for name, content in sorted(files.items()))
+    return sha256(listing.encode()).hexdigest()
 
 
 @cache
@@ -76,34 +79,17 @@ def agent_bundle(file: str = BUNDLE_FILE) -> Bundle:
     return build(Path(__file__).parents[2], file)
 
 
-def bundle_digest(file: str = BUNDLE_FILE) -> str:
-    """Return `agent_bundle(file).digest` without the cost of reading the libraries. Raises as `build`."""
-    return _without_libraries(file).digest
-
-
-@cache
-def _without_libraries(file: str) -> Bundle:
-    _library_directories()  # Fail in the preview already if the bundle cannot be built.
-    return _assemble(Path(__file__).parents[2], file, {})
-
-
 def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
     """Build the bundle `file` from the `valkeyctl` package in directory `package` and the installed libraries.
 
     Raises pulumi.RunError if a library is not installed in its pinned version.
     """
-    return _assemble(package, file, _library_directories())
-
-
-def _assemble(package: Path, file: str, libraries: Mapping[str, Path]) -> Bundle:
-    loader = strip(package / "agent" / "bootstrap.py")
     entry = _ENTRY_MODULES[file]
-    modules = collect(entry, {"valkeyctl": package, **libraries})
-    return Bundle(loader.encode(), {**modules, f"{MAIN_MODULE}.py": f"from {entry} import main"})
-
-
-def _library_directories() -> dict[str, Path]:
-    return {name: _library_directory(name) for name in LIBRARIES}
+    modules = collect(entry, {"valkeyctl": package, **{name: _library_directory(name) for name in LIBRARIES}})
+    modules[f"{MAIN_MODULE}.py"] = f"from {entry} import main"
+    modules[_URLLIB3_VERSION_FILE] = f"__version__ = {LIBRARIES['urllib3']!r}"
+    notices = Path(__file__).with_name(_NOTICES).read_text("utf-8")
+    return Bundle(strip(package / "agent" / "bootstrap.py").encode(), modules, notices)
 
 
 def _library_directory(name: str) -> Path:

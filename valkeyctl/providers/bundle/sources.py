@@ -9,9 +9,11 @@ from __future__ import annotations
 
 import ast
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from functools import cache
 from importlib.util import resolve_name
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from pathlib import Path
 
 # A string literal without its prefix. A backslash keeps the next character from ending a string, even a raw one.
@@ -30,6 +32,7 @@ _LINE = re.compile(rf"""((?:[^"'#\\\n]++|{_STRING}|\\\n)*)(?:#[^\n]*)?\n""", re.
 _BRACKET = re.compile(rf"{_STRING}|([][(){{}}])", re.DOTALL)
 _DOCSTRING = re.compile(rf"\s*[rRuU]?(?:{_STRING})", re.DOTALL)
 _IMPORT = re.compile(r"\s*(?:import|from)\s")
+_FUNCTION, _WORD = re.compile(r"def (?!__)(\w+)"), re.compile(r"\w+", re.ASCII)
 _TYPE_CHECKING = re.compile(r"\s*if (?:\w+\.)?TYPE_CHECKING:")
 
 
@@ -38,6 +41,8 @@ def collect(entry: str, packages: Mapping[str, Path]) -> dict[str, str]:
 
     `packages` maps the name of a top-level package to its directory; imports of other packages are ignored. Imports
     inside functions count. The result is keyed by POSIX path, such as `valkeyctl/agent/main.py`.
+
+    The other modules of the package of `entry` lose their unused functions, such as those that only `pulumi up` calls.
     """
     # Listing the files, instead of probing for them, keeps the class `Progress` from matching `progress.py` on a
     # case-insensitive file system.
@@ -47,28 +52,57 @@ def collect(entry: str, packages: Mapping[str, Path]) -> dict[str, str]:
         for file in directory.rglob("*.py")
     }
     paths = {path.removesuffix(".py").removesuffix("/__init__").replace("/", "."): path for path in files}
-    sources: dict[str, str] = {}
+    sources: dict[str, Sequence[str]] = {}
     pending = [entry]
     while pending:
         module = pending.pop()
         path = paths.get(module)
         if path is None or path in sources:
             continue
-        statements = _read_statements(files[path])
-        sources[path] = "\n".join(statements)
+        sources[path] = statements = _statements(files[path].read_text("utf-8-sig"))
         package = path.rpartition("/")[0].replace("/", ".")
         pending += [module.rpartition(".")[0], *_imported_names(statements, package)]
-    return sources
+    own = {path: lines for path, lines in sources.items() if path.startswith(f"{entry.partition('.')[0]}/")}
+    sources |= _without_unused_functions(own, paths[entry])
+    return {path: "\n".join(lines) for path, lines in sources.items()}
+
+
+def _without_unused_functions(modules: Mapping[str, Sequence[str]], entry_path: str) -> dict[str, list[str]]:
+    """Remove each undecorated top-level function whose name occurs nowhere else, not even in a string."""
+    blocks = {path: _top_level_blocks(statements) for path, statements in modules.items()}
+    mentions = Counter(_WORD.findall("\n".join(chain.from_iterable(blocks.values()))))
+    functions = {
+        match[1]: (path, block)
+        for path in sorted(blocks.keys() - {entry_path})
+        for block in blocks[path]
+        if (match := _FUNCTION.match(block))
+    }
+    while unused := [name for name in functions if mentions[name] == 1]:
+        for path, block in map(functions.pop, unused):
+            blocks[path].remove(block)
+            mentions.subtract(_WORD.findall(block))
+    return blocks
+
+
+def _top_level_blocks(statements: Iterable[str]) -> list[str]:
+    """Join each unindented statement with its decorators and its body."""
+    blocks: list[list[str]] = []
+    for line in statements:
+        if not blocks or not (line[0].isspace() or blocks[-1][-1].startswith("@")):
+            blocks.append([])
+        blocks[-1].append(line)
+    return ["\n".join(block) for block in blocks]
 
 
 def strip(file: Path) -> str:
     """Return the source of `file` without docstrings, comments and blank lines, and with LF line endings."""
-    return "\n".join(_read_statements(file))
+    return "\n".join(_statements(file.read_text("utf-8-sig")))
 
 
-def _read_statements(file: Path) -> list[str]:
-    """Return the logical lines of `file` with their indentation, except those that are only a string literal."""
-    code = [line for line in _logical_lines(file.read_text("utf-8-sig")) if not _DOCSTRING.fullmatch(line)]
+@cache
+def _statements(source: str) -> Sequence[str]:
+    """Return the logical lines of `source` with their indentation, except those that are only a string literal."""
+    code = [line for line in _logical_lines(source) if not _DOCSTRING.fullmatch(line)]
     statements: list[str] = []
     for line, following in zip_longest(code, code[1:], fillvalue=""):
         # A block that consisted of a docstring still needs a body.

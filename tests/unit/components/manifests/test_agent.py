@@ -9,7 +9,7 @@ from components.manifests.rbac import rules
 from tests.unit.components.manifests.test_pod import server, template
 from tests.unit.components.test_cluster import default_program, program
 from valkeyctl.agent.env import read_environment
-from valkeyctl.providers.bundle.archive import Bundle, agent_bundle
+from valkeyctl.providers.bundle.archive import Bundle
 
 CREDENTIALS = "/var/run/secrets/kubernetes.io/serviceaccount"
 
@@ -41,20 +41,16 @@ def test_agent_is_native_sidecar_without_startup_probe() -> None:
 def test_agent_runs_bundle_on_stock_python_image() -> None:
     container = agent()
     assert container["image"] == "python:3.13-slim"
-    assert container["command"] == ["python", "-u", "-I", "-S", "/opt/agent/agent.pyz"]
     volumes = {volume["name"]: volume for volume in template()["spec"]["volumes"]}
-    mounted = {mount["mountPath"]: mount["name"] for mount in container["volumeMounts"]}
-    assert volumes[mounted["/opt/agent"]]["configMap"] == {"name": "sessions-agent"}
-    code = default_program()["AgentCode sessions-agent"].inputs
-    assert (code["config_map"], code["digest"]) == ("sessions-agent", agent_bundle().digest)
-    # The bundle is not stored in the Pulumi state.
-    assert len(str(code)) < 2000
+    code = default_program()["PodCode sessions-agent"].inputs
+    assert volumes["code-source"]["configMap"] == {"name": code["config_map"]}
+    assert code["digest"] in container["command"][-1]
+    assert not [mount for mount in server()["volumeMounts"] if "configMap" in volumes.get(mount["name"], {})]
 
 
 def test_new_bundle_changes_pod_template(monkeypatch: pytest.MonkeyPatch) -> None:
     before = template()
-    assert before["metadata"]["annotations"]["valkeyctl/agent"] == agent_bundle().digest
-    monkeypatch.setattr("components.servers.bundle_digest", lambda: Bundle(b"another", {}).digest)
+    monkeypatch.setattr(Bundle, "content", property(lambda _: b"another"))
     assert template(ClusterArgs()) != before
 
 
@@ -96,12 +92,14 @@ def test_only_runtime_volumes_are_writable() -> None:
         "/run/valkey-kept": True,
         "/run/exporter": True,
         "/data": False,
-        "/opt/agent": False,
+        "/opt/valkey-source": False,
+        "/opt/valkey-code": True,
         "/etc/valkey-declared": False,
         CREDENTIALS: False,
     }
     shared = {mount["mountPath"]: mount["name"] for mount in server()["volumeMounts"]}
     own = {mount["mountPath"]: mount["name"] for mount in agent()["volumeMounts"]}
+    assert shared.pop("/etc/valkey") == own["/opt/valkey-code"]
     assert shared.items() <= own.items()
 
 

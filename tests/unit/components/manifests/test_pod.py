@@ -42,7 +42,7 @@ def test_pod_meets_restricted_security_standard() -> None:
 
 def test_no_password_in_command_or_environment() -> None:
     container = server()
-    assert container["command"] == ["sh", "/etc/valkey/start.sh"]
+    assert container["command"][-1].endswith("exec sh /etc/valkey/start.sh")
     assert "args" not in container
     assert {entry["name"] for entry in container["env"]} == {"POD_NAME", "POD_NAMESPACE", "POD_IP", "POD_HOST"}
     assert "secretKeyRef" not in str(container)

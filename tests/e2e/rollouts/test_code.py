@@ -1,0 +1,170 @@
+"""Code reaches Pods only through a rollout: changed ConfigMaps, broken releases, and the deletion of old versions."""
+
+import shutil
+from base64 import b64encode
+from collections.abc import Generator
+from contextlib import contextmanager
+
+import pytest
+
+from tests.e2e.harness import pod_processes
+from tests.e2e.harness.cluster import Cluster
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment, Instance
+from tests.e2e.harness.kube import KubeError, Object, eventually
+from tests.e2e.harness.program import Stack, sources
+from tests.e2e.harness.replication import FAILOVER, RECOVERY_TIMEOUT_S, REPLICA, small, wrap_deployed
+from tests.e2e.harness.sandbox import Sandbox, tiny
+
+pytestmark = pytest.mark.timeout(1500)
+
+PROBE, SENTINEL_PROBE = "components/scripts/probe.sh", "components/scripts/sentinel_probe.sh"
+AGENT = "valkeyctl/agent/main.py"
+
+
+def code_maps(sandbox: Sandbox) -> dict[str, Object]:
+    found = sandbox.kube.items("configmaps", sandbox.namespace, "valkeyctl/code-family")
+    return {item["metadata"]["name"]: item for item in found}
+
+
+def pods(sandbox: Sandbox) -> dict[str, Object]:
+    found = sandbox.kube.items("pods", sandbox.namespace, "app.kubernetes.io/name in (valkey,valkey-sentinel)")
+    return {pod["metadata"]["name"]: pod for pod in found}
+
+
+def runs(sandbox: Sandbox) -> dict[str, tuple[str, int]]:
+    """Return the UID of each Pod, and the restart count of its server or Sentinel."""
+    return {
+        name: (pod["metadata"]["uid"], sum(one["restartCount"] for one in pod["status"].get("containerStatuses", ())))
+        for name, pod in pods(sandbox).items()
+    }
+
+
+def disturbed(sandbox: Sandbox, before: dict[str, tuple[str, int]]) -> list[str]:
+    """Return the shard or Sentinel set of each Pod that has been replaced or restarted."""
+    return sorted("-".join(name.split("-")[:2]) for name, _ in before.items() - runs(sandbox).items())
+
+
+@contextmanager
+def release(stack: Stack, line: str, *paths: str) -> Generator[None]:
+    """Add `line` to the start of scripts, or to the end of modules, during the block."""
+    originals = {stack.project / path: (stack.project / path).read_text() for path in paths}
+    for file, text in originals.items():
+        file.write_text(f"{line}\n{text}" if file.suffix == ".sh" else f"{text}{line}\n")
+    yield
+    for file, text in originals.items():
+        file.write_text(text)
+
+
+def deploy_editable(sandbox: Sandbox) -> Deployment[Instance]:
+    """Deploy all topologies and both kinds of workloads, from a private copy of the sources."""
+    stack = sandbox.stack()
+    for package in ("components", "valkeyctl"):
+        (stack.project / package).unlink()
+        shutil.copytree(sources() / package, stack.project / package)
+    groups = {"cache": REPLICA, "orders": FAILOVER}
+    specs = {name: small(architecture, replicas=1) for name, architecture in groups.items()}
+    stack.configure({**specs, "sessions": tiny(workloadType="Deployment")})
+    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    wrapped = (wrap_deployed(sandbox, stack, architecture, 1, name=name) for name, architecture in groups.items())
+    deployment = Deployment[Instance](stack, (*wrapped, Cluster(sandbox.kube, stack, sandbox.client(stack))))
+    deployment.write(100)
+    return deployment
+
+
+def test_a_recreated_config_map_runs_no_code_and_restarts_no_server(sandbox: Sandbox) -> None:
+    kube, namespace, stack = sandbox.kube, sandbox.namespace, sandbox.stack()
+    kube.create_namespace(namespace)
+    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}
+    kube.create("persistentvolumeclaims", namespace, {"metadata": {"name": "backups"}, "spec": claim})
+    backup = {"destination": {"pvc": {"claimName": "backups"}}}
+    stack.configure({"cache": small(REPLICA, backup=backup), "orders": small(FAILOVER, replicas=1)})
+    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    cache = wrap_deployed(sandbox, stack, REPLICA, 2, name="cache")
+    deployment = Deployment(stack, (cache,))
+    deployment.write(100)
+    originals, before = code_maps(sandbox), runs(sandbox)
+
+    kube.patch("configmaps", namespace, "cache-config", {"data": {"probe.sh": "exit 1"}})
+    for name, original in originals.items():
+        forged = {"binaryData": dict.fromkeys(original["binaryData"], b64encode(b"exit 1").decode())}
+        with pytest.raises(KubeError, match="immutable"):
+            kube.patch("configmaps", namespace, name, forged)
+        kube.delete("configmaps", namespace, name)
+        metadata = {key: original["metadata"][key] for key in ("name", "labels", "annotations")}
+        kube.create("configmaps", namespace, {"metadata": metadata, **forged})
+
+    # A kubelet caches an immutable ConfigMap while a Pod uses it, so only the Job is certain to get the forged files.
+    kube.kubectl(namespace, "create", "job", "forged", "--from=cronjob/cache-backup")
+
+    def job_is_refused() -> bool:
+        statuses = [pod["status"] for pod in kube.items("pods", namespace, "job-name=forged")]
+        return "does not match its digest" in str(statuses)
+
+    eventually("the Job refuses the code", job_is_refused, timeout_s=RECOVERY_TIMEOUT_S)
+    kube.kubectl(namespace, "delete", "job", "forged")
+    replica = max(cache.pods().keys() - {cache.primary()})
+    pod_processes.one(namespace, replica, pod_processes.AGENT).kill()
+
+    def agent_is_back() -> bool:
+        (agent,) = pods(sandbox)[replica]["status"]["initContainerStatuses"]
+        return agent["restartCount"] == 1 and agent["ready"]
+
+    eventually("the agent has restarted", agent_is_back, timeout_s=RECOVERY_TIMEOUT_S, pause_s=1)
+    cache.healed()
+    for name, pod in pods(sandbox).items():
+        container = pod["spec"]["containers"][0]
+        probe = container["livenessProbe"]["exec"]["command"]
+        assert kube.execute(namespace, name, probe, container=container["name"]).code == 0
+
+    kube.delete("configmaps", namespace, next(name for name in originals if name.startswith("cache-agent")))
+    stack.up()
+    repaired = code_maps(sandbox)
+    assert [name for name in originals if repaired[name]["binaryData"] != originals[name]["binaryData"]] == []
+    kube.kubectl(namespace, "create", "job", "repaired", "--from=cronjob/cache-backup")
+    kube.kubectl(namespace, "wait", "job/repaired", "--for=condition=Complete", "--timeout=90s", timeout_s=100)
+    assert disturbed(sandbox, before) == []
+    deployment.assert_nothing_lost()
+
+
+def test_a_broken_release_costs_one_pod_and_reverting_repairs_it(sandbox: Sandbox) -> None:
+    deployment = deploy_editable(sandbox)
+    stack, before, originals = deployment.stack, runs(sandbox), set(code_maps(sandbox))
+
+    with release(stack, "exit 1", PROBE, SENTINEL_PROBE):
+        failed = stack.up("--continue-on-error", expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
+    assert "container server restarted" in failed.output
+    assert disturbed(sandbox, before) == ["cache-s0", "orders-sentinel", "sessions-s0"]
+    assert originals < set(code_maps(sandbox))
+
+    one_of_each = ["cache-s0", "orders-s0", "orders-sentinel", "sessions-s0"]
+    with release(stack, "raise SystemExit('broken agent')", AGENT):
+        failed = stack.up("--continue-on-error", expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
+    assert "broken agent" in failed.output
+    assert disturbed(sandbox, before) == one_of_each
+
+    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    assert disturbed(sandbox, before) == one_of_each
+    assert {name for name in code_maps(sandbox) if not name.startswith("sessions")} < originals
+    deployment.assert_nothing_lost()
+
+
+def test_a_release_replaces_pods_only_if_their_code_changes(sandbox: Sandbox) -> None:
+    deployment = deploy_editable(sandbox)
+    stack, before, originals = deployment.stack, runs(sandbox), set(code_maps(sandbox))
+
+    with (
+        release(stack, "# A comment.", PROBE, SENTINEL_PROBE, AGENT),
+        release(stack, "CHANGED = True", "valkeyctl/operations/update.py"),
+    ):
+        stack.run("preview", "--expect-no-changes")
+
+    with release(stack, "CHANGED=1", SENTINEL_PROBE, AGENT), deployment.writing():
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    assert len(disturbed(sandbox, before)) == len(before)
+    # A Deployment keeps its previous ReplicaSet.
+    assert [name.rpartition("-")[0] for name in originals & set(code_maps(sandbox))] == ["sessions-agent"]
+    deployment.assert_nothing_lost()
+
+    # The client Pods keep the namespace from being deleted.
+    stack.destroy()
+    assert code_maps(sandbox) == {}

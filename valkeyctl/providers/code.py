@@ -1,0 +1,111 @@
+"""The PodCode resource: the immutable ConfigMaps with the code of one kind of Pod (ADR 0011)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+import pulumi
+from pulumi import dynamic
+
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.operations.preflight.immutable import owners
+from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of
+from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.bundle.archive import code_files, digest_of
+from valkeyctl.providers.pulumi_compat import engine
+
+if TYPE_CHECKING:
+    from valkeyctl.operations.pods.code import CodeStore
+
+
+@dataclass(frozen=True, kw_only=True)
+class PodCodeArgs:
+    """The current version of the code.
+
+    Attributes:
+        family: The name that all versions share.
+        config_map: The name of this version's ConfigMap.
+        texts: The scripts and other text files, by name.
+        bundle: The name of the Python bundle, which the provider builds, or None.
+        digest: The result of `digest_of` for all files.
+    """
+
+    owner: pulumi.Input[str]
+    namespace: pulumi.Input[str]
+    labels: Mapping[str, str]
+    family: str
+    config_map: pulumi.Input[str]
+    texts: pulumi.Input[Mapping[str, str]]
+    bundle: pulumi.Input[str | None]
+    digest: pulumi.Input[str]
+
+
+class PodCodeProvider(Provider):
+    """The provider of PodCode. Pulumi pickles it by reference, so its import path must not change.
+
+    The outputs are the inputs and `drifted`: whether the last refresh found the ConfigMap missing or changed.
+    """
+
+    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
+        """Report a change if an input changed or the ConfigMap has drifted. Only warns if the API request fails."""
+        replaces = changed(olds, news, ("namespace", "family"))
+        if replaces or changed(olds, news, ("digest", "owner", "labels", *CONNECTION_KEYS)):
+            return dynamic.DiffResult(changes=True, replaces=replaces)
+        return dynamic.DiffResult(changes=_has_drifted(olds | news), replaces=[])
+
+    def on_create(self, props: Props) -> dynamic.CreateResult:
+        """Write the ConfigMap, adopting an existing one that has the same owner."""
+        return dynamic.CreateResult(f"{props['namespace']}/{props['family']}", self.on_update({}, props))
+
+    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
+        """Record whether the ConfigMap has drifted. The resource stays in the state, for the sake of older versions."""
+        return dynamic.ReadResult(id_, {**props, "drifted": _has_drifted(props)})
+
+    def on_update(self, olds: Props, news: Props) -> Props:
+        """Write this version, and delete unused ones. Idempotent. Raises ValkeyctlError if the digest is wrong."""
+        files = code_files(news.get("texts") or {}, news.get("bundle"))
+        if digest_of(files) != news["digest"]:
+            raise ValkeyctlError(
+                f"cannot write ConfigMap {news['config_map']}",
+                cause="its sources changed while Pulumi was running",
+                remedy="Run `pulumi up` again.",
+            )
+        store = _store(olds, news, retry_s=WRITE_RETRY_S)
+        store.write(news["config_map"], files, news["labels"])
+        store.delete_unused(engine(), keep=news["config_map"])
+        return {**news, "drifted": False}
+
+    def on_delete(self, props: Props) -> None:
+        """Delete all versions. Idempotent."""
+        _store({}, props).delete_all()
+
+
+def _store(olds: Props, news: Props, *, retry_s: float = 0.0) -> CodeStore:
+    # The program imports this module, and never needs the Kubernetes client.
+    from valkeyctl.operations.pods.code import CodeStore  # noqa: PLC0415
+    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
+
+    ref = instance_ref_of(news)
+    return CodeStore(kube_client(ref, retry_s=retry_s), ref.namespace, news["family"], owners(olds, news))
+
+
+def _has_drifted(outputs: Props) -> bool:
+    """Return whether the ConfigMap lacks the recorded content, or the last known result if it cannot be read."""
+    try:
+        return digest_of(_store({}, outputs).read(outputs["config_map"])) != outputs["digest"]
+    except ValkeyctlError as error:
+        engine().warn(str(error))
+        return bool(outputs.get("drifted"))
+
+
+class PodCode(dynamic.Resource, module="valkey", name="PodCode"):
+    """The code of the servers, the Sentinels or the Jobs: one ConfigMap for each version that is in use.
+
+    With a pulumi-kubernetes ConfigMap, Pulumi would delete the previous version while a Job or ReplicaSet still needs
+    it. It would also store several hundred kilobytes in the state twice, and compare them character by character.
+    """
+
+    def __init__(self, connection: Connection, args: PodCodeArgs, opts: pulumi.ResourceOptions) -> None:
+        super().__init__(PodCodeProvider(), args.family, connection.props() | vars(args), with_secret_outputs(opts))
