@@ -125,6 +125,7 @@ class FailoverServers(GroupServers[FailoverArgs]):
         inherited = SentinelArgs(
             replicas=own.replicas,
             image=lazy(lambda: own.image or args.server_image),
+            image_registry=lazy(lambda: args.image_registry),
             resources=lazy(lambda: own.resources),
             persistence=self._sentinel_persistence(),
             **inherit_pod_settings(own, args),
@@ -175,7 +176,7 @@ class FailoverServers(GroupServers[FailoverArgs]):
             return None
         args = self.sentinel_args()
         template = pod_template(sentinel_pods(self.instance, args, owned=True))
-        return {"image": image, "placement": dry_run_placement(args.scheduling, template)}
+        return {"image": args.server_image, "placement": dry_run_placement(args.scheduling, template)}
 
     def _sentinel_persistence(self) -> Persistence | None:
         """Return `sentinel.persistence` if it is set, and otherwise the servers' persistence with a small size."""

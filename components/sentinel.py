@@ -277,6 +277,7 @@ def sentinel_pods(name: str, args: SentinelArgs, *, owned: bool) -> SentinelPods
         namespace=args.namespace,
         owner=owner_of(name),
         image=args.server_image,
+        registry=args.image_registry,
         settings=args,
         code=_code(names, args),
         tls=_tls_secret(name, args, owned=owned),

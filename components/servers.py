@@ -233,6 +233,7 @@ class Servers(Generic[ArgsT_co]):
             identity=replace(self.identity, version=version_label(args.server_image)),
             shard=shard,
             image=args.server_image,
+            registry=args.image_registry,
             resources=args.resources,
             password=self.password,
             agent=PodAgent(

@@ -73,7 +73,7 @@ RULES: tuple[Rule, ...] = (
         "Images must come from approved registries.",
         "an image from another registry may not be scanned, and may change or disappear",
         "use an image from an approved registry, or add the registry to `registries` in the profile. In a stack "
-        "config, set `image`, `agent.image`, `exporter.image` or the `rcloneImage` of `backup` and `bootstrap`",
+        "config, set `imageRegistry`",
         check=images.approved_registries,
         parameters={
             "registries": _strings(

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from datetime import date, timedelta
 from itertools import pairwise
 from typing import Annotated, ClassVar, Self
@@ -11,9 +12,11 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
+from valkeyctl.kube.labels import JOB_IMAGE_KEYS
+
 from ..config.versions import reference_problem
 from .deferred import Plain
-from .pod import string_map
+from .pod import PodCustomization, string_map
 from .resources import Amounts, Resources
 from .validation import Model, ObjectName, Problem, SecretKeyName, between, did_you_mean, fail, raise_problems
 
@@ -134,6 +137,11 @@ def _endpoint(value: str) -> str:
     return value if is_valid else fail("must be a URL, such as https://s3.example.com or http://minio.storage.svc:9000")
 
 
+def _port_of(url: str) -> int:
+    parts = urlsplit(url)
+    return parts.port or (_HTTP_PORT if parts.scheme == "http" else _HTTPS_PORT)
+
+
 def _word(value: str) -> str:
     return value if re.fullmatch(r"[\w-]+", value, re.ASCII) else fail("must consist of letters, digits and hyphens")
 
@@ -205,9 +213,7 @@ class S3(Model):
     @property
     def ports(self) -> set[int]:
         """The TCP ports that rclone connects to."""
-        url = urlsplit(self.endpoint or "")
-        port = url.port or (_HTTP_PORT if url.scheme == "http" else _HTTPS_PORT)
-        return {port, *(() if self.credentials_secret else _IDENTITY_PORTS)}
+        return {_port_of(self.endpoint or ""), *(() if self.credentials_secret else _IDENTITY_PORTS)}
 
 
 class Pvc(Model):
@@ -270,8 +276,11 @@ class JobResources(Resources):
     )
 
 
-class JobSettings(Model):
+class JobSettings(PodCustomization):
     """Settings of the Jobs that move data. Their Pods also follow the instance's Pod settings and `agent.image`."""
+
+    #: The spec key of these settings, for errors.
+    key: ClassVar[str] = "backup"
 
     resources: JobResources = Field(
         default=JobResources(requests=Amounts(cpu="100m", memory="192Mi"), limits=Amounts(memory="384Mi")),
@@ -291,6 +300,27 @@ class JobSettings(Model):
         "identity.",
         examples=[{"eks.amazonaws.com/role-arn": "arn:aws:iam::123456789012:role/backup"}],
     )
+
+    @model_validator(mode="after")
+    def _refuse_added_containers(self) -> Self:
+        reason = (
+            f"must be one of {', '.join(JOB_IMAGE_KEYS)}, because another container would keep the Job from ending; "
+            "add a sidecar under initContainers, with restartPolicy: Always"
+        )
+        names = enumerate(item["name"] for item in self.containers or ())
+        raise_problems(
+            Problem(("containers", index, "name"), name, reason) for index, name in names if name not in JOB_IMAGE_KEYS
+        )
+        return self
+
+    def proxy_ports(self) -> Iterator[int]:
+        """Yield the TCP port of each proxy that a container's environment names with a literal value."""
+        for container in (*(self.containers or ()), *(self.init_containers or ())):
+            for variable in container.get("env") or ():
+                # `customize` and the API server report a malformed variable.
+                with suppress(KeyError, TypeError, ValueError):
+                    if str(variable["name"]).upper() in ("HTTP_PROXY", "HTTPS_PROXY") and (value := variable["value"]):
+                        yield _port_of(value if "://" in value else f"http://{value}")
 
     @property
     def egress_ports(self) -> set[int]:

@@ -16,6 +16,7 @@ from valkeyctl.dataplane.model import CLIENT_PORT
 from ..names import object_name_problem
 from .backup import Backup, CaSecret, Destination, JobSettings
 from .deferred import Plain
+from .pod import PodCustomization
 from .resources import Resources
 from .validation import Model, ObjectName, Problem, SecretKey, between, fail, raise_problems
 
@@ -141,6 +142,8 @@ class Source(Model):
 class Bootstrap(JobSettings):
     """The origin of a new instance's data, and the settings of the Job that copies it."""
 
+    key: ClassVar[str] = "bootstrap"
+
     backup: BootstrapBackup | None = Field(
         default=None,
         description="Restores a backup of any topology and number of shards.",
@@ -187,11 +190,15 @@ class Bootstrap(JobSettings):
         return self.storage.ports if self.storage else set()
 
     def with_default_storage(self, own: Backup | None) -> Bootstrap:
-        """Return a copy that reads its backup from the destination of `own`, unless it names a location itself."""
+        """Return a copy that reads its backup from the destination of `own`, unless it names a location itself.
+
+        The copy also gets the Pod keys of `own` that it omits, because they may be needed to reach that destination.
+        """
         if own is None or self.backup is None or self.backup.s3 is not None or self.backup.pvc is not None:
             return self
         backup = self.backup.model_copy(update={"s3": own.destination.s3, "pvc": own.destination.pvc})
-        return self.model_copy(update={"backup": backup})
+        inherited = {name: getattr(own, name) for name in PodCustomization.model_fields if getattr(self, name) is None}
+        return self.model_copy(update={"backup": backup, **inherited})
 
 
 def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None, can_follow: bool) -> Iterator[Problem]:

@@ -23,8 +23,10 @@ from ..config.versions import (
     DEFAULT_VERSION,
     image_of,
     image_problem,
+    in_registry,
     is_9_1_or_newer,
     reference_problem,
+    registry_problem,
     settings_of,
     version_of,
     version_problem,
@@ -88,6 +90,11 @@ def _image(value: str) -> str:
     return value
 
 
+def _registry(value: str) -> str:
+    registry = value.removesuffix("/")
+    return fail(problem) if (problem := registry_problem(registry)) else registry
+
+
 def _agent_image(value: str) -> str:
     if problem := reference_problem(value, AGENT_IMAGE):
         fail(problem)
@@ -121,6 +128,7 @@ def _config(value: object) -> dict[str, str]:
 
 
 Image = Annotated[str, AfterValidator(_image)]
+Registry = Annotated[str, AfterValidator(_registry)]
 Version = Annotated[str, PlainValidator(_version)]
 #: An arbitrary non-blank string of at most 253 characters, such as a date.
 ShortString = Annotated[str, PlainValidator(_short_string)]
@@ -266,6 +274,12 @@ class InstanceSettings(PodSettings):
         f'omitted, defaults to `"{DEFAULT_VERSION}"` (`{image_of(DEFAULT_VERSION)}`).',
         examples=[DEFAULT_VERSION],
     )
+    image_registry: Registry | None = Field(
+        default=None,
+        description="Mirror of Docker Hub, as a host with an optional path. It is the prefix of every image that names "
+        "no registry, in the Pods of the servers, Sentinels and Jobs. `python` becomes `<prefix>/library/python`.",
+        examples=["registry.example.com/docker-hub"],
+    )
     config: Annotated[Mapping[str, ConfigValue], PlainValidator(_config)] = Field(
         default={},
         description="Map of `valkey.conf` settings. A value is a string, a number, a boolean (for `yes` and `no`), "
@@ -372,7 +386,7 @@ class InstanceSettings(PodSettings):
     @property
     def server_image(self) -> str:
         """The effective server image: `image`, or else the official image of `version` or of the default version."""
-        return self.image or image_of(self.version or DEFAULT_VERSION)
+        return in_registry(self.image or image_of(self.version or DEFAULT_VERSION), self.image_registry)
 
 
 if TYPE_CHECKING:

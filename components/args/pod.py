@@ -1,4 +1,4 @@
-"""Spec keys that server Pods and Sentinel Pods share: placement, customization, image pulls, disruptions and shutdown.
+"""Spec keys that several kinds of Pods share: placement, customization, image pulls, disruptions and shutdown.
 
 Kubernetes objects are passed through in their API format. This module checks only their outer shape and the rules of
 this project. `manifests.pod.customize` checks them against the Pod template, and the API server validates the result.
@@ -135,15 +135,9 @@ class PodDisruptionBudget(Model):
     )
 
 
-class PodSettings(Model):
-    """Spec keys that configure server Pods and Sentinel Pods alike."""
+class PodCustomization(Model):
+    """Spec keys that are merged into the Pods of servers, Sentinels or Jobs."""
 
-    scheduling: Scheduling = Field(
-        default=Scheduling(),
-        description="Placement of the Pods on Kubernetes nodes. By default, they prefer different nodes and zones. See "
-        "*scheduling*.",
-        examples=[{"node": {"spread": {"shard": {"mode": "Required"}}}}],
-    )
     image_pull_secrets: Annotated[Sequence[ImagePullSecret], BeforeValidator(_list_of_named)] | None = Field(
         default=None,
         description="Image pull Secrets in the Pods' namespace, such as `[{name: registry}]`. They apply to all "
@@ -179,6 +173,17 @@ class PodSettings(Model):
         "OpenShift does.",
         examples=[{"runAsUser": 10001, "runAsGroup": 10001, "fsGroup": 10001}],
     )
+
+
+class PodSettings(PodCustomization):
+    """Spec keys that configure server Pods and Sentinel Pods alike."""
+
+    scheduling: Scheduling = Field(
+        default=Scheduling(),
+        description="Placement of the Pods on Kubernetes nodes. By default, they prefer different nodes and zones. See "
+        "*scheduling*.",
+        examples=[{"node": {"spread": {"shard": {"mode": "Required"}}}}],
+    )
     pod_disruption_budget: PodDisruptionBudget | None = Field(
         default=None, description="Limit on voluntary evictions. Defaults to `{mode: Cluster}`."
     )
@@ -206,8 +211,14 @@ class PodSettings(Model):
         return [str(mount.get("mountPath")) for mount in mounts]
 
 
-#: The fields that refer to the containers of one kind of Pod, so Sentinels do not inherit them.
+#: The fields that refer to the containers of one kind of Pod, so Sentinels and Jobs do not inherit them.
 _NOT_INHERITED = ("containers", "init_containers", "volumes", "termination_grace_period_s")
+
+
+def inherited_value(name: str, own: PodCustomization, instance: PodSettings) -> Any:
+    """Return the field `name` of Sentinels or Jobs: their `own`, or else that of their `instance` if it applies."""
+    value = getattr(own, name)
+    return getattr(instance, name) if value is None and name not in _NOT_INHERITED else value
 
 
 def inherit_pod_settings(own: PodSettings, instance: PodSettings) -> dict[str, Any]:
@@ -216,7 +227,6 @@ def inherit_pod_settings(own: PodSettings, instance: PodSettings) -> dict[str, A
     def inherited(name: str) -> Any:
         if name == "scheduling":
             return sentinel_scheduling(own.scheduling, instance.scheduling)
-        value = getattr(own, name)
-        return getattr(instance, name) if value is None and name not in _NOT_INHERITED else value
+        return inherited_value(name, own, instance)
 
     return {name: lazy(partial(inherited, name)) for name in PodSettings.model_fields}

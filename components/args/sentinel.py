@@ -9,10 +9,10 @@ from pydantic import AfterValidator, Field, model_validator
 
 from valkeyctl.dataplane.sentinel.model import Parameters, majority
 
-from ..config.versions import DEFAULT_VERSION, image_of
+from ..config.versions import DEFAULT_VERSION, image_of, in_registry
 from ..names import sentinel_name_problem
 from .deferred import Plain
-from .instance import Exporter, Image, Location, Persistence, ShortString, Version
+from .instance import Exporter, Image, Location, Persistence, Registry, ShortString, Version
 from .monitoring import SentinelMonitoring
 from .networking import Networking, Tls
 from .pod import PodSettings
@@ -202,6 +202,7 @@ class SentinelArgs(SentinelSettings, Location):
         description="Minor version or release, as an alternative to `image`. If both are omitted, defaults to "
         f'`"{DEFAULT_VERSION}"`.',
     )
+    image_registry: Registry | None = Field(default=None, description="Prefix of every image that names no registry.")
     networking: Networking = Field(
         default=Networking(),
         description="Network settings. The Sentinels and all instances that they monitor must use the same CA.",
@@ -229,4 +230,4 @@ class SentinelArgs(SentinelSettings, Location):
     @property
     def server_image(self) -> str:
         """The effective image: `image`, or else the official image of `version` or of the default version."""
-        return self.image or image_of(self.version or DEFAULT_VERSION)
+        return in_registry(self.image or image_of(self.version or DEFAULT_VERSION), self.image_registry)

@@ -59,7 +59,9 @@ def _create_shared_objects(children: Children, servers: Servers[Args]) -> list[p
     ]
     if policy.enabled:
         spec = servers.derive(
-            lambda: job_policy_spec(servers.instance, policy, (port for job in jobs for port in job.egress_ports))
+            lambda: job_policy_spec(
+                servers.instance, policy, (port for job in jobs for port in (*job.egress_ports, *job.proxy_ports()))
+            )
         )
         resources.append(children.network_policy(name, spec))
     return resources

@@ -35,6 +35,8 @@ _REFERENCE = re.compile(
     r"(?P<tag>:\w[\w.-]{0,127})?(?P<digest>@sha256:[0-9a-f]{64})?",
     re.ASCII,
 )
+#: The start of a reference that container runtimes take for a host instead of a Docker Hub account.
+_REGISTRY_HOST = re.compile(r"(?:localhost|[^/]*[.:][^/]*)/")
 _OFFICIAL_IMAGE = re.compile(rf"(?:docker\.io/)?{REPOSITORY}:")
 # The well-known images of Redis, on Docker Hub or a mirror. Any other image is checked in the dry-run Job.
 _REDIS_IMAGE = re.compile(
@@ -84,6 +86,23 @@ def version_problem(version: str) -> str:
 def image_of(version: str) -> str:
     """Return the official image for a minor version or a release."""
     return f"{REPOSITORY}:{RELEASES.get(version, version)}"
+
+
+def in_registry(image: str, registry: str | None) -> str:
+    """Return `image` below the prefix `registry`, unless it names a registry itself. Idempotent.
+
+    An official image such as `python` gets its full path, `library/python`, under which pull-through caches serve it.
+    """
+    if registry is None or _REGISTRY_HOST.match(image):
+        return image
+    return f"{registry}/{image}" if "/" in image else f"{registry}/library/{image}"
+
+
+def registry_problem(registry: str) -> str:
+    """Return why `registry` is not a registry host with an optional path, or ""."""
+    image = f"{registry}/{REPOSITORY}"
+    is_valid = _REFERENCE.fullmatch(image) and _REGISTRY_HOST.match(image)
+    return "" if is_valid else "must be a host with an optional port and path, such as registry.example.com/docker-hub"
 
 
 def version_of(image: str) -> tuple[int, int] | None:

@@ -169,6 +169,7 @@ class SentinelPods(SentinelIdentity):
         exporter: Settings of the exporter sidecar.
         revision: Hash of the Pod template, recorded in an annotation to identify outdated Pods.
         key: Spec key under which `settings` are written, for errors, or "" for a standalone set.
+        registry: The value of `imageRegistry`.
     """
 
     image: str
@@ -179,6 +180,7 @@ class SentinelPods(SentinelIdentity):
     exporter: Exporter = field(default=Exporter(), hash=False)
     revision: str = ""
     key: str = ""
+    registry: str | None = None
 
 
 def workload_spec(
@@ -231,7 +233,7 @@ def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
         },
         "spec": spec,
     }
-    return customize(template, pods.settings, instance=pods.names.name, key=pods.key)
+    return customize(template, pods.settings, instance=pods.names.name, key=pods.key, registry=pods.registry)
 
 
 def headless_spec(identity: SentinelIdentity) -> ServiceSpecArgsDict:

@@ -63,7 +63,6 @@ _POD_SCHEMAS: Mapping[str, Schema] = {
     "pod_labels": _STRING_MAP,
     "pod_annotations": _STRING_MAP,
     "pod_security_context": {"type": "object"},
-    "termination_grace_period_s": {"type": "integer", "minimum": 1},
 }
 
 _DNS_LABEL: Schema = {"pattern": r"^[a-z]([a-z0-9-]*[a-z0-9])?$"}
@@ -148,7 +147,12 @@ SCHEMAS: Mapping[str, Schema] = {
     "SentinelReference.name": {**_DNS_LABEL, "type": "string", "maxLength": MAX_SENTINEL_OWNER},
     "SentinelReference.replicas": {"type": "integer", "enum": [3, 5, 7, 9]},
     "Agent.image": {"type": "string", "pattern": _PINNED},
-    **{f"{model}.{field}": schema for model in ("Instance", "Sentinel") for field, schema in _POD_SCHEMAS.items()},
+    **{
+        f"{model}.{field}": schema
+        for model in ("Instance", "Sentinel", "Backup", "Bootstrap")
+        for field, schema in _POD_SCHEMAS.items()
+    },
+    **{f"{model}.termination_grace_period_s": {"type": "integer", "minimum": 1} for model in ("Instance", "Sentinel")},
     "Module.path": {"type": "string", "pattern": "^/"},
     "Module.args": {"type": "array", "items": {"type": ["string", "integer", "boolean"]}},
     "Exporter.image": {"type": "string", "pattern": _PINNED},

@@ -38,7 +38,10 @@ def main() -> NoReturn:
     """Run the subcommand in `sys.argv`, and exit."""
     signal.signal(signal.SIGTERM, _exit_on_signal)
     report = Reporter(termination_log=Path(os.environ.get("TERMINATION_LOG", TERMINATION_LOG)))
-    sys.exit(run(sys.argv[1:], Job(os.environ, report)))
+    job = Job(dict(os.environ), report)
+    # A proxy is for rclone, which gets the copy above. This process connects to the API server directly.
+    os.environ["no_proxy"] = "*"
+    sys.exit(run(sys.argv[1:], job))
 
 
 def run(arguments: Sequence[str], job: Job) -> int:

@@ -86,6 +86,10 @@ CONTAINER_KEYS = {
 }
 #: The container of a backup, verify or bootstrap Job that runs `valkeyctl.backup`, and its optional sidecar.
 JOB_CONTAINER, SCRATCH_CONTAINER = "job", "scratch"
+#: The init container that copies rclone for `JOB_CONTAINER`.
+RCLONE_CONTAINER = "rclone"
+#: Built-in container of a Job → the spec key of its image.
+JOB_IMAGE_KEYS = {JOB_CONTAINER: "agent.image", SCRATCH_CONTAINER: "image", RCLONE_CONTAINER: "rcloneImage"}
 #: The volume with the data files of a server, or the state of a Sentinel.
 DATA_VOLUME = "data"
 FIRST_BUS_PORT, BUS_PORTS = 20_000, 10_000

@@ -19,8 +19,10 @@ from valkeyctl.kube.labels import (
     COMPONENT_LABEL,
     JOB_COMPONENT,
     JOB_CONTAINER,
+    JOB_IMAGE_KEYS,
     NO_MESH_ANNOTATIONS,
     NO_MESH_LABELS,
+    RCLONE_CONTAINER,
     SCRATCH_CONTAINER,
     SERVER_CONTAINER,
     SYSTEM_VOLUME,
@@ -30,7 +32,7 @@ from valkeyctl.operations.bootstrap.spec import NAMESPACE_REFERENCE
 
 from ...args.backup import S3, Backup, Destination, JobSettings, Pvc
 from ...args.instance import InstanceSettings
-from ...args.pod import PodSettings
+from ...args.pod import PodCustomization, inherited_value
 from ...names import Names
 from ..metadata import Identity
 from ..network import tls
@@ -165,7 +167,7 @@ def job_pod_template(pod: JobPod) -> Object:
     """Return the Pod template of a Job.
 
     The Pod may run on the same Kubernetes nodes as the servers, and has their labels, annotations, security context and
-    pull Secrets. It has no priority class, so that it preempts nothing.
+    pull Secrets unless `pod.settings` has its own. It has no priority class, so that it preempts nothing.
     """
     spec, storage = pod.spec, pod.storage
     parts = [
@@ -196,13 +198,26 @@ def job_pod_template(pod: JobPod) -> Object:
             "volumes": [volume for part in parts for volume in part.volumes],
         },
     }
-    inherited = PodSettings(
-        image_pull_secrets=spec.image_pull_secrets,
-        pod_labels=spec.pod_labels,
-        pod_annotations=spec.pod_annotations,
-        pod_security_context=spec.pod_security_context,
+    customization = _customization(pod, {JOB_CONTAINER, *(item["name"] for item in init_containers)})
+    return dict(
+        customize(
+            cast("PodTemplateSpecArgsDict", template),
+            customization,
+            instance=pod.identity.instance,
+            key=pod.settings.key,
+            registry=spec.image_registry,
+        )
     )
-    return dict(customize(cast("PodTemplateSpecArgsDict", template), inherited, instance=pod.identity.instance))
+
+
+def _customization(pod: JobPod, containers: set[str]) -> PodCustomization:
+    """Return the Job's own Pod keys, or else those that it inherits. `containers` are the Pod's built-in ones."""
+    values = {name: inherited_value(name, pod.settings, pod.spec) for name in PodCustomization.model_fields}
+    # The same settings serve Jobs with and without a scratch server.
+    absent = JOB_IMAGE_KEYS.keys() - containers
+    for name in ("containers", "init_containers"):
+        values[name] = [item for item in values[name] or () if item["name"] not in absent]
+    return PodCustomization(**values)
 
 
 def _container(name: str, image: str, command: Sequence[str]) -> Object:
@@ -303,7 +318,7 @@ def _s3_part(pod: JobPod, s3: S3) -> _Part:
         mounts.append(_read_only("job-storage-ca", _CA_DIR))
         volumes.append(_secret_volume("job-storage-ca", ca.name, ca.key, CA_FILE))
     install = {
-        **_container("rclone", pod.settings.rclone_image, ["cp", _RCLONE_IN_IMAGE, _RCLONE_DIR]),
+        **_container(RCLONE_CONTAINER, pod.settings.rclone_image, ["cp", _RCLONE_IN_IMAGE, _RCLONE_DIR]),
         # It ends before the Job's container starts, so this adds nothing to the Pod's requests.
         "resources": resource_requirements(pod.settings.resources),
         "volumeMounts": [{"name": "job-rclone", "mountPath": _RCLONE_DIR}],

@@ -14,10 +14,12 @@ from typing import TYPE_CHECKING, Any, Union, cast, get_args, get_origin, get_ty
 import pulumi
 import pulumi_kubernetes as kubernetes
 
-from valkeyctl.kube.labels import CONTAINER_KEYS, CORE_CONTAINERS, DATA_VOLUME, TLS_VOLUME
+from valkeyctl.kube.labels import CONTAINER_KEYS, DATA_VOLUME, EXPORTER_CONTAINER, JOB_IMAGE_KEYS, TLS_VOLUME
 
-from ...args.pod import PodSettings, root_problems
+from ...args.pod import PodCustomization, PodSettings, root_problems
+from ...args.scheduling import Scheduling
 from ...args.validation import Path, Problem, did_you_mean, render_path
+from ...config.versions import in_registry
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import PodTemplateSpecArgsDict, SecurityContextArgsDict
@@ -45,7 +47,12 @@ def added_container(container: Object) -> dict[str, Any]:
 
 
 def customize(
-    template: PodTemplateSpecArgsDict, settings: PodSettings, *, instance: str, key: str = ""
+    template: PodTemplateSpecArgsDict,
+    settings: PodCustomization,
+    *,
+    instance: str,
+    key: str = "",
+    registry: str | None = None,
 ) -> PodTemplateSpecArgsDict:
     """Return the template in API format (camelCase), with `settings` merged in.
 
@@ -54,6 +61,7 @@ def customize(
     Args:
         instance: Name of the instance, for errors.
         key: Spec key under which `settings` are written, for errors, or "" for the top level.
+        registry: The value of `imageRegistry`.
 
     Raises:
         pulumi.RunError: A setting would break the instance. The message has the path of each such setting.
@@ -72,10 +80,13 @@ def customize(
     def added(items: Sequence[Object] | None) -> list[Object]:
         return [added_container(item) for item in items or () if item["name"] not in built_in]
 
+    def pulled(*items: Object) -> list[Object]:
+        return [{**item, "image": in_registry(str(item.get("image", "")), registry)} for item in items]
+
     fields = {
-        "containers": [*patched("containers"), *added(settings.containers)],
+        "containers": pulled(*patched("containers"), *added(settings.containers)),
         # First, so that they have finished with the volumes before the agent reads the data files.
-        "initContainers": [*added(settings.init_containers), *patched("initContainers")],
+        "initContainers": pulled(*added(settings.init_containers), *patched("initContainers")),
         "volumes": [*spec["volumes"], *(_merge({}, item) for item in settings.volumes or ())],
         "securityContext": _merge(spec["securityContext"], settings.pod_security_context or {}),
         "imagePullSecrets": [{"name": secret.name} for secret in settings.image_pull_secrets or ()],
@@ -181,7 +192,7 @@ def _under(prefix: Path, problems: Iterator[Problem]) -> Iterator[Problem]:
     return (replace(problem, path=(*prefix, *problem.path)) for problem in problems)
 
 
-def _problems(spec: Object, settings: PodSettings) -> Iterator[Problem]:
+def _problems(spec: Object, settings: PodCustomization) -> Iterator[Problem]:
     # The data volume can come from a claim template, and a volume named `tls` marks a Pod that uses TLS.
     own_volumes = {DATA_VOLUME, TLS_VOLUME, *(volume["name"] for volume in spec["volumes"])}
     for index, volume in enumerate(settings.volumes or ()):
@@ -196,19 +207,20 @@ def _problems(spec: Object, settings: PodSettings) -> Iterator[Problem]:
             seen.add(name)
             if name not in built_in:
                 yield from _under(path, _added_problems(item, built_in))
-            elif name in CORE_CONTAINERS:
+            elif name != EXPORTER_CONTAINER:
                 yield from _under(path, _core_problems(item, built_in[name]))
             runs_first = field == "initContainers" and name not in built_in and "restartPolicy" not in item
             yield from _under(path, _write_problems(item, own_volumes - {DATA_VOLUME} if runs_first else own_volumes))
             yield from _under(path, _port_problems(item, built_in))
 
 
-def _shape_problems(settings: PodSettings) -> Iterator[Problem]:
+def _shape_problems(settings: PodCustomization) -> Iterator[Problem]:
     """Yield a problem for each list in place of a map or a scalar, and for each map in place of a list.
 
     Pulumi's SDK would raise an AssertionError for these before the API server could report them.
     """
-    scheduling, api = settings.scheduling, kubernetes.core.v1
+    scheduling = settings.scheduling if isinstance(settings, PodSettings) else Scheduling()
+    api = kubernetes.core.v1
     passed_through: Mapping[Path, tuple[object, Any]] = {
         ("containers",): (settings.containers, Sequence[api.ContainerArgsDict]),
         ("initContainers",): (settings.init_containers, Sequence[api.ContainerArgsDict]),
@@ -276,7 +288,8 @@ def _core_problems(patch: Object, base: Object) -> Iterator[Problem]:
         if field in _START_FIELDS:
             yield _problem((field,), "cannot be changed, because the instance controls how this container starts")
         elif field == "image":
-            yield _problem((field,), f"cannot be changed here; set `{CONTAINER_KEYS[base['name']]}image`")
+            key = JOB_IMAGE_KEYS.get(base["name"], f"{CONTAINER_KEYS.get(base['name'], '')}image")
+            yield _problem((field,), f"cannot be changed here; set `{key}`")
         elif field in base and value is None:
             yield _problem((field,), "cannot be removed")
         elif field in base and field in _MERGE_KEYS and not _is_list_of_maps(value):
@@ -293,7 +306,7 @@ def _resource_problems(patch: Object, base: Object) -> Iterator[Problem]:
         if amounts is None:
             yield _problem(("resources", kind), "cannot be removed")
         for name in sorted({"cpu", "memory"} & set(_map(amounts))):
-            key = f"{CONTAINER_KEYS[base['name']]}resources.{kind}.{name}"
+            key = f"{CONTAINER_KEYS.get(base['name'], '')}resources.{kind}.{name}"
             yield _problem(("resources", kind, name), f"cannot be changed here; set `{key}`")
 
 
@@ -312,7 +325,7 @@ def _list_problems(patch: Object, base: Object) -> Iterator[Problem]:
     for index, variable in _items(patch, "env"):
         name = str(variable.get("name"))
         if name in variables or name.startswith(_RESERVED_ENV_PREFIXES):
-            yield _problem(("env", index, "name"), f"{name} is reserved for the instance's scripts and agent")
+            yield _problem(("env", index, "name"), f"{name} is reserved for the instance's scripts, agent and Jobs")
     for index, mount in _items(patch, "volumeMounts"):
         path = PurePosixPath(str(mount.get("mountPath")))
         for own in (PurePosixPath(existing["mountPath"]) for existing in base["volumeMounts"]):

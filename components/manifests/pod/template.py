@@ -254,6 +254,7 @@ class ServerPod:
         revision: Hash of the template, recorded in an annotation to identify outdated Pods.
         environment: Additional environment variables of the server container.
         member: The one member that the template is for, under a Deployment. None under a StatefulSet.
+        registry: The value of `imageRegistry`.
     """
 
     names: Names
@@ -276,6 +277,7 @@ class ServerPod:
     revision: str = ""
     environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
     member: Member | None = None
+    registry: str | None = None
 
     @property
     def hostname(self) -> str:
@@ -313,7 +315,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
         },
         "spec": spec,
     }
-    return customize(template, pod.settings, instance=pod.names.instance)
+    return customize(template, pod.settings, instance=pod.names.instance, registry=pod.registry)
 
 
 def _server_container(pod: ServerPod) -> ContainerArgsDict:

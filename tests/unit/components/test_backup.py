@@ -56,6 +56,7 @@ def pod_of(program: Program, name: str = "sessions-backup") -> dict[str, Any]:
         (NIGHTLY | {"schedule": "TZ=UTC 0 3 * * *"}, "schedule", "timeZone"),
         (NIGHTLY | {"timeZone": "+01:00"}, "timeZone", "Europe/Berlin"),
         (NIGHTLY | {"retention": {"count": 0}}, "retention.count", "1 to"),
+        (NIGHTLY | {"containers": [{"name": "vpn", "image": "vpn:1"}]}, "containers[0].name", "initContainers"),
         (NIGHTLY | {"rcloneImage": "rclone/rclone"}, "rcloneImage", "tag"),
         (NIGHTLY | {"resources": {"limits": {"memory": "64Mi"}}}, "resources.limits.memory", "192Mi"),
     ],
@@ -132,6 +133,40 @@ def test_workload_identity_needs_no_secret() -> None:
         "eu-west-1",
     )
     assert not any(name.startswith("AWS_") for name in env)
+
+
+def test_customization_reaches_every_job_and_opens_the_proxy() -> None:
+    proxy = {"name": "HTTPS_PROXY", "value": "http://me:$(PASSWORD)@proxy:3128"}
+    patches = [{"name": "job", "env": [proxy]}, {"name": "scratch", "workingDir": "/"}]
+    program = declare(
+        backup=bucket() | {"containers": patches, "podLabels": {"egress": "proxy"}},
+        bootstrap={"backup": {}},
+        podAnnotations={"team": "a"},
+        networking={"policy": {"egress": True}},
+    )
+    for name in ("backup", "verify", "bootstrap"):
+        template = job_of(program, f"sessions-{name}")["spec"]["template"]
+        (container,), metadata = template["spec"]["containers"], template["metadata"]
+        assert container["env"][-1] == proxy
+        assert (metadata["labels"]["egress"], metadata["annotations"]["team"]) == ("proxy", "a")
+    assert pod_of(program, "sessions-verify")["initContainers"][-1]["workingDir"] == "/"
+    assert rules_for(program["NetworkPolicy sessions-backup"].inputs, "egress", 3128)
+
+
+def test_patch_cannot_redirect_the_backups() -> None:
+    with pytest.raises(pulumi.RunError, match=r"backup.containers\[0\].env\[0\].name: STORAGE_URL"):
+        declare(backup=bucket() | {"containers": [{"name": "job", "env": [{"name": "STORAGE_URL", "value": "/"}]}]})
+
+
+def test_registry_is_the_prefix_of_all_images_without_one() -> None:
+    sidecars = [{"name": "a", "image": "busybox:1.37"}, {"name": "b", "image": "quay.io/b:1"}]
+    program = declare("failover", imageRegistry="mirror:5000/hub/", backup=bucket(), containers=sidecars)
+    pods = [one.inputs["spec"]["template"]["spec"] for one in program.of("StatefulSet")]
+    pods += [pod_of(program, one.name) for one in program.of("CronJob")]
+    images = [item["image"] for pod in pods for item in (*pod["containers"], *pod.get("initContainers", ()))]
+    images.append(program["Preflight sessions"].inputs["start"]["image"])
+    paths = ("valkey/valkey", "library/python", "oliver006/redis_exporter", "rclone/rclone", "library/busybox")
+    assert {image.rpartition(":")[0] for image in images} == {"quay.io/b", *(f"mirror:5000/hub/{p}" for p in paths)}
 
 
 def test_code_of_the_jobs_is_not_in_the_agent_bundle() -> None:

@@ -95,6 +95,11 @@ BAD: dict[str, Bad] = {
         {"service": {"type": "LoadBalancer"}},
         ".service = {…}: has moved to networking.access",
     ),
+    "registry without a host": _bad(
+        {"imageRegistry": "mirror"},
+        '.imageRegistry = "mirror": must be a host with an optional port and path, such as '
+        "registry.example.com/docker-hub",
+    ),
     "sidecars instead of containers": _bad({"sidecars": []}, ".sidecars = []: has moved to containers"),
     "mode instead of a map": _bad(
         {"podDisruptionBudget": "Shard"}, '.podDisruptionBudget = "Shard": must be a map; write {mode: Shard}'

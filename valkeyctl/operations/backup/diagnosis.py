@@ -11,7 +11,7 @@ from valkeyctl.dataplane.model import Member, one_line
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.labels import JOB_CONTAINER, SCRATCH_CONTAINER
+from valkeyctl.kube.labels import JOB_CONTAINER, RCLONE_CONTAINER, SCRATCH_CONTAINER
 from valkeyctl.kube.pods.diagnosis import IMAGE_REASONS, Rejection, rejection_of
 from valkeyctl.kube.pods.state import NODE_LOST, PodState, pod_state_of
 from valkeyctl.operations.backup.jobs import JobState, container_state, job_condition, phase_of
@@ -147,8 +147,8 @@ def _rejection(job: Object, message: str, spec_key: str) -> StartProblem:
 
 def _container_remedy(state: PodState, spec_key: str) -> str:
     if state.reason in IMAGE_REASONS:
-        keys = {JOB_CONTAINER: "agent.image", SCRATCH_CONTAINER: "image"}
-        key = keys.get(state.container, f"{spec_key}.rcloneImage")
+        keys = {JOB_CONTAINER: "agent.image", SCRATCH_CONTAINER: "image", RCLONE_CONTAINER: f"{spec_key}.rcloneImage"}
+        key = keys.get(state.container, f"{spec_key}.initContainers[{state.container}].image")
         return f"Check `{key}`: {state.image} (the name, the tag, and that the nodes can reach the registry)."
     if state.reason == "CreateContainerConfigError":
         return _missing_object_remedy(state, spec_key)
