@@ -40,7 +40,7 @@ from .config.render import (
     start_script,
     volume_warning,
 )
-from .config.versions import is_9_or_newer, version_label
+from .config.versions import aof_checks_acl, is_9_or_newer, version_label
 from .inputs import Inputs
 from .manifests.jobs.bootstrap import bootstrap_input
 from .manifests.metadata import Identity, selector, template_labels
@@ -244,6 +244,7 @@ class Servers(Generic[ArgsT_co]):
                 self._environment(),
                 self._agent_mounts(),
                 announces_node_ports=args.cluster_mode and is_9_or_newer(args.server_image),
+                aof_checks_acl=args.persistence is not None and aof_checks_acl(args.server_image),
                 memory_limit=args.resources.limits.memory,
             ),
             config_hash=start_hash(self.files()),

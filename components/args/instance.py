@@ -24,7 +24,6 @@ from ..config.versions import (
     image_of,
     image_problem,
     in_registry,
-    is_9_1_or_newer,
     reference_problem,
     registry_problem,
     settings_of,
@@ -41,7 +40,7 @@ from .networking import Networking, Tls
 from .pod import KubernetesObject, PodSettings
 from .resources import Amounts, Resources, VolumeSize
 from .scheduling import SCHEDULING_KEYS
-from .users import UserPasswords, Users, aof_replay_problems
+from .users import UserPasswords, Users
 from .validation import (
     MIN_BYTES,
     Model,
@@ -442,9 +441,6 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
             "instance with persistence"
         )
         yield Problem(("paused",), args.paused, reason)
-    has_aof = args.persistence is not None and str(args.config.get("appendonly", "yes")).lower() == "yes"
-    if has_aof and not is_9_1_or_newer(args.server_image):
-        yield from aof_replay_problems(args.users)
     if args.bootstrap is not None:
         yield from bootstrap_problems(args.bootstrap, own=args.backup, can_follow=args.can_follow)
     yield from _config_problems(args, replicas)

@@ -158,27 +158,6 @@ def _unique_names(users: Sequence[User]) -> Sequence[User]:
 
 Users = Annotated[Sequence[User], list_of("[{name: app}]"), AfterValidator(_unique_names)]
 
-#: Commands that `default` may be denied without affecting how Valkey 8 loads an AOF. See `aof_replay_problems`.
-_SAFE_TO_DENY = ("flushall", "flushdb", "keys", "config", "debug", "shutdown")
-
-
-def aof_replay_problems(users: Sequence[User]) -> Iterator[Problem]:
-    """Yield a problem if `default` is restricted in a way that loses data when Valkey 8 loads an AOF.
-
-    That version checks each transaction in the AOF against the permissions of `default`, whichever user wrote it, and
-    silently skips the commands that they deny. Scripts are stored as transactions too. A disabled `default` is safe.
-    """
-    for index, user in enumerate(users):
-        denies_writes = any(command.lower() not in _SAFE_TO_DENY for command in user.commands.deny)
-        if user.name == DEFAULT and (denies_writes or user.commands.allow or user.keys or user.permissions):
-            reason = (
-                "restricting default requires Valkey 9.1 or later, by version or image tag: older servers lose the "
-                "transactions in their AOF that default may not run. Upgrade first, or disable default and add a "
-                f"restricted user, or deny only {', '.join(_SAFE_TO_DENY)}"
-            )
-            yield Problem(("users", index), user, reason)
-
-
 _INCLUDE_PUBLISH = ("publish", "@pubsub", "@fast", "@all")
 _RESTRICT_PUBLISH = (*(f"-{name}" for name in _INCLUDE_PUBLISH), "nocommands", "resetchannels", "clearselectors")
 

@@ -129,6 +129,11 @@ def is_9_1_or_newer(image: str) -> bool:
     return version is not None and version >= (9, 1)
 
 
+def aof_checks_acl(image: str) -> bool:
+    """Return whether the server may apply the ACL of `default` to its AOF. Only a tag of 9.1.2 or later rules it out."""
+    return _numbers(version_label(image) or "0") < (9, 1, 2)
+
+
 def settings_of(image: str) -> dict[str, str]:
     """Return the directives that the image's server supports, as a map from name to kind.
 

@@ -25,9 +25,10 @@ from typing import Any, Self
 
 import valkey
 
+from components.config.versions import aof_checks_acl, image_of
 from tests.dataplane.servers import BUS_PORT, PORT, binary, new_address
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
-from valkeyctl.agent.env import AGENT_PORT
+from valkeyctl.agent.env import AGENT_PORT, AOF_ACL_VARIABLE
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import ADMIN, OPERATOR
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
@@ -141,6 +142,7 @@ class Pod:
             "VALKEY_DECLARED": str(self.folder),
             "VALKEY_RUN": str(self.folder / "run"),
             "VALKEY_SERVER": str(binary(self.line)),
+            AOF_ACL_VARIABLE: "yes" if aof_checks_acl(image_of(self.line)) else "",
         }
 
     def start(self) -> None:

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.env import AGENT_PORT, METRICS_PORT
+from valkeyctl.agent.env import AGENT_PORT, AOF_ACL_VARIABLE, METRICS_PORT
 from valkeyctl.dataplane.model import CLIENT_PORT, Member, pod_name
 from valkeyctl.kube.labels import (
     AGENT_CONTAINER,
@@ -131,6 +131,7 @@ class PodAgent:
     `code` is what the agent installs, for itself and for the server container. `environment` and `mounts` are the
     additions for the topology and TLS. `announces_node_ports` is whether the server is able to announce a node port to
     clients, whether or not it is exposed, so that exposing it replaces no Pod. `memory_limit` is the server's.
+    `aof_checks_acl` is as in the agent's `Environment`.
     """
 
     names: Names
@@ -141,6 +142,7 @@ class PodAgent:
     mounts: Sequence[VolumeMountArgsDict] = ()
     announces_node_ports: bool = False
     memory_limit: str | None = None
+    aof_checks_acl: bool = False
 
 
 def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
@@ -150,6 +152,7 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
     startup probe, which would delay the server container by a second; the start script waits for the agent anyway. It
     is the only container with credentials for the API server. `hostname` is as for `pod_environment`.
     """
+    aof_checks_acl: EnvVarArgsDict = {"name": AOF_ACL_VARIABLE, "value": "yes"}
     return {
         "name": AGENT_CONTAINER,
         "image": agent.settings.image,
@@ -159,6 +162,7 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
         "env": [
             *pod_environment(agent.names, agent.environment, hostname),
             *([from_field("NODE_IP", "status.hostIP")] if agent.announces_node_ports else []),
+            *([aof_checks_acl] if agent.aof_checks_acl else []),
             {"name": "INSTANCE", "value": agent.names.instance},
             {"name": "AGENT_LOG", "value": agent.settings.log},
             # A reference instead of the value, so that the agent reads a new password from the API within seconds.

@@ -12,10 +12,14 @@ from typing import TypeVar
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, read_system_secret, replace_file
 from valkeyctl.agent.config.users import with_application_users
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.auth.acl import (
+    DEFAULT,
     SENTINEL,
     SENTINEL_RULES_ON_SERVERS,
+    UNRESTRICTED,
     User,
+    allows_all_writes,
     password_hash,
     render_users,
     server_rules,
@@ -23,6 +27,8 @@ from valkeyctl.dataplane.auth.acl import (
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 ACL_FILE = "users.acl"
+_REPLAY_FILE = "replaying"
+"""The file that exists from `begin_replay` to `end_replay`, also across a restart of the agent."""
 _file_lock = threading.Lock()
 
 
@@ -38,9 +44,16 @@ def server_users(environment: Environment) -> dict[str, User]:
     return users
 
 
+def _desired_users(environment: Environment) -> dict[str, User]:
+    return {user.name: user for user in with_application_users(environment, server_users(environment))}
+
+
 def render_acl_file(environment: Environment) -> str:
     """Return the ACL file with the built-in users and those of the spec. Raises OSError or ValueError."""
-    return render_users(with_application_users(environment, server_users(environment)))
+    users = _desired_users(environment)
+    if is_replaying(environment):
+        users[DEFAULT] = User(DEFAULT, (), UNRESTRICTED, enabled=False)
+    return render_users(users.values())
 
 
 def write_acl_file(environment: Environment) -> str:
@@ -49,6 +62,37 @@ def write_acl_file(environment: Environment) -> str:
         text = render_acl_file(environment)
         replace_file(environment.run / ACL_FILE, text.encode())
     return text
+
+
+def begin_replay(environment: Environment) -> None:
+    """Make a restricted `default` unrestricted but disabled in the ACL file, for a server that will load its AOF.
+
+    Older servers silently skip the commands of a transaction or script in the AOF that `default` may not run, whichever
+    user sent them (ADR 0020). Call it before `write_acl_file`. Idempotent. Raises OSError or ValueError.
+    """
+    with _file_lock:
+        if environment.aof_checks_acl and not allows_all_writes(_desired_users(environment)[DEFAULT].rules):
+            replace_file(environment.run / _REPLAY_FILE, b"")
+
+
+def is_replaying(environment: Environment) -> bool:
+    """Return whether `default` is disabled until `end_replay`."""
+    return (environment.run / _REPLAY_FILE).exists()
+
+
+def end_replay(environment: Environment, link: ServerConnection) -> None:
+    """Give `default` its own passwords and rules in one step, unless the server is loading. Idempotent.
+
+    Raises OSError, MalformedReplyError or ValueError.
+    """
+    # The lock keeps the next start from beginning between the query and the write.
+    with _file_lock:
+        if info_fields(link.execute(("INFO", "persistence"))[0]).get("loading") != "0":
+            return
+        replace_file(environment.run / ACL_FILE, render_users(_desired_users(environment).values()).encode())
+        if isinstance(reply := link.execute(("ACL", "LOAD"))[0], RawErrorReply):
+            raise PermissionError(f"ACL LOAD failed: {reply.text}")
+        (environment.run / _REPLAY_FILE).unlink(missing_ok=True)
 
 
 SENTINEL_PASSWORDS_FILE = "sentinels.accepted"

@@ -35,10 +35,10 @@ class RenderError(Exception):
     """An error raised when a configuration file cannot be written. The message gives the cause."""
 
 
-def write(environment: Environment) -> None:
+def write(environment: Environment, *, starting: bool = False) -> None:
     """Write valkey.conf and the ACL file from the `AppliedConfig`, which is first initialized in a new Pod.
 
-    Idempotent and thread-safe. Raises RenderError.
+    `starting` is whether a server is about to start with them. Idempotent and thread-safe. Raises RenderError.
     """
     applied = AppliedConfig(environment.run, environment.spec_memory_limit)
     with _lock:
@@ -47,6 +47,8 @@ def write(environment: Environment) -> None:
             text = applied.base + applied.live + _memory_lines(applied)
             text += _pod_lines(environment, applied.replication_auth)
             text += _appendonly_override(environment, applied)
+            if starting and loads_aof(environment.data, applied.base, applied.live):
+                acl.begin_replay(environment)
             acl.write_acl_file(environment)
             replace_file(environment.run / SERVER_FILE, text.encode())
         except FileNotFoundError as error:

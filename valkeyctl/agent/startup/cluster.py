@@ -141,7 +141,7 @@ class ClusterStartPolicy(StartPolicy):
         (self._environment.run / NODE_TABLE).unlink(missing_ok=True)
         self._upstream.check_before_start("" if verdict.as_new_node else self._node_table(verdict))
         announce_external_address(self._environment, read_mounted_state(self._environment))
-        render.write(self._environment)
+        render.write(self._environment, starting=True)
         unloadable = self._failed_starts.description if verdict.without_data else ""
         self._failed_starts.record_permit(
             set_aside="they belong to a former member" if verdict.as_new_node else unloadable

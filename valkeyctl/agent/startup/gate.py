@@ -13,9 +13,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Protocol
 
-from valkeyctl.agent.config import render
+from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.kube.records.desired_state import DesiredState
@@ -66,7 +67,7 @@ class StartupGate:
     """The handler of start requests. Call `on_poll` with every poll, and `run` in its own thread."""
 
     def __init__(self, local: LocalMember, policy: StartPolicy) -> None:
-        self._monitor, self._log = local.monitor, local.log
+        self._local, self._monitor, self._log = local, local.monitor, local.log
         self._channel, self._failsafe = local.start_channel, local.failsafe
         self._policy = policy
         self._server_seen = False
@@ -83,6 +84,7 @@ class StartupGate:
     def on_poll(self, state: ServerState) -> None:
         """Process a poll, and revoke the permission to start once the server has exited."""
         if state.serving:
+            self._end_replay()
             self._policy.on_serving()
         if state.phase is not ServerPhase.DOWN:
             self._server_seen = True
@@ -104,6 +106,15 @@ class StartupGate:
             if not self._failsafe.held and self._monitor.state.phase is ServerPhase.DOWN:
                 self._channel.wake_script()  # The previous agent may have exited before it woke the script.
             self._channel.wait(IDLE_WAIT_S)
+
+    def _end_replay(self) -> None:
+        """Admit `default` before the monitor publishes the poll on which readiness and routing act."""
+        if acl.is_replaying(self._local.environment):
+            try:
+                with self._local.connect() as link:
+                    acl.end_replay(self._local.environment, link)
+            except (OSError, MalformedReplyError, ValueError) as error:
+                self._log.warning("gate", f"cannot enable the user default, retrying at the next poll: {error}")
 
     def _report_exit(self) -> None:
         exit_poll, self._exit_poll = self._exit_poll, None

@@ -93,6 +93,6 @@ class ReplicationStartPolicy(StartPolicy):
         announce_external_address(env, self._desired.current)
         render.set_start_role(env, primary, writable=verdict.writable)
         sentinels = acl.desired_sentinel_hashes(env)
-        render.write(env)
+        render.write(env, starting=True)
         acl.record_sentinel_hashes(env, sentinels)
         self._failed_starts.record_permit(set_aside=set_aside)

@@ -214,6 +214,18 @@ DEFAULT_COMMAND_RULES: Rules = (
 DEFAULT_RULES: Rules = ("~*", "&*", *DEFAULT_COMMAND_RULES, *SENTINEL_CHANNEL_GUARD)
 """The rules of `DEFAULT`: all data commands, and no administration."""
 
+UNRESTRICTED: Rules = ("~*", "&*", "+@all")
+
+
+def allows_all_writes(rules: Rules) -> bool:
+    """Return whether `rules` are known to allow every write that `DEFAULT_RULES` allow."""
+    words = set(" ".join(rules).lower().split())
+    harmless = {*" ".join(DEFAULT_RULES).split(), "nopass", "-keys", "-config", "-debug", "-shutdown"}
+    # The rules in a selector do not add up with the others.
+    root = " ".join(rules).partition("(")[0].split()
+    return {"~*", "+@all"} <= set(root) and all(word.startswith(("+", "&")) for word in words - harmless)
+
+
 _REPLICA_RULES = _allow("ping", "replconf", "psync", "sync")
 """Source: https://valkey.io/topics/acl/, "ACL rules for Sentinel and Replicas". Dual-channel replication uses SYNC."""
 
@@ -276,7 +288,7 @@ def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
         BACKUP: _allow(*BACKUP_COMMANDS, *(BACKUP_COMMANDS_IN_CLUSTER if cluster else ())),
         # `%W~*` would not match the key with the empty name. None of the commands reads a key.
         RESTORE: ("~*", *_allow(*RESTORE_COMMANDS)),
-        ADMIN: ("~*", "&*", "+@all"),
+        ADMIN: UNRESTRICTED,
     }
 
 

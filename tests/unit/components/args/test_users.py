@@ -12,10 +12,8 @@ from components.args.instance import name_problems
 from components.args.users import user_specs
 from components.args.validation import format_errors
 from components.manifests.rbac import user_rules
-from valkeyctl.dataplane.auth.acl import DEFAULT_RULES, SENTINEL_CHANNEL_GUARD
+from valkeyctl.dataplane.auth.acl import DEFAULT_RULES, SENTINEL_CHANNEL_GUARD, allows_all_writes
 from valkeyctl.dataplane.auth.users import UserSpec
-
-AOF_ON_8 = {"version": "8.1", "persistence": {"size": "1Gi"}}
 
 
 def specs(*users: dict[str, Any], **more: Any) -> dict[str, UserSpec]:
@@ -140,11 +138,15 @@ def test_generated_secret_cannot_hold_the_password_of_a_user() -> None:
 
 
 @pytest.mark.parametrize(
-    "entry", [{"keys": {"readWrite": ["a"]}}, {"commands": {"deny": ["@dangerous"]}}, {"permissions": "-set"}]
+    ("entry", "expected"),
+    [
+        ({}, True),
+        ({"commands": {"deny": ["KEYS"]}, "channels": {"patterns": ["a"]}, "permissions": "+monitor"}, True),
+        ({"commands": {"deny": ["select"]}}, False),
+        ({"commands": {"allow": ["@write"]}}, False),
+        ({"keys": {"readWrite": ["a"]}}, False),
+        ({"permissions": "resetkeys"}, False),
+    ],
 )
-def test_restricted_default_is_refused_only_where_it_loses_data(entry: dict[str, Any]) -> None:
-    default = {"name": "default", **entry}
-    assert "AOF" in error_of(default, **AOF_ON_8)
-    assert specs(default, **{**AOF_ON_8, "version": "9.1"})
-    assert specs(default, **AOF_ON_8, config={"appendonly": False})
-    assert specs({"name": "default", "enabled": False, "commands": {"deny": ["FLUSHALL"]}}, **AOF_ON_8)
+def test_default_that_could_not_replay_an_aof_is_recognized(entry: dict[str, Any], *, expected: bool) -> None:
+    assert allows_all_writes(specs({"name": "default", **entry})["default"].permissions) is expected
