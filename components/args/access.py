@@ -79,7 +79,8 @@ class Access(Model):
     ports: Mapping[str, Annotated[int, AfterValidator(_port)]] = Field(
         default={},
         description="Fixed node ports, by the Service's name without the instance prefix: `rw`, `ro`, `s0-1` or "
-        "`sentinel-2`. Kubernetes chooses the others. A load balancer always listens on 6379, or 26379 for a Sentinel.",
+        "`sentinel-2`. With `NodePort`, Kubernetes chooses the others. "
+        "A load balancer always listens on 6379, or 26379 for a Sentinel.",
         examples=[{"s0-0": 30079}],
     )
     hostnames: Annotated[Hostnames, BeforeValidator(_hostnames)] = Field(
@@ -98,6 +99,17 @@ class Access(Model):
         default=(),
         description="CIDR blocks from which the load balancers accept clients. Defaults to any address.",
         examples=[["10.0.0.0/8"]],
+    )
+    allocate_load_balancer_node_ports: bool = Field(
+        default=False,
+        description="Gives each load balancer's Service a node port, for load balancers that send traffic or health "
+        "checks to one. `sourceRanges` does not apply to node ports.",
+    )
+    external_traffic_policy: Literal["Cluster", "Local"] = Field(
+        default="Cluster",
+        description="With `Local`, only the Kubernetes node of a Pod accepts outside traffic for it, and the Pod sees "
+        "the client's address.",
+        examples=["Local"],
     )
     sentinels: Plain[bool] = Field(
         default=False,
@@ -132,8 +144,7 @@ def _problems(access: Access) -> Iterator[Problem]:
             yield Problem(("hostnames", "domain"), access.domain, needs_external)
     if access.domain and not access.hostnames.enabled:
         yield Problem(("hostnames", "enabled"), access.hostnames.enabled, "contradicts domain; remove one")
-    if access.source_ranges and access.type != LOAD_BALANCER:
-        yield Problem(("sourceRanges",), access.source_ranges, "applies only to type: LoadBalancer")
+    yield from _routing_problems(access)
     if len(set(access.ip_families)) < len(access.ip_families):
         yield Problem(("ipFamilies",), access.ip_families, "must list each family once")
     yield from _annotation_problems(access.annotations)
@@ -141,6 +152,17 @@ def _problems(access: Access) -> Iterator[Problem]:
     for name, port in access.ports.items():
         if owners.setdefault(port, name) != name:
             yield Problem(("ports", name), port, f"is already the port of {owners[port]}")
+
+
+def _routing_problems(access: Access) -> Iterator[Problem]:
+    if access.type == LOAD_BALANCER:
+        return
+    for name in ("source_ranges", "allocate_load_balancer_node_ports"):
+        if value := getattr(access, name):
+            yield Problem((yaml_key(name),), value, "applies only to type: LoadBalancer")
+    if access.external_traffic_policy == "Local" and (access.sentinels or not access.is_external):
+        reason = "requires type: LoadBalancer, or NodePort without sentinels, which must reach a Pod through any node"
+        yield Problem(("externalTrafficPolicy",), access.external_traffic_policy, reason)
 
 
 def _annotation_problems(annotations: Mapping[str, str]) -> Iterator[Problem]:

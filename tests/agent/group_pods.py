@@ -77,6 +77,7 @@ class GroupPod(Pod):
             **super().environment,
             **self.group.environment,
             "VALKEY_DECLARED": str(self.group.root / KEY),
+            "NODE_NAME": f"node{self.member.ordinal}",
             "KUBECONFIG": str(self.group.root / "kubeconfig"),
         }
 

@@ -60,6 +60,7 @@ class Environment:
         address: The Pod's IP address.
         host: The DNS name that the server announces.
         node_address: The IP address of the Kubernetes node, or "" if the server cannot announce a node port.
+        node_name: The name of the Kubernetes node.
         config: The directory of the mounted ConfigMap.
         secret: The mounted file with the password of the `default` user.
         system_secret: The directory of the mounted system Secret.
@@ -86,6 +87,7 @@ class Environment:
     member: Member
     json_log: bool = False
     node_address: str = ""
+    node_name: str = ""
     client_port: int = CLIENT_PORT
     bus_port: int = BUS_PORT
     agent_port: int = AGENT_PORT
@@ -132,7 +134,9 @@ class Environment:
     @property
     def endpoint(self) -> Endpoint:
         """Return the local member's endpoint."""
-        return Endpoint(self.member, self.pod, self.host, self.address, self.client_port, self.bus_port)
+        return Endpoint(
+            self.member, self.pod, self.host, self.address, self.client_port, self.bus_port, node_name=self.node_name
+        )
 
     def discovery(self, api: Api, members: Sequence[Member], *, skip_forbidden: bool = False) -> NamedMemberDiscovery:
         """Return a discovery of these members that sends only the requests that the agent's Role allows."""
@@ -196,6 +200,7 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         member=member,
         json_log=log == "json",
         node_address=variables.get("NODE_IP", ""),
+        node_name=variables.get("NODE_NAME", ""),
         client_port=port("VALKEY_PORT", CLIENT_PORT),
         bus_port=port("VALKEY_BUS_PORT", bus_port(instance, required("POD_NAMESPACE"))),
         agent_port=port("AGENT_PORT", AGENT_PORT),

@@ -51,6 +51,7 @@ class Endpoint:
         bus_port: The cluster bus port.
         terminating: The Pod is about to be replaced; its server keeps serving until a replica has its data.
         node_address: The IP address of the Pod's Kubernetes node, or "" if it is unknown.
+        node_name: The name of that node, or "" if it is unknown.
     """
 
     member: Member
@@ -61,6 +62,7 @@ class Endpoint:
     bus_port: int = BUS_PORT
     terminating: bool = False
     node_address: str = field(default="", compare=False)
+    node_name: str = field(default="", compare=False)
 
     @property
     def instance(self) -> str:

@@ -183,6 +183,8 @@ def _entry(endpoint: Endpoint, namespace: str) -> Object:
         "addresses": [endpoint.address],
         "conditions": {"ready": True, "serving": True, "terminating": False},
         "targetRef": {"kind": "Pod", "name": endpoint.pod, "namespace": namespace},
+        # With `externalTrafficPolicy: Local`, kube-proxy uses only the endpoints of its own node.
+        **({"nodeName": endpoint.node_name} if endpoint.node_name else {}),
     }
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
-from ...args.access import SERVICE_PLACEHOLDER, Access
+from ...args.access import LOAD_BALANCER, SERVICE_PLACEHOLDER, Access
 from ..metadata import NO_WAIT
 
 if TYPE_CHECKING:
@@ -26,6 +26,13 @@ def exposed_spec(access: Access, suffix: str, port: ServicePortArgsDict) -> Serv
     """Return a Service without a selector, of the requested type. `suffix` is its name without the instance prefix."""
     fixed: ServicePortArgsDict = {**port, "node_port": access.ports[suffix]} if suffix in access.ports else port
     spec: ServiceSpecArgsDict = {"type": access.type, "ports": [fixed]}
+    if access.is_external:
+        spec["external_traffic_policy"] = access.external_traffic_policy
+    if access.type == LOAD_BALANCER:
+        spec["allocate_load_balancer_node_ports"] = access.allocate_load_balancer_node_ports
+        if not access.allocate_load_balancer_node_ports:
+            # Kubernetes keeps a node port that it has allocated earlier, unless the field is cleared.
+            spec["ports"] = [{**port, "node_port": access.ports.get(suffix, 0)}]
     if access.ip_families:
         spec["ip_families"] = list(access.ip_families)
         spec["ip_family_policy"] = "RequireDualStack" if len(access.ip_families) > 1 else "SingleStack"

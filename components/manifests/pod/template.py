@@ -161,6 +161,7 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
         "command": agent.code.python_command(),
         "env": [
             *pod_environment(agent.names, agent.environment, hostname),
+            from_field("NODE_NAME", "spec.nodeName"),
             *([from_field("NODE_IP", "status.hostIP")] if agent.announces_node_ports else []),
             *([aof_checks_acl] if agent.aof_checks_acl else []),
             {"name": "INSTANCE", "value": agent.names.instance},

@@ -196,6 +196,7 @@ def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoi
         bus_port=bus_port(instance, namespace),
         terminating=leaving,
         node_address=str(pod["status"].get("hostIP") or ""),
+        node_name=str((pod.get("spec") or {}).get("nodeName") or ""),
     )
 
 
