@@ -27,7 +27,7 @@ from .args.cluster import ClusterArgs
 from .args.instance import config_warnings, name_problems
 from .args.modules import bundle_warning
 from .args.replication import FailoverArgs, ReplicaArgs
-from .args.users import user_specs
+from .args.users import user_specs, user_warnings
 from .args.validation import SecretKey, render_path
 from .config.render import (
     config_data,
@@ -126,6 +126,7 @@ class Servers(Generic[ArgsT_co]):
         """Yield the warnings about the spec. An empty string stands for none."""
         args = self.args
         yield from config_warnings(args)
+        yield from user_warnings(self.users)
         yield bundle_warning(args.server_image, args.modules)
         yield from configuration_warnings(args).values()
         yield from selector_warnings(args.scheduling, self._pod_labels(), selector(self.instance))

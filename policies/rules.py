@@ -243,6 +243,16 @@ RULES: tuple[Rule, ...] = (
         limitations="users of servers that the Valkey components did not create",
     ),
     Rule(
+        "no-config-get",
+        "Application users must not be able to run CONFIG GET.",
+        "the command returns the replication password, with which a client can copy all data, whatever its own keys",
+        "in `users`, deny `config|get`. For Spring Session, set `notify-keyspace-events` under `config`, and "
+        "`spring.session.redis.configure-action=none` in the application",
+        check=users.config_readers,
+        valkey_only=True,
+        limitations="users of servers that the Valkey components did not create",
+    ),
+    Rule(
         "no-plain-password",
         "Passwords must not appear in plain text.",
         "stack configs, ConfigMaps, command lines and environment variables are widely readable, and end up in "

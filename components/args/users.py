@@ -158,6 +158,28 @@ def _unique_names(users: Sequence[User]) -> Sequence[User]:
 
 Users = Annotated[Sequence[User], list_of("[{name: app}]"), AfterValidator(_unique_names)]
 
+_INCLUDE_CONFIG_GET = ("config|get", "config", "@admin", "@dangerous", "@slow", "@all")
+_RULE_ALIASES = {"allcommands": "+@all", "nocommands": "-@all"}
+_SELECTOR = re.compile(r"(?<!\S)\((.*?)\)(?!\S)")
+
+
+def user_warnings(users: Sequence[UserSpec]) -> Iterator[str]:
+    """Yield a warning for each enabled user that may run `CONFIG GET`, which ACL rules cannot limit to a setting."""
+    for user in users:
+        selectors = (_SELECTOR.sub("", user.rules), *_SELECTOR.findall(user.rules))
+        if user.enabled and any(map(_allows_config_get, selectors)):
+            yield (
+                f"user {user.name} may run CONFIG GET, which returns the replication password and so gives access to "
+                "all data. Deny config|get. For Spring Session, see docs/how-to/connect.md#use-spring-session"
+            )
+
+
+def _allows_config_get(selector: str) -> bool:
+    """Return whether the last rule that covers the command allows it."""
+    rules = (_RULE_ALIASES.get(word, word) for word in reversed(selector.lower().split()))
+    return next((rule[0] == "+" for rule in rules if rule[0] in "+-" and rule[1:] in _INCLUDE_CONFIG_GET), False)
+
+
 _INCLUDE_PUBLISH = ("publish", "@pubsub", "@fast", "@all")
 _RESTRICT_PUBLISH = (*(f"-{name}" for name in _INCLUDE_PUBLISH), "nocommands", "resetchannels", "clearselectors")
 

@@ -21,7 +21,7 @@ _DEFAULT = "default"
 _USERS_FILE = "users.json"
 #: Commands that give control of a server, or a copy of all its data. They are in all of `_ADMIN_CATEGORIES`.
 _ADMIN_COMMANDS = (
-    *("acl|setuser", "acl|deluser", "config|get", "config|set", "debug", "module|load", "monitor", "shutdown"),
+    *("acl|setuser", "acl|deluser", "config|set", "debug", "module|load", "monitor", "shutdown"),
     *("failover", "psync", "replicaof", "slaveof", "sync"),
     *("cluster|failover", "cluster|forget", "cluster|meet", "cluster|replicate", "cluster|reset", "cluster|setslot"),
 )
@@ -192,30 +192,37 @@ def _env_has_secret(container: Any) -> bool:
 def privileged_users(resource: Resource, _params: Params, _: Context) -> Iterator[Violation]:
     """Report enabled application users that need no password, or that may run administrative commands."""
     for user in _application_users(resource):
-        if at(user, "enabled") is False:
-            continue
         if at(user, "nopass"):
             yield Violation(resource, f"user {at(user, 'name')} needs no password")
-        if commands := _allowed_admin_commands(as_str(at(user, "rules"))):
+        if commands := _allowed_commands(user, _ADMIN_COMMANDS):
             named = ", ".join(command.replace("|", " ").upper() for command in commands[:3])
             yield Violation(resource, f"user {at(user, 'name')} may run administrative commands, such as {named}")
 
 
+def config_readers(resource: Resource, _params: Params, _: Context) -> Iterator[Violation]:
+    """Report enabled application users that may run `CONFIG GET`."""
+    for user in _application_users(resource):
+        if _allowed_commands(user, ("config|get",)):
+            yield Violation(resource, f"user {at(user, 'name')} may read the replication password with CONFIG GET")
+
+
 def _application_users(resource: Resource) -> Sequence[Any]:
+    """Return the enabled users in the ConfigMap of an instance."""
     text = as_str(at(resource.props, "data", _USERS_FILE)) if resource.kind == "ConfigMap" else ""
     try:
-        return as_list(json.loads(text))
+        return [user for user in as_list(json.loads(text)) if at(user, "enabled") is not False]
     except ValueError:
         return []
 
 
-def _allowed_admin_commands(rules: str) -> list[str]:
-    """Return the `_ADMIN_COMMANDS` that ACL rules allow, either directly or in a selector.
+def _allowed_commands(user: Any, commands: Sequence[str]) -> list[str]:
+    """Return the administrative `commands` that a user's ACL rules allow, either directly or in a selector.
 
     Source: https://valkey.io/topics/acl/. Rules apply from left to right, and each selector starts with no commands.
     """
+    rules = as_str(at(user, "rules"))
     selectors = [_SELECTOR.sub("", rules), *_SELECTOR.findall(rules)]
-    return [command for command in _ADMIN_COMMANDS if any(_allows(selector, command) for selector in selectors)]
+    return [command for command in commands if any(_allows(selector, command) for selector in selectors)]
 
 
 def _allows(rules: str, command: str) -> bool:

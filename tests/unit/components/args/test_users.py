@@ -9,7 +9,7 @@ from pydantic import ValidationError
 
 from components import ClusterArgs
 from components.args.instance import name_problems
-from components.args.users import user_specs
+from components.args.users import user_specs, user_warnings
 from components.args.validation import format_errors
 from components.manifests.rbac import user_rules
 from valkeyctl.dataplane.auth.acl import DEFAULT_RULES, SENTINEL_CHANNEL_GUARD, allows_all_writes
@@ -150,3 +150,11 @@ def test_generated_secret_cannot_hold_the_password_of_a_user() -> None:
 )
 def test_default_that_could_not_replay_an_aof_is_recognized(entry: dict[str, Any], *, expected: bool) -> None:
     assert allows_all_writes(specs({"name": "default", **entry})["default"].permissions) is expected
+
+
+@pytest.mark.parametrize(
+    ("permissions", "warned"),
+    [("", False), ("+CONFIG|get", True), ("allcommands", True), ("(+config) -@admin", True), ("+@all -config", False)],
+)
+def test_access_to_the_replication_password_gets_a_warning(permissions: str, *, warned: bool) -> None:
+    assert any(user_warnings([specs({"name": "default", "permissions": permissions})["default"]])) is warned

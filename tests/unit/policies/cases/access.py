@@ -111,11 +111,15 @@ BAD: Cases = {
     "application-users": {
         "all commands": one(with_user("~* +@all"), "user app may run administrative commands, such as ACL SETUSER"),
         "nopass": one(with_user("~* +@read", nopass=True), "user app needs no password"),
-        "allowed after the denial": one(with_user("+@all -@admin +CONFIG|get"), "such as CONFIG GET"),
+        "allowed after the denial": one(with_user("+@all -@admin +CONFIG|set"), "such as CONFIG SET"),
         "container command": one(with_user("+cluster"), "CLUSTER FAILOVER"),
         "broad category": one(with_user("+@slow"), "administrative"),
         "selector": one(with_user("+@read (~a +replicaof) -@admin"), "such as REPLICAOF"),
         "first argument": one(with_user("+debug|sleep"), "such as DEBUG"),
+    },
+    "no-config-get": {
+        "subcommand": one(with_user("+@all -@admin +config|get"), "user app may read the replication password"),
+        "category": one(with_user("+@slow"), "CONFIG GET"),
     },
     "network-policy": {
         "no NetworkPolicy": Case([statefulset()], ["no ingress NetworkPolicy"]),
@@ -231,6 +235,7 @@ GOOD: Cases = {
         "administration denied": one(with_user("~* allcommands -@admin +role +client|list (&a +publish)")),
         "disabled": one(with_user("+@all", enabled=False, nopass=True)),
     },
+    "no-config-get": {"denied": one(with_user("+@all -config|get"))},
     "tls-secret-not-shared": {
         "one Secret per instance": Case([with_certificate("cache", "a"), with_certificate("jobs", "b")]),
         "shards of one instance": Case([with_certificate("cache", "a"), with_certificate("cache", "a", 1)]),
