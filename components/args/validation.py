@@ -88,6 +88,13 @@ def did_you_mean(word: str, words: Iterable[str]) -> str:
 
 def unknown_key(key: str, keys: Collection[str]) -> str:
     """Return the message for an unknown key, with the closest valid key, or with all of them if none is close."""
+    if key == "serviceAccountName":
+        return (
+            "is not supported, because every Pod with that ServiceAccount could read the instance's passwords; see "
+            "docs/how-to/customize-pods.md#serviceaccounts"
+        )
+    if key == "certificates" and "certificate" in keys:  # The spelling of valkey-operator.
+        return "unknown key; write certificate.secretName instead of certificates.server.secretName"
     return f"unknown key{did_you_mean(key, keys) or '; valid keys: ' + ', '.join(sorted(keys))}"
 
 

@@ -310,6 +310,17 @@ BAD: dict[str, Bad] = {
         '.config.tls-protocols = "TLSv1.3": has no effect without TLS; set networking.tls',
     ),
     "TLS without certificates": _bad({"networking": {"tls": {}}}, ".networking.tls.certificate: is required"),
+    "TLS as in valkey-operator": _bad(
+        {"networking": {"tls": {"certificates": {"server": {"secretName": "tls"}}}}},
+        ".networking.tls.certificate: is required",
+        ".networking.tls.certificates = {…}: unknown key; write certificate.secretName instead of "
+        "certificates.server.secretName",
+    ),
+    "ServiceAccount": _bad(
+        {"serviceAccountName": "shop"},
+        '.serviceAccountName = "shop": is not supported, because every Pod with that ServiceAccount could read the '
+        "instance's passwords; see docs/how-to/customize-pods.md#serviceaccounts",
+    ),
     "TLS at the top level": _bad(
         {"tls": {}}, ".tls = {}: has moved to networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`"
     ),
