@@ -130,7 +130,7 @@ def is_9_1_or_newer(image: str) -> bool:
 
 
 def aof_checks_acl(image: str) -> bool:
-    """Return whether the server may apply the ACL of `default` to its AOF. Only a tag of 9.1.2 or later rules it out."""
+    """Return whether the server may apply the ACL of `default` to its AOF. A tag of 9.1.2 or later rules it out."""
     return _numbers(version_label(image) or "0") < (9, 1, 2)
 
 

@@ -89,6 +89,7 @@ class PreflightProvider(Provider):
             checks.check_certificate(inputs, engine(), planning=True)
             users.check_user_secrets(inputs, engine(), planning=True)
             checks.warn_of_missing_classes(olds, inputs, engine())
+            pod_templates.warn_of_mirrored_images(olds, inputs, found, engine())
             pod_templates.check_pod_templates(olds, inputs, engine())
             # An input rather than only an output, because Pulumi previews the outputs as equal to the checked inputs.
             if larger := storage.larger_claims(instance_ref_of(inputs), inputs, desired.objects_of(inputs)):

@@ -17,28 +17,34 @@ from tests.certificates import Authority
 from tests.e2e.harness.kube import Kube, Object
 
 _WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
+_NEW_PODS = {"apiGroups": [""], "operations": ["CREATE"], "resources": ["pods"]}
+_STATEFUL_SETS = {"apiGroups": ["apps"], "operations": ["CREATE", "UPDATE"], "resources": ["statefulsets"]}
 
 
 def rewriting_images(
-    kube: Kube, namespace: str, folder: Path, rewrite: Callable[[str], str]
+    kube: Kube, namespace: str, folder: Path, rewrite: Callable[[str], str], *, workloads: bool = False
 ) -> AbstractContextManager[None]:
-    """Apply `rewrite` to every image of the Pods that are created in `namespace` during the block."""
+    """Apply `rewrite` to every image of the new Pods in `namespace` during the block, or of its `workloads`."""
+    path = "/spec/template/spec" if workloads else "/spec"
 
-    def patch(pod: Object) -> list[Object]:
+    def patch(item: Object) -> list[Object]:
+        pod = item["spec"]["template"] if workloads else item
         return [
-            {"op": "replace", "path": f"/spec/{field}/{index}/image", "value": rewrite(container["image"])}
+            {"op": "replace", "path": f"{path}/{field}/{index}/image", "value": rewrite(container["image"])}
             for field in ("initContainers", "containers")
             for index, container in enumerate(pod["spec"].get(field, []))
         ]
 
-    return patching_pods(kube, namespace, folder, patch)
+    return patching_pods(kube, namespace, folder, patch, _STATEFUL_SETS if workloads else _NEW_PODS)
 
 
 @contextmanager
-def patching_pods(kube: Kube, namespace: str, folder: Path, patch: Callable[[Object], list[Object]]) -> Generator[None]:
+def patching_pods(
+    kube: Kube, namespace: str, folder: Path, patch: Callable[[Object], list[Object]], rule: Object = _NEW_PODS
+) -> Generator[None]:
     """Apply the JSON patch that `patch` returns to each Pod that is created in `namespace` during the block.
 
-    The webhook runs in this process, and keeps its certificates in `folder`.
+    The webhook runs in this process, and keeps its certificates in `folder`. `rule` selects other requests.
     """
 
     class Handler(BaseHTTPRequestHandler):
@@ -63,7 +69,7 @@ def patching_pods(kube: Kube, namespace: str, folder: Path, patch: Callable[[Obj
             "sideEffects": "None",
             "timeoutSeconds": 30,
             "namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": namespace}},
-            "rules": [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["pods"]}],
+            "rules": [{"apiVersions": ["v1"], **rule}],
             "clientConfig": {
                 "url": f"https://{address}:{server.server_port}/",
                 "caBundle": base64.b64encode(authority.ca.read_bytes()).decode(),

@@ -22,6 +22,7 @@ valkey:instances:
     backup:
       schedule: "0 3 * * *"
       retention: {count: 14, maxAgeDays: 30}
+      containers: [{name: job, env: [{name: HTTPS_PROXY, value: "http://proxy:3128"}]}]
       destination:
         s3:
           bucket: backups
@@ -38,6 +39,7 @@ valkey:instances:
       zone:
         spread: {primaries: {mode: Preferred}}
         pinning: {zones: [zone-a, zone-b, zone-c]}
+    imageRegistry: registry.example.com/docker-hub
     imagePullSecrets: [{name: registry}]
     modules: [{path: /opt/modules/libjson.so}]
     containers:

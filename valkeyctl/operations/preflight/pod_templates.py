@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from itertools import product
 from typing import Any, NamedTuple, cast
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiInvalidError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.labels import DATA_VOLUME
+from valkeyctl.kube.labels import DATA_VOLUME, WorkloadKind
+from valkeyctl.kube.ownership import ObjectRef
 from valkeyctl.kube.pods.diagnosis import Rejection, quota_advice, rejection_of
+from valkeyctl.kube.pods.workloads import template_of
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import Props, changed, instance_ref_of
 from valkeyctl.operations.session import kube_client
@@ -90,6 +93,36 @@ def check_pod_templates(olds: Props, news: Props, engine: Engine) -> None:
             cause="; ".join(dict.fromkeys(_with_spec_keys(error.cause, pod) for pod, error in rejected)),
             remedy=" ".join(_remedies([error for _, error in rejected])),
         )
+
+
+def warn_of_mirrored_images(olds: Props, news: Props, existing: Iterable[ObjectRef], engine: Engine) -> None:
+    """Warn if the first workload among the `existing` objects has an unchanged image under another registry.
+
+    Pulumi shows that as drift, which no update removes if an admission webhook causes it. Read-only.
+    """
+    first = next((item for item in existing if item.kind in tuple(WorkloadKind)), None)
+    if first is None or not olds.get("pod_templates"):
+        return
+    ref = instance_ref_of(news)
+    workload = kube_client(ref).find(path_of("apps/v1", WorkloadKind(first.kind).plural, ref.namespace, first.name))
+    before, after = (
+        {image for *_, template in json.loads(props.get("pod_templates") or "[]") for image in _images(template)}
+        for props in (olds, news)
+    )
+    found = set(_images(template_of(workload or {}))) - before - after
+    for image, actual in product(sorted(before & after), sorted(found)):
+        if actual.endswith(f"/{image}"):
+            registry = actual.removesuffix(f"/{image}").removesuffix("/library")
+            engine.warn(
+                f"drift: {first.kind} {first.name} has image {actual} instead of {image}. If a webhook rewrites "
+                f"images, every preview shows this until you set `imageRegistry: {registry}`"
+            )
+            return
+
+
+def _images(template: Mapping[str, Any]) -> list[str]:
+    spec: Object = template.get("spec") or {}
+    return [str(item.get("image")) for field in ("containers", "initContainers") for item in spec.get(field) or ()]
 
 
 def _dry_run(api: Api, namespace: str, pod: PodTemplate, engine: Engine) -> ApiError | None:
