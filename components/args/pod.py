@@ -147,7 +147,8 @@ class PodCustomization(Model):
     containers: _NamedObjects | None = Field(
         default=None,
         description="Kubernetes containers. One with the name of a built-in container is merged into it as a strategic "
-        "merge patch. Any other is added as a sidecar, by default with the restricted security context.",
+        "merge patch. Any other is added as a sidecar, by default with the restricted security context. "
+        "A Job takes sidecars only under `initContainers`.",
         examples=[[{"name": "log-shipper", "image": "fluent/fluent-bit:4.0"}]],
     )
     init_containers: _NamedObjects | None = Field(

@@ -146,6 +146,7 @@ SCHEMAS: Mapping[str, Schema] = {
     "Sentinel.replicas": {"type": "integer", "enum": [3, 5, 7, 9]},
     "SentinelReference.name": {**_DNS_LABEL, "type": "string", "maxLength": MAX_SENTINEL_OWNER},
     "SentinelReference.replicas": {"type": "integer", "enum": [3, 5, 7, 9]},
+    "Instance.image_registry": {"type": "string", "pattern": "^(localhost|[^/]*[.:])"},
     "Agent.image": {"type": "string", "pattern": _PINNED},
     **{
         f"{model}.{field}": schema

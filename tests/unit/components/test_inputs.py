@@ -276,10 +276,10 @@ def test_known_values_are_validated_while_others_are_unknown() -> None:
 
 
 def test_rule_that_an_unknown_value_postpones_causes_no_traceback() -> None:
-    args = {"version": "8.1", "persistence": {"size": "1Gi"}, "config": {"maxmemory": "lots"}}
-    program = replica(lambda: {**args, "users": unknown()}, preview=True)
+    args = {"config": {"maxmemory": "lots"}}
+    program = replica(lambda: {**args, "modules": unknown()}, preview=True)
     assert is_unknown(program["ConfigMap cache-config"].inputs["data"])
-    assert "config.maxmemory" in error_of(ValkeyReplica, lambda: {**args, "users": known([])})
+    assert "config.maxmemory" in error_of(ValkeyReplica, lambda: {**args, "modules": known([])})
 
 
 def test_error_does_not_show_a_secret() -> None:

@@ -57,7 +57,7 @@ def test_new_bundle_changes_pod_template(monkeypatch: pytest.MonkeyPatch) -> Non
 def test_agent_parses_rendered_environment() -> None:
     env = {entry["name"]: entry for entry in agent(ClusterArgs(agent=Agent(log="json")))["env"]}
     fields = {"metadata.name": "sessions-s1-0", "metadata.namespace": "data", "status.podIP": "10.1.2.3"}
-    fields["status.hostIP"] = "192.0.2.1"
+    fields |= {"status.hostIP": "192.0.2.1", "spec.nodeName": "node-1"}
     variables: dict[str, str] = {}
     for name, entry in env.items():
         if "value" in entry:
