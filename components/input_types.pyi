@@ -155,6 +155,8 @@ class AccessDict(TypedDict, total=False):
     hostnames: Input[access.Hostnames | HostnamesDict | bool]
     ip_families: Input[Sequence[Input[Literal["IPv4", "IPv6"]]]]
     source_ranges: Input[Sequence[Input[str]]]
+    allocate_load_balancer_node_ports: Input[bool]
+    external_traffic_policy: Input[Literal["Cluster", "Local"]]
     sentinels: bool
 
 class Access(access.Access):
@@ -206,6 +208,13 @@ class AutomaticFailover(replication.AutomaticFailover):
     def __init__(self, **args: Unpack[AutomaticFailoverDict]) -> None: ...
 
 class BackupDict(TypedDict, total=False):
+    image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
+    containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    volumes: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    pod_labels: Input[Mapping[str, Input[str]] | None]
+    pod_annotations: Input[Mapping[str, Input[str]] | None]
+    pod_security_context: Input[Mapping[str, Any] | None]
     resources: Input[backup.JobResources | JobResourcesDict]
     rclone_image: Input[str]
     service_account_annotations: Input[Mapping[str, Input[str]] | None]
@@ -220,6 +229,13 @@ class Backup(backup.Backup):
     def __init__(self, **args: Unpack[BackupDict]) -> None: ...
 
 class BootstrapDict(TypedDict, total=False):
+    image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
+    containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    volumes: Input[Sequence[Input[Mapping[str, Any]]] | None]
+    pod_labels: Input[Mapping[str, Input[str]] | None]
+    pod_annotations: Input[Mapping[str, Input[str]] | None]
+    pod_security_context: Input[Mapping[str, Any] | None]
     resources: Input[backup.JobResources | JobResourcesDict]
     rclone_image: Input[str]
     service_account_annotations: Input[Mapping[str, Input[str]] | None]
@@ -266,7 +282,6 @@ class Certificate(networking.Certificate):
 class ClusterArgsDict(TypedDict, total=False):
     namespace: Input[str]
     connection: Connection | None
-    scheduling: Input[scheduling.Scheduling | SchedulingDict]
     image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
     containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
     init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
@@ -274,10 +289,12 @@ class ClusterArgsDict(TypedDict, total=False):
     pod_labels: Input[Mapping[str, Input[str]] | None]
     pod_annotations: Input[Mapping[str, Input[str]] | None]
     pod_security_context: Input[Mapping[str, Any] | None]
+    scheduling: Input[scheduling.Scheduling | SchedulingDict]
     pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
     termination_grace_period_s: Input[int | None]
     image: Input[str | None]
     version: Input[str | None]
+    image_registry: Input[str | None]
     config: Input[Mapping[str, Input[str | int | bool | Sequence[Input[str | int]]]]]
     workload_type: Literal["StatefulSet", "Deployment"]
     modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
@@ -335,7 +352,6 @@ class ExporterResources(instance.ExporterResources):
 class FailoverArgsDict(TypedDict, total=False):
     namespace: Input[str]
     connection: Connection | None
-    scheduling: Input[scheduling.Scheduling | SchedulingDict]
     image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
     containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
     init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
@@ -343,10 +359,12 @@ class FailoverArgsDict(TypedDict, total=False):
     pod_labels: Input[Mapping[str, Input[str]] | None]
     pod_annotations: Input[Mapping[str, Input[str]] | None]
     pod_security_context: Input[Mapping[str, Any] | None]
+    scheduling: Input[scheduling.Scheduling | SchedulingDict]
     pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
     termination_grace_period_s: Input[int | None]
     image: Input[str | None]
     version: Input[str | None]
+    image_registry: Input[str | None]
     config: Input[Mapping[str, Input[str | int | bool | Sequence[Input[str | int]]]]]
     workload_type: Literal["StatefulSet", "Deployment"]
     modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
@@ -486,7 +504,6 @@ class Pvc(backup.Pvc):
 class ReplicaArgsDict(TypedDict, total=False):
     namespace: Input[str]
     connection: Connection | None
-    scheduling: Input[scheduling.Scheduling | SchedulingDict]
     image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
     containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
     init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
@@ -494,10 +511,12 @@ class ReplicaArgsDict(TypedDict, total=False):
     pod_labels: Input[Mapping[str, Input[str]] | None]
     pod_annotations: Input[Mapping[str, Input[str]] | None]
     pod_security_context: Input[Mapping[str, Any] | None]
+    scheduling: Input[scheduling.Scheduling | SchedulingDict]
     pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
     termination_grace_period_s: Input[int | None]
     image: Input[str | None]
     version: Input[str | None]
+    image_registry: Input[str | None]
     config: Input[Mapping[str, Input[str | int | bool | Sequence[Input[str | int]]]]]
     workload_type: Literal["StatefulSet", "Deployment"]
     modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
@@ -585,7 +604,6 @@ class SecretKey(validation.SecretKey):
     def __init__(self, **args: Unpack[SecretKeyDict]) -> None: ...
 
 class SentinelDict(TypedDict, total=False):
-    scheduling: Input[scheduling.Scheduling | SchedulingDict]
     image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
     containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
     init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
@@ -593,6 +611,7 @@ class SentinelDict(TypedDict, total=False):
     pod_labels: Input[Mapping[str, Input[str]] | None]
     pod_annotations: Input[Mapping[str, Input[str]] | None]
     pod_security_context: Input[Mapping[str, Any] | None]
+    scheduling: Input[scheduling.Scheduling | SchedulingDict]
     pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
     termination_grace_period_s: Input[int | None]
     replicas: int
@@ -613,7 +632,6 @@ class Sentinel(sentinel.Sentinel):
 class SentinelArgsDict(TypedDict, total=False):
     namespace: Input[str]
     connection: Connection | None
-    scheduling: Input[scheduling.Scheduling | SchedulingDict]
     image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
     containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
     init_containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
@@ -621,6 +639,7 @@ class SentinelArgsDict(TypedDict, total=False):
     pod_labels: Input[Mapping[str, Input[str]] | None]
     pod_annotations: Input[Mapping[str, Input[str]] | None]
     pod_security_context: Input[Mapping[str, Any] | None]
+    scheduling: Input[scheduling.Scheduling | SchedulingDict]
     pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
     termination_grace_period_s: Input[int | None]
     replicas: int
@@ -629,6 +648,7 @@ class SentinelArgsDict(TypedDict, total=False):
     persistence: instance.Persistence | PersistenceDict | None
     anonymous_discovery: Input[bool]
     version: Input[str | None]
+    image_registry: Input[str | None]
     networking: networking.Networking | NetworkingDict
     rotate: Input[str | None]
     exporter: instance.Exporter | ExporterDict

@@ -111,7 +111,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 07bc03c7b4abf393
+        valkeyctl/revision: 3fd8132faa4dfa7e
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -318,6 +318,11 @@ spec:
           value: cache-s0-0.cache-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: NODE_NAME
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: spec.nodeName
         - name: NODE_IP
           valueFrom:
             fieldRef:
@@ -519,7 +524,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 07bc03c7b4abf393
+        valkeyctl/revision: 3fd8132faa4dfa7e
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -726,6 +731,11 @@ spec:
           value: cache-s0-1.cache-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: NODE_NAME
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: spec.nodeName
         - name: NODE_IP
           valueFrom:
             fieldRef:

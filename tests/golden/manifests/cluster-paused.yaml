@@ -384,7 +384,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: d95ee13db21fd918
+        valkeyctl/revision: d4441b6b4258b936
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -589,6 +589,13 @@ spec:
           value: $(POD_NAME).archive-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: NODE_NAME
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: spec.nodeName
+        - name: VALKEY_AOF_CHECKS_ACL
+          value: 'yes'
         - name: INSTANCE
           value: archive
         - name: AGENT_LOG

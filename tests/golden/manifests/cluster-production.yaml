@@ -228,7 +228,9 @@ spec:
                 secretKeyRef:
                   key: AWS_SECRET_ACCESS_KEY
                   name: backup-credentials
-            image: python:3.13-slim
+            - name: HTTPS_PROXY
+              value: http://proxy:3128
+            image: registry.example.com/docker-hub/library/python:3.13-slim
             imagePullPolicy: IfNotPresent
             name: job
             resources:
@@ -275,7 +277,7 @@ spec:
             - cp
             - /usr/local/bin/rclone
             - /opt/rclone
-            image: rclone/rclone:1.73.3
+            image: registry.example.com/docker-hub/rclone/rclone:1.73.3
             imagePullPolicy: IfNotPresent
             name: rclone
             resources:
@@ -497,7 +499,9 @@ spec:
                 secretKeyRef:
                   key: AWS_SECRET_ACCESS_KEY
                   name: backup-credentials
-            image: python:3.13-slim
+            - name: HTTPS_PROXY
+              value: http://proxy:3128
+            image: registry.example.com/docker-hub/library/python:3.13-slim
             imagePullPolicy: IfNotPresent
             name: job
             resources:
@@ -540,7 +544,7 @@ spec:
             - cp
             - /usr/local/bin/rclone
             - /opt/rclone
-            image: rclone/rclone:1.73.3
+            image: registry.example.com/docker-hub/rclone/rclone:1.73.3
             imagePullPolicy: IfNotPresent
             name: rclone
             resources:
@@ -597,7 +601,7 @@ spec:
             - local
             - --loadmodule
             - /opt/modules/libjson.so
-            image: valkey/valkey:9.1.2
+            image: registry.example.com/docker-hub/valkey/valkey:9.1.2
             imagePullPolicy: IfNotPresent
             name: scratch
             resources:
@@ -1140,7 +1144,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: af48695cc4a832c1
+        valkeyctl/revision: bdd3a2c65e41043d
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1198,7 +1202,7 @@ spec:
           value: $(POD_NAME).catalog-headless.$(POD_NAMESPACE).svc
         - name: VALKEY_TLS
           value: /etc/valkey-tls
-        image: valkey/valkey:9.1.2
+        image: registry.example.com/docker-hub/valkey/valkey:9.1.2
         imagePullPolicy: IfNotPresent
         lifecycle:
           preStop:
@@ -1289,7 +1293,7 @@ spec:
             secretKeyRef:
               key: _exporter
               name: catalog-system
-        image: oliver006/redis_exporter:v1.86.0
+        image: registry.example.com/docker-hub/oliver006/redis_exporter:v1.86.0
         imagePullPolicy: IfNotPresent
         name: metrics-exporter
         ports:
@@ -1316,7 +1320,7 @@ spec:
         - mountPath: /etc/valkey-tls
           name: tls
           readOnly: true
-      - image: fluent/fluent-bit:4.0
+      - image: registry.example.com/docker-hub/fluent/fluent-bit:4.0
         name: log-shipper
         securityContext:
           allowPrivilegeEscalation: false
@@ -1387,6 +1391,11 @@ spec:
           value: /etc/valkey-tls
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: NODE_NAME
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: spec.nodeName
         - name: NODE_IP
           valueFrom:
             fieldRef:
@@ -1402,7 +1411,7 @@ spec:
           value: valkey
         - name: SPEC_MEMORY_LIMIT
           value: '4294967296'
-        image: python:3.13-slim
+        image: registry.example.com/docker-hub/library/python:3.13-slim
         imagePullPolicy: IfNotPresent
         livenessProbe:
           failureThreshold: 6

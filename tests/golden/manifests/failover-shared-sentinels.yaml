@@ -849,7 +849,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 72201f71f24d9e91
+        valkeyctl/revision: f13afa00c6f18928
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1066,6 +1066,11 @@ spec:
           value: $(POD_NAMESPACE).carts
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: NODE_NAME
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: spec.nodeName
         - name: INSTANCE
           value: carts
         - name: AGENT_LOG
@@ -1261,7 +1266,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: e7bd9d50c1b2f666
+        valkeyctl/revision: 7c017a83e0413c54
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1478,6 +1483,11 @@ spec:
           value: $(POD_NAMESPACE).orders
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: NODE_NAME
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: spec.nodeName
         - name: INSTANCE
           value: orders
         - name: AGENT_LOG

@@ -1412,7 +1412,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: 8c59602f5ca644f6
+        valkeyctl/revision: 440593d79555d958
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1649,6 +1649,11 @@ spec:
           value: $(POD_NAMESPACE).queue
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: NODE_NAME
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: spec.nodeName
         - name: INSTANCE
           value: queue
         - name: AGENT_LOG

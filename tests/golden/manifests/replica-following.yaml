@@ -682,7 +682,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 2d20eed1c2f5fb0f
+        valkeyctl/revision: 6fc47a4b32ae6bf8
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -895,6 +895,11 @@ spec:
           value: '10'
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: NODE_NAME
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: spec.nodeName
         - name: INSTANCE
           value: carts
         - name: AGENT_LOG

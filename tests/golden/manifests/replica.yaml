@@ -821,10 +821,13 @@ metadata:
   name: cache-ro
   namespace: valkey
 spec:
+  allocateLoadBalancerNodePorts: false
+  externalTrafficPolicy: Cluster
   loadBalancerSourceRanges:
   - 10.0.0.0/8
   ports:
   - name: valkey
+    nodePort: 0
     port: 6379
     protocol: TCP
     targetPort: 6379
@@ -847,10 +850,13 @@ metadata:
   name: cache-rw
   namespace: valkey
 spec:
+  allocateLoadBalancerNodePorts: false
+  externalTrafficPolicy: Cluster
   loadBalancerSourceRanges:
   - 10.0.0.0/8
   ports:
   - name: valkey
+    nodePort: 0
     port: 6379
     protocol: TCP
     targetPort: 6379
@@ -922,7 +928,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: 3f326d845e7f95cb
+        valkeyctl/revision: aa44c7614829275b
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1135,6 +1141,11 @@ spec:
           value: '15'
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: NODE_NAME
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: spec.nodeName
         - name: INSTANCE
           value: cache
         - name: AGENT_LOG
