@@ -106,12 +106,14 @@ class ExternalAccess:
         services: The Services' names without the instance prefix, such as `s0-1` or `rw`.
         ports: The fixed node ports, by the same names.
         domain: The DNS domain in which each Service's name resolves to its address, or "".
+        allocate: Whether the Services without a fixed node port get one from Kubernetes.
     """
 
     type: str
     services: tuple[str, ...]
     ports: Mapping[str, int] = field(default_factory=dict[str, int])
     domain: str = ""
+    allocate: bool = True
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -43,7 +43,7 @@ from valkeyctl.operations.pods.watch import wait_for_sidecars
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.session import hold_update_lease, kube_client
 from valkeyctl.operations.topology.base import AnyUpdater, Topology, UpdateContext, health_outputs
-from valkeyctl.operations.topology.external import await_external_addresses
+from valkeyctl.operations.topology.external import await_external_addresses, release_node_ports
 
 #: Seconds for which requests are retried when the API server stops responding during an update.
 API_RETRY_S = 15.0
@@ -69,6 +69,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
     deadline = Deadline.after(desired.timeout_s)
     engine.check_interrupted()
     api = kube_client(ref, retry_s=API_RETRY_S)
+    release_node_ports(desired, api)
     # Wait before taking the Lease, so that the agents keep repairing the instance meanwhile.
     topology = await_external_addresses(topology, api, engine, deadline)
     discovery = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)

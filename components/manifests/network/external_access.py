@@ -30,9 +30,6 @@ def exposed_spec(access: Access, suffix: str, port: ServicePortArgsDict) -> Serv
         spec["external_traffic_policy"] = access.external_traffic_policy
     if access.type == LOAD_BALANCER:
         spec["allocate_load_balancer_node_ports"] = access.allocate_load_balancer_node_ports
-        if not access.allocate_load_balancer_node_ports:
-            # Kubernetes keeps a node port that it has allocated earlier, unless the field is cleared.
-            spec["ports"] = [{**port, "node_port": access.ports.get(suffix, 0)}]
     if access.ip_families:
         spec["ip_families"] = list(access.ip_families)
         spec["ip_family_policy"] = "RequireDualStack" if len(access.ip_families) > 1 else "SingleStack"
@@ -56,4 +53,10 @@ def access_input(access: Access, services: Sequence[str]) -> dict[str, Any] | No
     """Return the `access` input of the dynamic resources (see `ExternalAccess`), or None if nothing is exposed."""
     if not access.is_external:
         return None
-    return {"type": access.type, "services": list(services), "ports": dict(access.ports), "domain": access.domain}
+    return {
+        "type": access.type,
+        "services": list(services),
+        "ports": dict(access.ports),
+        "domain": access.domain,
+        "allocate": access.type != LOAD_BALANCER or access.allocate_load_balancer_node_ports,
+    }

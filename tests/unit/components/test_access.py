@@ -52,7 +52,7 @@ def test_cluster_gets_a_service_for_each_member() -> None:
     assert [(port["port"], port["nodePort"]) for port in spec["ports"]] == [(6379, 30011)]
     assert (spec["ipFamilies"], spec["ipFamilyPolicy"]) == (["IPv6", "IPv4"], "RequireDualStack")
     assert (spec["loadBalancerSourceRanges"], spec["publishNotReadyAddresses"]) == (["10.0.0.0/8"], True)
-    assert not services["t-s0-0"]["spec"]["ports"][0].get("nodePort")
+    assert "nodePort" not in services["t-s0-0"]["spec"]["ports"][0]
     assert spec["allocateLoadBalancerNodePorts"] is False
     preflight = program["Preflight t"].inputs
     assert set(services) <= {entry["name"] for entry in preflight["objects"] if entry["kind"] == "Service"}

@@ -63,6 +63,21 @@ def await_external_addresses(topology: Topology, api: Api, engine: Engine, deadl
     return topology.with_desired(resolved)
 
 
+def release_node_ports(desired: AssignmentInputs, api: Api) -> None:
+    """Remove the node ports that the spec no longer asks for, and that bypass `sourceRanges`. Idempotent.
+
+    Kubernetes keeps an allocated port until a client clears the field, which Pulumi cannot do. Raises KubeError.
+    """
+    access = desired.access
+    if access is None or access.allocate:
+        return
+    for name, service in _read_services(desired, access, api).items():
+        port = dict(service["spec"]["ports"][0])
+        if name not in access.ports and port.pop("nodePort", None):
+            path = path_of("v1", "services", desired.namespace, service["metadata"]["name"])
+            api.merge(path, {"spec": {"ports": [port]}})
+
+
 def address_of(service: Object, access: ExternalAccess) -> ExternalAddress | None:
     """Return the external address of a Service, or None if it has none of the requested type yet. Pure."""
     spec = service["spec"]
@@ -82,15 +97,19 @@ def address_of(service: Object, access: ExternalAccess) -> ExternalAddress | Non
 
 def _read_addresses(desired: AssignmentInputs, access: ExternalAccess, api: Api) -> Mapping[str, ExternalAddress]:
     """Return the addresses of the Services that have one, by their names in `access.services`."""
+    services = _read_services(desired, access, api).items()
+    return {name: address for name, service in services if (address := address_of(service, access)) is not None}
+
+
+def _read_services(desired: AssignmentInputs, access: ExternalAccess, api: Api) -> Mapping[str, Object]:
     listed = api.items(
         path_of("v1", "services", desired.namespace), {"labelSelector": f"{INSTANCE_LABEL}={desired.instance}"}
     )
     by_name = {str(service["metadata"]["name"]): service for service in listed}
     return {
-        name: address
+        name: service
         for name in access.services
         if (service := by_name.get(external_service_name(desired.instance, name))) is not None
-        and (address := address_of(service, access)) is not None
     }
 
 
