@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.e2e.harness import direct, probe, users
+from tests.e2e.harness import direct, probe, replication, users
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube, eventually
@@ -97,3 +97,18 @@ def test_no_password_or_hash_leaks(deployment: Deployment[Cluster], kube: Kube) 
     passwords = [users.PASSWORD, HASHED_PASSWORD, "moved-password"]
     hashes = [password_hash(password.encode()) for password in passwords]
     assert leaks(kube, deployment.stack, deployment.stack.namespace, [*passwords, *hashes]) == []
+
+
+def test_restart_loads_a_transaction_that_default_may_not_run(sandbox: Sandbox, kube: Kube) -> None:
+    stack, pod = sandbox.stack(), (kube, sandbox.namespace, "cache-s0-0")
+    default = {"name": "default", "commands": {"deny": ["flushdb"]}, "keys": {"readWrite": ["app:*"]}}
+    volume = {"size": "1Gi", "reclaimPolicy": "Delete"}
+    spec = replication.small(replication.REPLICA, replicas=0, version="8.1", persistence=volume, users=[default])
+    stack.configure({"cache": spec})
+    stack.up()
+    script = r"printf 'SET old 1\nMULTI\nFLUSHDB\nSET new 1\nEXEC\n' | sh /etc/valkey/cli.sh"
+    kube.execute(sandbox.namespace, "cache-s0-0", ["sh", "-c", script], container="server")
+    steps.delete_pods(kube, sandbox.namespace, ["cache-s0-0"])
+    stack.up()
+    assert [probe.command(*pod, f"EXISTS {key}").strip() for key in ("old", "new")] == ["0", "1"]
+    assert "user default on" in probe.command(*pod, "ACL LIST")
