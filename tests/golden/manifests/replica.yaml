@@ -827,7 +827,6 @@ spec:
   - 10.0.0.0/8
   ports:
   - name: valkey
-    nodePort: 0
     port: 6379
     protocol: TCP
     targetPort: 6379
@@ -856,7 +855,6 @@ spec:
   - 10.0.0.0/8
   ports:
   - name: valkey
-    nodePort: 0
     port: 6379
     protocol: TCP
     targetPort: 6379
