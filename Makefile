@@ -10,7 +10,7 @@ export PATH := $(PATH):/usr/local/sbin:/usr/sbin:/sbin
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help venv up down env status policy check format golden constraints docs
+.PHONY: help venv up down env status policy check format golden constraints docs dist
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -18,7 +18,7 @@ help:  ## list the targets
 venv:  ## create or update the Python environment in .venv
 	@./local/venv.sh
 
-up: venv  ## build the tools, start the local cluster and deploy the local stack
+up: venv  ## install the tools, start the local cluster and deploy the local stack
 	@$(PY) -m local up --stack local
 
 down: venv  ## destroy the local stack and remove the local cluster
@@ -50,6 +50,9 @@ golden: venv  ## regenerate the golden manifests in tests/golden
 
 docs: venv  ## regenerate the reference documentation
 	@$(PY) -m tools.reference
+
+dist: venv  ## build the wheel and the source distribution into dist/
+	.venv/bin/uv build --quiet --clear --no-build-isolation --python $(PY)
 
 constraints: venv  ## resolve the dependencies into constraints.txt and requirements.txt
 	.venv/bin/uv pip compile --quiet --universal --python-version 3.11 --generate-hashes --no-emit-index-url --no-annotate \

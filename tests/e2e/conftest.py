@@ -1,9 +1,6 @@
 """Fixtures for the end-to-end tests: per-test sandboxes, shared deployments, and cleanup after injected faults."""
 
 import re
-import shutil
-import subprocess
-import sys
 from collections.abc import Callable, Generator, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
@@ -14,7 +11,6 @@ import pytest
 
 from tests.e2e.harness import pod_processes
 from tests.e2e.harness.client import Client
-from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.group_pair import GroupPair, deploy_group_pair
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.probe import Node, assert_ready, command, faults, observe, observe_reachable
@@ -22,6 +18,7 @@ from tests.e2e.harness.program import Result, Stack
 from tests.e2e.harness.replication import ARCHITECTURES, ReplicationGroup
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 from tests.e2e.platform.platform import local
+from tests.package import install_package
 
 _FAILED = pytest.StashKey[str]()
 
@@ -176,17 +173,8 @@ def deploy_cluster(sandbox: Sandbox) -> Callable[..., Stack]:
 
 @pytest.fixture(scope="session")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Build the package, install it with pip into a folder of its own, and return that folder."""
-    source, target = tmp_path_factory.mktemp("source"), tmp_path_factory.mktemp("site")
-    for name in ("components", "valkeyctl"):
-        shutil.copytree(CHECKOUT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("pyproject.toml", "README.md"):
-        shutil.copy(CHECKOUT / name, source)
-    offline = ["--no-index", "--no-deps", "--no-build-isolation"]
-    command = [sys.executable, "-m", "pip", "install", "--quiet", *offline, "--target", target, source]
-    result = subprocess.run(command, capture_output=True, text=True, check=False, timeout=300)
-    assert result.returncode == 0, result.stderr
-    return target
+    """Install the wheel into a folder of its own, and return that folder."""
+    return install_package(tmp_path_factory.mktemp("package"))
 
 
 @pytest.fixture

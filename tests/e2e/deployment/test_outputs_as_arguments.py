@@ -1,7 +1,6 @@
-"""Outputs as component arguments: the program in examples/application, and unknown values for a running instance."""
+"""Outputs as component arguments: unknown values for a running instance."""
 
 import json
-import shutil
 from pathlib import Path
 from typing import Any
 
@@ -9,48 +8,11 @@ import pytest
 
 from tests.e2e.harness import replication_probe
 from tests.e2e.harness.client import PYTHON
-from tests.e2e.harness.environment import CHECKOUT
-from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.program import CONTEXT, Result, Stack
+from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.program import CONTEXT, Result
 from tests.e2e.harness.sandbox import Sandbox
 
-WRITE_TIMEOUT_S = 60
-PASSWORD = "a-password-for-the-example"  # noqa: S105
 STORAGE_CLASS = "local-path"
-
-
-def test_example_application_writes_to_its_valkey(sandbox: Sandbox, kube: Kube, installed: Path) -> None:
-    namespace = sandbox.namespace
-    project = shutil.copytree(CHECKOUT / "examples" / "application", sandbox.folder / "example")
-    stack = Stack(project, "test", backend=sandbox.folder / "backend", namespace=namespace)
-    stack.env["PYTHONPATH"] = str(installed)
-    sandbox.stacks.append(stack)
-    stack.init()
-    plain = (f"kubernetes:context={CONTEXT}", f"namespace={namespace}", f"storageClass={STORAGE_CLASS}")
-    stack.run("config", "set-all", *(f"--plaintext={pair}" for pair in plain), f"--secret=password={PASSWORD}")
-
-    previewed = stack.run("preview").changes()
-    assert kube.namespace(namespace) is None
-    assert previewed["StatefulSet carts-s0"] == "create"
-    assert stack.up().changes() == previewed
-
-    (worker,) = kube.items("pods", namespace, "app=worker")
-
-    def has_written() -> bool:
-        return "2" in sandbox.log_of(namespace, worker["metadata"]["name"], "worker").split()
-
-    eventually("the worker has incremented its counter twice", has_written, timeout_s=WRITE_TIMEOUT_S)
-    claims = kube.items("persistentvolumeclaims", namespace)
-    assert [claim["spec"]["storageClassName"] for claim in claims] == [STORAGE_CLASS] * 2
-    for pod in kube.items("pods", namespace, "app.kubernetes.io/instance=carts"):
-        assert pod["spec"]["containers"][0]["image"] == "docker.io/valkey/valkey:9.1.2"
-    assert kube.get("secrets", namespace, "carts-auth") is None
-    assert PASSWORD not in json.dumps(stack.export())
-
-    stack.up("--expect-no-changes")
-    stack.destroy()
-
-
 UNKNOWN_VALUES_PROGRAM = '''
 """An instance whose arguments are unknown in every preview that replaces the ConfigMap `source`."""
 

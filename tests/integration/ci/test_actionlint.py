@@ -24,7 +24,9 @@ def lint(actionlint: Path, workflow: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, check=False, timeout=60)
 
 
-@pytest.mark.parametrize("workflow", [GITHUB, CHECKOUT / ".github/workflows/test.yml"], ids=["example", "repository"])
+@pytest.mark.parametrize(
+    "workflow", [GITHUB, *sorted(CHECKOUT.glob(".github/workflows/*"))], ids=lambda path: path.name
+)
 def test_actionlint_accepts_the_workflow(actionlint: Path, workflow: Path) -> None:
     result = lint(actionlint, workflow)
     assert (result.returncode, result.stdout) == (0, "")

@@ -2,22 +2,9 @@
 
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
-from tests.unit.ci.test_examples import CHECKOUT
-
-UV = Path(sys.prefix) / "bin" / "uv"
-
-
-def create_venv(folder: Path, *options: str) -> Path:
-    """Create a virtual environment, run `uv pip install` with `options`, and return its interpreter."""
-    subprocess.run([UV, "venv", "--quiet", "--python", sys.executable, folder], check=True, timeout=60)
-    python = folder / "bin" / "python"
-    install = [UV, "pip", "install", "--quiet", "--python", python, *options]
-    result = subprocess.run(install, cwd=CHECKOUT, capture_output=True, text=True, check=False, timeout=300)
-    assert result.returncode == 0, result.stderr
-    return python
+from tests.package import CHECKOUT, create_venv
 
 
 def assert_runs(python: Path, code: str, folder: Path) -> None:

@@ -11,10 +11,9 @@ import pytest
 
 from components.manifests.pod.code import server_code
 from components.names import Names
+from tests.package import CHECKOUT, install_package
 
 pytestmark = pytest.mark.core
-
-CHECKOUT = Path(__file__).parents[3]
 
 PROGRAM = """
 import pulumi
@@ -47,17 +46,7 @@ print(ClusterArgs.__module__, ValkeyCluster.__module__)
 @pytest.fixture(scope="module")
 def program(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
     folder = tmp_path_factory.mktemp("program")
-    source = folder / "source"
-    source.mkdir()
-    # Build from a copy, because the build leaves files in the source tree.
-    for name in ("components", "valkeyctl"):
-        shutil.copytree(CHECKOUT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("pyproject.toml", "README.md"):
-        shutil.copy(CHECKOUT / name, source)
-    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check"]
-    offline = ["--no-index", "--no-deps", "--no-build-isolation"]
-    subprocess.run([*pip, *offline, "--target", str(folder / "site"), str(source)], check=True, timeout=180)
-    shutil.rmtree(source)
+    install_package(folder)
     (folder / "components").mkdir()
     (folder / "components" / "__init__.py").write_text("MINE = True\n")
     (folder / "program.py").write_text(PROGRAM)
@@ -87,11 +76,12 @@ def test_installed_package_contains_all_source_files(program: Path) -> None:
     installed = {path.name for path in site.iterdir() if path.is_dir() and not path.name.endswith(".dist-info")}
     assert installed == {"bin", "valkey_components", "valkeyctl"}
     assert [path.name for path in (site / "bin").iterdir()] == ["valkeyctl"]
+    assert [path.name for path in site.glob("*.dist-info/licenses/*")] == ["LICENSE"]
     for name, package in (("components", "valkey_components"), ("valkeyctl", "valkeyctl")):
         sources = {
             path.relative_to(CHECKOUT / name)
             for path in (CHECKOUT / name).rglob("*")
-            if path.suffix in {".py", ".sh", ".json", ".typed"} and "__pycache__" not in path.parts
+            if path.suffix in {".py", ".pyi", ".sh", ".json", ".txt", ".typed"} and "__pycache__" not in path.parts
         }
         missing = {str(path) for path in sources if not (site / package / path).exists()}
         assert missing == set()

@@ -1,0 +1,60 @@
+"""The wheel, in a new virtual environment outside the checkout, with the program in examples/application."""
+
+import json
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+from tests.e2e.harness.environment import CHECKOUT
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.program import CONTEXT, Stack
+from tests.e2e.harness.sandbox import Sandbox
+from tests.package import build_wheel, create_venv
+
+WRITE_TIMEOUT_S = 60
+PASSWORD = "a-password-for-the-example"  # noqa: S105
+STORAGE_CLASS = "local-path"
+
+
+def test_example_application_writes_to_its_valkey(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:
+    # The constraints select versions, but add no package. Pulumi's official language host needs pip.
+    python = create_venv(tmp_path / "venv", "--constraint", "constraints.txt", build_wheel(tmp_path), "pip")
+    namespace = sandbox.namespace
+    project = shutil.copytree(CHECKOUT / "examples" / "application", sandbox.folder / "example")
+    stack = Stack(project, "test", backend=sandbox.folder / "backend", namespace=namespace)
+    others = [folder for folder in os.get_exec_path(stack.env) if Path(folder) != Path(sys.prefix, "bin")]
+    stack.env["PATH"] = os.pathsep.join([str(python.parent), *others])
+    stack.env.pop("PYTHONPATH", None)
+    sandbox.stacks.append(stack)
+    stack.init()
+    plain = (f"kubernetes:context={CONTEXT}", f"namespace={namespace}", f"storageClass={STORAGE_CLASS}")
+    stack.run("config", "set-all", *(f"--plaintext={pair}" for pair in plain), f"--secret=password={PASSWORD}")
+
+    previewed = stack.run("preview").changes()
+    assert kube.namespace(namespace) is None
+    assert previewed["StatefulSet carts-s0"] == "create"
+    assert stack.up().changes() == previewed
+
+    (worker,) = kube.items("pods", namespace, "app=worker")
+
+    def has_written() -> bool:
+        return "2" in sandbox.log_of(namespace, worker["metadata"]["name"], "worker").split()
+
+    eventually("the worker has incremented its counter twice", has_written, timeout_s=WRITE_TIMEOUT_S)
+    claims = kube.items("persistentvolumeclaims", namespace)
+    assert [claim["spec"]["storageClassName"] for claim in claims] == [STORAGE_CLASS] * 2
+    for pod in kube.items("pods", namespace, "app.kubernetes.io/instance=carts"):
+        assert pod["spec"]["containers"][0]["image"] == "docker.io/valkey/valkey:9.1.2"
+    assert kube.get("secrets", namespace, "carts-auth") is None
+    assert PASSWORD not in json.dumps(stack.export())
+
+    command = [python.with_name("valkeyctl"), "status", "--namespace", namespace]
+    status = subprocess.run(
+        command, cwd=project, env=stack.env, capture_output=True, text=True, check=False, timeout=60
+    )
+    assert "carts-s0-1" in status.stdout, status.stderr
+
+    stack.up("--expect-no-changes")
+    stack.destroy()

@@ -1,0 +1,43 @@
+"""Building and installing the project's wheel, outside the checkout."""
+
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+CHECKOUT = Path(__file__).resolve().parents[1]
+UV = Path(sys.prefix) / "bin" / "uv"
+
+
+def build_wheel(folder: Path) -> Path:
+    """Build the wheel into `folder` as `make dist` does, and return its path. Needs no network."""
+    # Build from a copy, because the build leaves files in the source tree.
+    source = folder / "source"
+    for name in ("components", "valkeyctl"):
+        shutil.copytree(CHECKOUT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("pyproject.toml", "README.md", "LICENSE"):
+        shutil.copy(CHECKOUT / name, source)
+    _uv("build", "--no-build-isolation", "--python", sys.executable, "--out-dir", folder, source)
+    shutil.rmtree(source)
+    (wheel,) = folder.glob("*.whl")
+    return wheel
+
+
+def install_package(folder: Path) -> Path:
+    """Install the wheel without its dependencies into `folder / "site"`, and return that folder for PYTHONPATH."""
+    options = ("--no-index", "--no-deps", "--no-cache", "--compile-bytecode", "--python", sys.executable)
+    _uv("pip", "install", *options, "--target", folder / "site", build_wheel(folder))
+    return folder / "site"
+
+
+def create_venv(folder: Path, *options: str | Path) -> Path:
+    """Create a virtual environment, run `uv pip install` with `options`, and return its interpreter."""
+    python = folder / "bin" / "python"
+    _uv("venv", "--python", sys.executable, folder)
+    _uv("pip", "install", "--python", python, *options)
+    return python
+
+
+def _uv(*arguments: str | Path) -> None:
+    result = subprocess.run([UV, *arguments], cwd=CHECKOUT, capture_output=True, text=True, check=False, timeout=300)
+    assert result.returncode == 0, result.stderr
