@@ -32,7 +32,7 @@ def exports(tools: Tools, api_address: str) -> dict[str, str]:
         # The local stack has no secrets in its state. Its config file already contains the salt for the empty
         # passphrase, so creating the stack does not modify the checkout.
         "PULUMI_CONFIG_PASSPHRASE": "",
-        # Suppresses the warning that the provider built from source is older than its Python package.
+        # Suppresses the warning that the pinned provider is older than its Python package.
         "PULUMI_DEV": "true",
         "PULUMI_DISABLE_AUTOMATIC_PLUGIN_ACQUISITION": "true",
         "PULUMI_SKIP_UPDATE_CHECK": "true",

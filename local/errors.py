@@ -26,5 +26,9 @@ class BuildError(LocalError):
     """A tool or an image could not be built."""
 
 
+class DownloadError(LocalError):
+    """A prebuilt tool is not available, and has to be compiled."""
+
+
 class PackagesMissingError(LocalError):
     """Required Debian packages are missing and could not be installed."""

@@ -1,8 +1,10 @@
-"""The binaries that the local cluster and stack need: found on PATH in a supported version, or built and cached."""
+"""The binaries that the local cluster and stack need: found on PATH, or else downloaded or compiled, and cached."""
 
+import math
 import os
 from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from dataclasses import dataclass
+from multiprocessing.pool import ThreadPool
 from pathlib import Path
 
 from .cache import cache_key, make_once
@@ -12,6 +14,7 @@ from .toolchain import build, golang, host_tools, plugin, recipes
 from .toolchain.recipes import Recipe
 
 _MAX_PARALLEL_BUILDS = 2  # While one build downloads or links, the other can use the CPU to compile.
+_STANDALONE = (host_tools.PULUMI, host_tools.ETCD, host_tools.COREDNS, host_tools.KUBE_ROUTER)
 
 
 @dataclass(frozen=True)
@@ -35,12 +38,13 @@ class Tools:
 
 
 def ensure(progress: Progress) -> Tools:
-    """Find or build all tools. Idempotent; takes milliseconds when cached and up to 25 minutes otherwise.
+    """Find, download or compile all tools. Idempotent; takes milliseconds when cached, and half an hour to compile.
 
     Raises BuildError, which includes the log path, if a build fails.
     """
     found = _find_host_tools()
     needed = _required_recipes(found)
+    _download(_not_cached(needed), progress)
     _build(_not_cached(needed), progress)
     return _resolve_paths(found, needed)
 
@@ -77,8 +81,7 @@ def _resolve_paths(found: dict[str, Path], needed: list[Recipe]) -> Tools:
 def _find_host_tools() -> dict[str, Path]:
     """Return the tools that the host already has in a supported version, by program name."""
     found: dict[str, Path] = {}
-    standalone = (host_tools.PULUMI, host_tools.ETCD, host_tools.COREDNS, host_tools.KUBE_ROUTER)
-    for requirement in standalone:
+    for requirement in _STANDALONE:
         if path := host_tools.find(requirement):
             found[requirement.program] = path
     if servers := host_tools.find_all(host_tools.KUBERNETES):  # All from the same minor version, or none.
@@ -113,13 +116,23 @@ def _provided_by_host(recipe: Recipe, found: dict[str, Path]) -> bool:
     return all(program in found for program in programs)
 
 
+def _download(missing: list[Recipe], progress: Progress) -> None:
+    """Try all downloads at once, so that a blocked network costs one timeout."""
+    if not missing:
+        return
+    # Unlike an executor, a ThreadPool does not wait for its threads after Ctrl-C.
+    with progress.step("Downloading the tools that are not installed"), ThreadPool(len(missing)) as pool:
+        pool.starmap(build.download, [(recipe, progress) for recipe in missing])
+
+
 def _build(missing: list[Recipe], progress: Progress) -> None:
     if not missing:
         return
     go = golang.find(progress)
-    total_s = sum(recipe.cost_s for recipe in missing)
-    names = ", ".join(recipe.name for recipe in missing)
-    progress.log(f"Building {names} with {go.version}; a first build takes about {total_s // 60 + 1} minutes")
+    minutes = {recipe: math.ceil(recipe.cost_s / 60) for recipe in missing}
+    progress.log(f"Compiling with {go.version}, which takes about {sum(minutes.values())} minutes on two cores:")
+    for recipe in missing:
+        progress.log(f"  {recipe.name} ({minutes[recipe]} min); to avoid that, {_alternative(recipe)}")
     executor = ThreadPoolExecutor(max_workers=_MAX_PARALLEL_BUILDS)
     try:
         builds = [
@@ -131,6 +144,17 @@ def _build(missing: list[Recipe], progress: Progress) -> None:
             result.result()
     finally:
         executor.shutdown(cancel_futures=True)
+
+
+def _alternative(recipe: Recipe) -> str:
+    """Return what the user can install so that the tool need not be compiled."""
+    if recipe is recipes.PROVIDER:
+        return f"run `pulumi plugin install resource kubernetes {plugin.VERSION}`"
+    if recipe.packages:
+        return "install micromamba, with access to conda-forge"
+    # The language host is part of a Pulumi installation.
+    requirement = next((one for one in _STANDALONE if one.program == recipe.name), host_tools.PULUMI)
+    return f"put {requirement} on PATH"
 
 
 def _link_bin_dir(needed: list[Recipe]) -> Path:

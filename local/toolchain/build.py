@@ -1,4 +1,4 @@
-"""Building one tool from its recipe into the cache."""
+"""Downloading or compiling one tool from its recipe into the cache."""
 
 import os
 import re
@@ -10,10 +10,10 @@ from collections import deque
 from pathlib import Path
 
 from ..cache import make_once
-from ..errors import BuildError
+from ..errors import BuildError, DownloadError
 from ..paths import builds_dir, cache_dir
 from ..progress import Progress
-from . import conda
+from . import conda, releases
 from .golang import Go
 from .recipes import ModuleFile, Recipe, compact_json, module_files
 
@@ -34,8 +34,32 @@ def entry_of(recipe: Recipe) -> Path:
     return builds_dir() / f"{recipe.name}-{recipe.key()}"
 
 
+def download(recipe: Recipe, progress: Progress) -> None:
+    """Fill the tool's cache directory from conda-forge or from its makers' release. Idempotent.
+
+    If neither is available, logs the cause and creates no directory.
+    """
+    entry = entry_of(recipe)
+
+    def make(work_dir: Path) -> None:
+        output_dir = work_dir / entry.name
+        output_dir.mkdir()
+        if conda.fetch(recipe.packages, recipe.programs, output_dir, work_dir):
+            progress.log(f"Downloaded {recipe.name} from conda-forge")
+        elif recipe.release:
+            releases.fetch(recipe.release, recipe.programs, output_dir, work_dir)
+            progress.log(f"Downloaded {recipe.name} from {recipe.release.url}")
+        else:
+            raise DownloadError("it has no release")
+
+    try:
+        make_once(entry, make, on_wait=lambda: progress.log(f"Waiting for another process to install {recipe.name}"))
+    except DownloadError as error:
+        progress.log(f"Cannot download {recipe.name}: {error}")
+
+
 def ensure(recipe: Recipe, go: Go, progress: Progress, *, label: str) -> Path:
-    """Return the tool's cache directory, first filling it from conda-forge or by compiling if needed. Idempotent.
+    """Return the tool's cache directory, first compiling the tool if needed. Idempotent.
 
     `label` prefixes the progress lines, e.g. "[3/8] Building etcd". Raises BuildError with the path and the last lines
     of the build log.
@@ -46,10 +70,9 @@ def ensure(recipe: Recipe, go: Go, progress: Progress, *, label: str) -> Path:
         with progress.step(label):
             output_dir = work_dir / entry.name
             output_dir.mkdir()
-            if not conda.fetch(recipe.packages, recipe.programs, output_dir, work_dir):
-                source = work_dir / "source"
-                _copy_sources(recipe, go, source)
-                _compile(recipe, go, source, output_dir)
+            source = work_dir / "source"
+            _copy_sources(recipe, go, source)
+            _compile(recipe, go, source, output_dir)
 
     make_once(entry, make, on_wait=lambda: progress.log(f"{label}: waiting for another process that is building it"))
     return entry

@@ -12,7 +12,7 @@ _TIMEOUT_S = 300
 def fetch(packages: Sequence[str], programs: Sequence[str], into: Path, work_dir: Path) -> bool:
     """Install conda packages under `work_dir` and hard-link `programs` into `into`. Return whether that succeeded.
 
-    `packages` are match specs such as "kubernetes-node=1.34". A missing or failing micromamba is not an error, because
+    `packages` are match specs such as "name==1.0[sha256=…]". A missing or failing micromamba is not an error, because
     the caller can compile the programs instead.
     """
     micromamba = shutil.which("micromamba")

@@ -26,6 +26,10 @@ class ToolRequirement:
     minimum: Version
     below: Version
 
+    def __str__(self) -> str:
+        minimum, below = (".".join(map(str, version)) for version in (self.minimum, self.below))
+        return f"{self.program} >={minimum},<{below}"
+
     def accepts(self, version: Version | None) -> bool:
         return version is not None and self.minimum <= version < self.below
 
@@ -35,7 +39,7 @@ def _kubernetes_component(program: str) -> ToolRequirement:
     return ToolRequirement(program, ("--version",), (1, _KUBE_MINOR), (1, _KUBE_MINOR + 1))
 
 
-PULUMI = ToolRequirement("pulumi", ("version",), (3, 260), (4,))
+PULUMI = ToolRequirement("pulumi", ("version",), (3, 272), (4,))
 LANGUAGE_HOST = "pulumi-language-python"
 # kubectl supports API servers one minor version older and newer than itself.
 KUBECTL = ToolRequirement("kubectl", ("version", "--client"), (1, _KUBE_MINOR - 1), (1, _KUBE_MINOR + 2))

@@ -4,7 +4,7 @@ The provider is kept off PATH: Pulumi treats a plugin on PATH as a development b
 every preview and update.
 
 Pulumi requests the provider in exactly the version of the Python package pulumi-kubernetes, and finds it by the name
-of its directory. If the user has installed that release, it is used. Otherwise the provider that is built from source
+of its directory. If the user has installed that release, it is used. Otherwise the provider that the recipe pins
 takes its place, although it may be older (ADR 0022).
 """
 
@@ -18,7 +18,8 @@ from ..cache import exclusive, make_once
 from ..paths import state_dir
 from .recipes import PROVIDER
 
-_FOLDER = f"resource-kubernetes-v{importlib.metadata.version('pulumi-kubernetes')}"
+VERSION = importlib.metadata.version("pulumi-kubernetes")
+_FOLDER = f"resource-kubernetes-v{VERSION}"
 
 
 def installed() -> Path | None:

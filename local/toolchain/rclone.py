@@ -15,6 +15,7 @@ from ..progress import Progress
 from . import conda, golang
 
 VERSION = "1.73.3"
+_PACKAGE = f"rclone=={VERSION}[sha256=62d4238a154f04d6c925a80912dc4c7622e7366c8395f6ed819466c99c778dd1]"
 _BUILD_TIMEOUT_S = 1800
 
 
@@ -27,7 +28,7 @@ def ensure(progress: Progress | None = None) -> Path:
 
 def _install(target: Path, work_dir: Path, progress: Progress) -> None:
     target.mkdir()
-    if conda.fetch([f"rclone={VERSION}"], ["rclone"], target, work_dir):
+    if conda.fetch([_PACKAGE], ["rclone"], target, work_dir):
         return
     go = golang.find(progress)
     command = [str(go.command), "install", "-trimpath", f"github.com/rclone/rclone@v{VERSION}"]

@@ -1,4 +1,4 @@
-"""Build recipes for the Go tools.
+"""Recipes for the Go tools: where to download each one, and how to compile it otherwise.
 
 Versions are pinned in each tool's go.mod. A tool's cache key covers its go.mod, go.sum, Go sources and the `repr` of
 its recipe. Editing a Go comment, or renaming `Recipe`, `ModuleFile` or one of their fields, causes a rebuild.
@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from ..cache import cache_key
+from .releases import ARCH, Release
 
 TOOLS = Path(__file__).resolve().parent.parent / "tools"
 """One directory per tool: go.mod, go.sum, and Go sources if the upstream module has no usable main package."""
@@ -23,6 +24,7 @@ _STRIPPED = "-s -w"
 _KUBE_BASE = "k8s.io/component-base/version"
 _PROVIDER = "github.com/pulumi/pulumi-kubernetes/provider/v4"
 _SDK = "github.com/pulumi/pulumi/sdk/v3"
+_ETCD = "go.etcd.io/etcd/server/v3"
 _ROUTER = "github.com/cloudnativelabs/kube-router/v2"
 
 
@@ -43,7 +45,7 @@ class ModuleFile:
 
 @dataclass(frozen=True)
 class Recipe:
-    """Instructions for building one tool."""
+    """Instructions for downloading or compiling one tool."""
 
     name: str
     """Name of the tool's directory under `TOOLS`, and of the binary."""
@@ -59,7 +61,9 @@ class Recipe:
     static: bool = False
     """Whether to build without cgo, for a container image that has no C library."""
     packages: tuple[str, ...] = field(default=(), repr=False, compare=False)
-    """Packages on conda-forge with the same programs. They are preferred over compiling."""
+    """Packages on conda-forge with the same programs. They are tried first."""
+    release: Release | None = field(default=None, repr=False, compare=False)
+    """The makers' build of the pinned version. It is preferred over compiling."""
     cost_s: int = field(default=0, repr=False, compare=False)
     """Approximate seconds for an uncached build on two cores. The longest builds start first."""
 
@@ -117,13 +121,26 @@ def compact_json(text: bytes, version: str | None) -> bytes:
     return json.dumps(content, separators=(",", ":"), ensure_ascii=False).encode()
 
 
+def _github(repository: str, version: str, archive: str, checksums: str) -> Release:
+    """Return a GitHub release. The file names may contain {version}, which has no "v", and {arch}."""
+    version = version.removeprefix("v")
+    archive, checksums = (name.format(version=version, arch=ARCH) for name in (archive, checksums))
+    return Release(f"https://github.com/{repository}/releases/download/v{version}", archive, checksums)
+
+
 KUBERNETES_VERSION = pinned("kubernetes", "k8s.io/kubernetes").removeprefix("v")
 
 PULUMI = Recipe(
     "pulumi",
     "github.com/pulumi/pulumi/pkg/v3/cmd/pulumi",
     ldflags=f"{_STRIPPED} -X {_SDK}/go/common/version.Version={pinned('pulumi', _SDK)}",
-    cost_s=210,
+    release=_github(
+        "pulumi/pulumi",
+        pinned("pulumi", _SDK),
+        f"pulumi-v{{version}}-linux-{ARCH.replace('amd64', 'x64')}.tar.gz",
+        "pulumi-{version}-checksums.txt",
+    ),
+    cost_s=380,
 )
 LANGUAGE_HOST = Recipe(
     "pulumi-language-python",
@@ -131,7 +148,8 @@ LANGUAGE_HOST = Recipe(
         ModuleFile(_SDK, "python/cmd/pulumi-language-python-exec"),
         ModuleFile(_SDK, "python/dist/pulumi-resource-pulumi-python"),
     ),
-    cost_s=40,
+    release=PULUMI.release,
+    cost_s=80,
 )
 PROVIDER = Recipe(
     "pulumi-resource-kubernetes",
@@ -140,7 +158,13 @@ PROVIDER = Recipe(
         ModuleFile(_PROVIDER, "cmd/pulumi-resource-kubernetes/schema.json", version=PROVIDER_VERSION),
         ModuleFile(_PROVIDER, "cmd/pulumi-resource-kubernetes/terraform-mapping.json"),
     ),
-    cost_s=390,
+    release=_github(
+        "pulumi/pulumi-kubernetes",
+        PROVIDER_VERSION,
+        "pulumi-resource-kubernetes-v{version}-linux-{arch}.tar.gz",
+        "pulumi-kubernetes_{version}_checksums.txt",
+    ),
+    cost_s=960,
 )
 KUBERNETES = Recipe(
     "kubernetes",
@@ -148,19 +172,46 @@ KUBERNETES = Recipe(
     ldflags=f"{_STRIPPED} -X {_KUBE_BASE}.gitVersion=v{KUBERNETES_VERSION}"
     f" -X {_KUBE_BASE}.gitMajor=1 -X {_KUBE_BASE}.gitMinor={KUBERNETES_VERSION.split('.')[1]}",
     links=("kube-apiserver", "kube-controller-manager", "kube-proxy", "kube-scheduler", "kubectl", "kubelet"),
-    # The latest patch release of the same minor version.
-    packages=tuple(
-        f"kubernetes-{part}={KUBERNETES_VERSION.rpartition('.')[0]}" for part in ("client", "node", "server")
+    # conda-forge's latest x86-64 build of the same minor version.
+    packages=(
+        "kubernetes-client==1.34.3[sha256=1d64241b9bc5bd6513094543b98e19ce80918b9df392cee6e001aebaafadcc8e]",
+        "kubernetes-node==1.34.3[sha256=d1f62e267993e810823d9feecd9937b0295115d285a703e345630a9df4131c16]",
+        "kubernetes-server==1.34.3[sha256=631a0431adb3dde7c9599b4dc0f8b8b2c53d2c7bb3b1dc558f66adef0024c907]",
     ),
-    cost_s=250,
+    release=Release(
+        f"https://dl.k8s.io/v{KUBERNETES_VERSION}",
+        f"kubernetes-server-linux-{ARCH}.tar.gz",
+        f"kubernetes-server-linux-{ARCH}.tar.gz.sha256",
+    ),
+    cost_s=600,
 )
-ETCD = Recipe("etcd", "go.etcd.io/etcd/server/v3", cost_s=30)
-COREDNS = Recipe("coredns", cost_s=90)
+ETCD = Recipe(
+    "etcd",
+    _ETCD,
+    release=_github("etcd-io/etcd", pinned("etcd", _ETCD), "etcd-v{version}-linux-{arch}.tar.gz", "SHA256SUMS"),
+    cost_s=50,
+)
+COREDNS = Recipe(
+    "coredns",
+    release=_github(
+        "coredns/coredns",
+        pinned("coredns", "github.com/coredns/coredns"),
+        "coredns_{version}_linux_{arch}.tgz",
+        "coredns_{version}_linux_{arch}.tgz.sha256",
+    ),
+    cost_s=180,
+)
 KUBE_ROUTER = Recipe(
     "kube-router",
     f"{_ROUTER}/cmd/kube-router",
     ldflags=f"{_STRIPPED} -X {_ROUTER}/pkg/version.Version={pinned('kube-router', _ROUTER)}",
-    cost_s=90,
+    release=_github(
+        "cloudnativelabs/kube-router",
+        pinned("kube-router", _ROUTER),
+        "kube-router_{version}_linux_{arch}.tar.gz",
+        "kube-router_{version}_checksums.txt",
+    ),
+    cost_s=280,
 )
 PAUSE = Recipe("pause", static=True, cost_s=10)
 """The binary in the Pod sandbox image."""

@@ -47,30 +47,6 @@ def test_multi_call_binary_is_linked_under_each_name(go: Go) -> None:
     assert (folder / "first").samefile(folder / "second")
 
 
-def test_conda_package_is_preferred_over_compiling(go: Go, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    _micromamba(tmp_path, monkeypatch, 'mkdir -p "$6/bin"; echo "${10}" >"$6/bin/pause"; chmod +x "$6/bin/pause"')
-    folder = build.ensure(replace(recipes.PAUSE, packages=("pause=3",)), go, Progress(), label="x")
-    assert (folder / "pause").read_text() == "pause=3\n"
-
-
-@pytest.mark.parametrize("on_create", ["exit 1", "exit 0"], ids=["fails", "installs-nothing"])
-def test_tool_is_compiled_if_conda_does_not_provide_it(
-    go: Go, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, on_create: str
-) -> None:
-    _micromamba(tmp_path, monkeypatch, on_create)
-    folder = build.ensure(replace(recipes.PAUSE, packages=("pause=3",)), go, Progress(), label="x")
-    assert (folder / "pause").read_bytes().startswith(b"\x7fELF")
-
-
-def _micromamba(folder: Path, monkeypatch: pytest.MonkeyPatch, on_create: str) -> None:
-    """Put a fake micromamba on PATH that runs the shell commands `on_create` for `micromamba create`."""
-    script = folder / "bin" / "micromamba"
-    script.parent.mkdir()
-    script.write_text(f"#!/bin/bash\n[ $1 = create ] || exit 1\n{on_create}\n")
-    script.chmod(0o755)
-    monkeypatch.setenv("PATH", f"{script.parent}:{os.environ['PATH']}")
-
-
 def test_failed_build_reports_the_cause_and_leaves_no_cache_entry(
     go: Go, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -45,8 +45,8 @@ def test_version_is_parsed_from_program_output(text: str, version: tuple[int, ..
 @pytest.mark.parametrize(
     ("requirement", "version", "accepted"),
     [
-        (host_tools.PULUMI, (3, 259, 9), False),
-        (host_tools.PULUMI, (3, 260, 0), True),
+        (host_tools.PULUMI, (3, 271, 9), False),
+        (host_tools.PULUMI, (3, 272, 0), True),
         (host_tools.PULUMI, (4, 0, 0), False),
         (host_tools.KUBECTL, (1, 32, 4), False),
         (host_tools.KUBECTL, (1, 33, 0), True),
@@ -65,7 +65,7 @@ def test_supported_version_ranges(
 
 
 def test_supported_program_is_found_and_its_version_is_cached(folder: Path) -> None:
-    path = program(folder / "pulumi", "v3.270.1")
+    path = program(folder / "pulumi", "v3.273.1")
     assert [host_tools.find(host_tools.PULUMI) for _ in range(3)] == [path] * 3
     assert (folder / "pulumi.calls").read_text() == "called\n"
 
@@ -73,12 +73,12 @@ def test_supported_program_is_found_and_its_version_is_cached(folder: Path) -> N
 def test_version_cache_is_invalidated_when_the_program_changes(folder: Path) -> None:
     program(folder / "pulumi", "v3.100.0")
     assert host_tools.find(host_tools.PULUMI) is None
-    path = program(folder / "pulumi", "v3.270.10")
+    path = program(folder / "pulumi", "v3.273.10")
     assert host_tools.find(host_tools.PULUMI) == path
 
 
 def test_failing_program_is_ignored(folder: Path) -> None:
-    program(folder / "pulumi", "v3.270.1", exit_code=1)
+    program(folder / "pulumi", "v3.273.1", exit_code=1)
     assert host_tools.find(host_tools.PULUMI) is None
 
 
@@ -87,7 +87,7 @@ def test_programs_in_the_tool_cache_are_ignored(tmp_path: Path, folder: Path, mo
     program(cached_bin / "pulumi", "v3.276.0")
     monkeypatch.setenv("PATH", f"{cached_bin}:{folder}:/usr/bin:/bin")
     assert host_tools.find(host_tools.PULUMI) is None
-    path = program(folder / "pulumi", "v3.270.1")
+    path = program(folder / "pulumi", "v3.273.1")
     assert host_tools.find(host_tools.PULUMI) == path
 
 

@@ -57,6 +57,7 @@ def test_every_tool_is_pinned(recipe: Recipe) -> None:
 def test_kubernetes_ldflags_and_staging_modules_match_the_pinned_version() -> None:
     assert pinned("kubernetes", "k8s.io/kubernetes") == f"v{recipes.KUBERNETES_VERSION}"
     assert f"gitVersion=v{recipes.KUBERNETES_VERSION} " in recipes.KUBERNETES.ldflags
+    assert all(f"=={recipes.KUBERNETES_VERSION.rpartition('.')[0]}." in spec for spec in recipes.KUBERNETES.packages)
     staging = recipes.KUBERNETES_VERSION.replace("1.", "0.", 1)
     replaced = (recipes.KUBERNETES.folder / "go.mod").read_text()
     assert f"k8s.io/client-go => k8s.io/client-go v{staging}" in replaced

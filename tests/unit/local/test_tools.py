@@ -50,7 +50,7 @@ def test_empty_host_builds_all_tools_longest_first(host_bin: Path) -> None:
 
 
 def test_pulumi_and_language_host_on_path_are_not_built(host_bin: Path) -> None:
-    program(host_bin, "pulumi", "v3.270.0")
+    program(host_bin, "pulumi", "v3.273.0")
     assert "pulumi" not in recipes_to_build()
     assert "pulumi-language-python" in recipes_to_build()
     program(host_bin, "pulumi-language-python")
@@ -58,7 +58,7 @@ def test_pulumi_and_language_host_on_path_are_not_built(host_bin: Path) -> None:
 
 
 def test_language_host_next_to_a_symlinked_pulumi_is_found(host_bin: Path, tmp_path: Path) -> None:
-    (host_bin / "pulumi").symlink_to(program(tmp_path / "opt", "pulumi", "v3.270.0"))
+    (host_bin / "pulumi").symlink_to(program(tmp_path / "opt", "pulumi", "v3.273.0"))
     program(tmp_path / "opt", "pulumi-language-python")
     assert {"pulumi", "pulumi-language-python"}.isdisjoint(recipes_to_build())
 
