@@ -179,6 +179,7 @@ class Servers(Generic[ArgsT_co]):
             credentials=self.credentials,
             client_secret=derive(lambda: {"secretName": self.password.name, "key": self.password.key}),
             paused=args.paused,
+            has_bootstrap=args.bootstrap_job is not None,
             access=derive(lambda: access_input(args.networking.access, args.exposed_services)),
         )
 

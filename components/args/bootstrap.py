@@ -1,4 +1,4 @@
-"""The `bootstrap` key: the first contents of a new instance, from a backup, an RDB file or a running server."""
+"""The `bootstrap` key: the data to fill an instance with, from a backup, an RDB file or a running server."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .backup import Backup, CaSecret, Destination, JobSettings
 from .deferred import Plain
 from .pod import PodCustomization
 from .resources import Resources
-from .validation import Model, ObjectName, Problem, SecretKey, between, fail, raise_problems
+from .validation import Model, ObjectName, Problem, SecretKey, ShortString, between, fail, raise_problems
 
 #: A backup's name is that of its directory, which may have been renamed.
 BACKUP_NAME = r"\w[\w.-]*"
@@ -139,8 +139,22 @@ class Source(Model):
         return self
 
 
+class InPlace(Model):
+    """A request to replace the data of an existing instance."""
+
+    token: ShortString = Field(
+        description="Arbitrary string, such as a date. `pulumi up` restores once for each value that the instance has "
+        "never had.",
+        examples=["incident-4711"],
+    )
+    backup_first: bool = Field(
+        default=True,
+        description="Whether to back up the current data to `backup.destination` before it is discarded.",
+    )
+
+
 class Bootstrap(JobSettings):
-    """The origin of a new instance's data, and the settings of the Job that copies it."""
+    """The origin of an instance's data, and the settings of the Job that copies it."""
 
     key: ClassVar[str] = "bootstrap"
 
@@ -158,6 +172,12 @@ class Bootstrap(JobSettings):
         default=None,
         description="Copies a running Redis or Valkey, standalone or cluster.",
         examples=[{"host": "redis.legacy.svc", "passwordSecret": {"name": "legacy-redis"}}],
+    )
+    in_place: InPlace | None = Field(
+        default=None,
+        description="Replaces all data of an existing instance, once for each new `token`. Requires `allowDataLoss`. "
+        "Addresses and passwords do not change.",
+        examples=[{"token": "incident-4711", "backupFirst": False}],
     )
     scratch_resources: Resources | None = Field(
         default=None,
@@ -203,7 +223,7 @@ class Bootstrap(JobSettings):
 
 def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None, can_follow: bool) -> Iterator[Problem]:
     """Yield the conflicts with other keys. `own` is the instance's key `backup`."""
-    backup, source = bootstrap.backup, bootstrap.source
+    backup, source, in_place = bootstrap.backup, bootstrap.source, bootstrap.in_place
     if backup is not None and backup.s3 is None and backup.pvc is None and own is None:
         reason = "requires s3 or pvc, because the instance has no backup.destination"
         yield Problem(("bootstrap", "backup"), backup, reason)
@@ -215,6 +235,11 @@ def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None, can_follow: 
                 "identity for both locations, or credentialsSecret for one of them"
             )
             yield Problem(("bootstrap", "serviceAccountAnnotations", key), value, reason)
+    if in_place is not None and source is not None and source.follow:
+        yield Problem(("bootstrap", "inPlace"), in_place, "cannot be combined with source.follow")
+    elif in_place is not None and in_place.backup_first and own is None:
+        reason = "requires backup.destination for a backup of the current data; set backupFirst: false to take none"
+        yield Problem(("bootstrap", "inPlace"), in_place, reason)
     if source is not None and source.follow and not can_follow:
         reason = "requires architecture: replica; omit the key to copy the source once"
         yield Problem(("bootstrap", "source", "follow"), source.follow, reason)

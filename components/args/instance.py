@@ -48,6 +48,7 @@ from .validation import (
     Path,
     Problem,
     SecretKey,
+    ShortString,
     between,
     fail,
     list_of,
@@ -113,13 +114,6 @@ def _exporter_args(args: Sequence[str]) -> Sequence[str]:
     return args
 
 
-def _short_string(value: object) -> str:
-    text = str(value) if isinstance(value, int) and not isinstance(value, bool) else value
-    if not isinstance(text, str) or not text.strip() or len(text) > 253:
-        fail("must be a non-empty string of at most 253 characters, such as a date or a ticket ID")
-    return text
-
-
 def _config(value: object) -> dict[str, str]:
     texts, problems = to_strings(value)
     raise_problems(problems)
@@ -129,8 +123,6 @@ def _config(value: object) -> dict[str, str]:
 Image = Annotated[str, AfterValidator(_image)]
 Registry = Annotated[str, AfterValidator(_registry)]
 Version = Annotated[str, PlainValidator(_version)]
-#: An arbitrary non-blank string of at most 253 characters, such as a date.
-ShortString = Annotated[str, PlainValidator(_short_string)]
 
 
 class AgentResources(Resources):
@@ -337,7 +329,8 @@ class InstanceSettings(PodSettings):
     bootstrap: Plain[Bootstrap | None] = Field(
         default=None,
         description="Fills a new instance once, before it is reported Ready: from a backup, an RDB file or a running "
-        "server. An instance that has data is refused. Afterward, keeping or removing the key changes nothing.",
+        "server. An instance that has data is refused, unless `inPlace` is set. Clients are locked out until the data "
+        "is verified. Afterward, keeping or removing the key changes nothing.",
         examples=[{"backup": {"name": "latest", "s3": {"bucket": "backups", "path": "prod/sessions"}}}],
     )
     timeout_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
@@ -362,8 +355,8 @@ class InstanceSettings(PodSettings):
     allow_data_loss: bool = Field(
         default=False,
         description="Permits `pulumi up` to lose data: to continue after every copy is lost, to continue without a "
-        "member that may have the newest data, or to replace Pods that hold the only copy. The preview and `pulumi "
-        "up` report when it is required. Set it for that one run, and then remove it.",
+        "member that may have the newest data, to replace Pods that hold the only copy, or to restore in place. The "
+        "preview and `pulumi up` report when it is required. Set it for that one run, and then remove it.",
     )
 
     @property

@@ -14,10 +14,10 @@ from valkeyctl.dataplane.sentinel.model import sentinel
 from ..names import sentinel_name_problem
 from .access import group_problems, port_problems
 from .deferred import Plain, UnresolvedError
-from .instance import InstanceSettings, Location, ShortString, common_problems, too_few_replicas_reason
+from .instance import InstanceSettings, Location, common_problems, too_few_replicas_reason
 from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems
-from .validation import Model, Problem, between, fail, raise_problems
+from .validation import Model, Problem, ShortString, between, fail, raise_problems
 
 
 def _problems(args: ReplicationSettings) -> Iterator[Problem]:

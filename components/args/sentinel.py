@@ -12,13 +12,13 @@ from valkeyctl.dataplane.sentinel.model import Parameters, majority
 from ..config.versions import DEFAULT_VERSION, image_of, in_registry
 from ..names import sentinel_name_problem
 from .deferred import Plain
-from .instance import Exporter, Image, Location, Persistence, Registry, ShortString, Version
+from .instance import Exporter, Image, Location, Persistence, Registry, Version
 from .monitoring import SentinelMonitoring
 from .networking import Networking, Tls
 from .pod import PodSettings
 from .resources import Amounts, Resources
 from .scheduling import SCHEDULING_KEYS
-from .validation import Model, Problem, between, fail, raise_problems, yaml_key
+from .validation import Model, Problem, ShortString, between, fail, raise_problems, yaml_key
 
 MIN_SENTINELS = 3
 #: The fields that configure the Sentinel Pods, by Python name and (below) by stack config key.

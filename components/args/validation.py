@@ -329,6 +329,13 @@ def between(lowest: int, highest: int, reason: str) -> AfterValidator:
     return AfterValidator(IntegerRange(lowest, highest, reason))
 
 
+def _short_string(value: object) -> str:
+    text = str(value) if isinstance(value, int) and not isinstance(value, bool) else value
+    if not isinstance(text, str) or not text.strip() or len(text) > 253:
+        fail("must be a non-empty string of at most 253 characters, such as a date or a ticket ID")
+    return text
+
+
 def _object_name(value: str) -> str:
     if problem := object_name_problem(value):
         fail(problem)
@@ -343,6 +350,8 @@ def _secret_key(value: str) -> str:
 
 SECRET_KEY = r"[-._a-zA-Z0-9]{1,253}"  # noqa: S105 - a pattern
 ObjectName = Annotated[str, AfterValidator(_object_name)]
+#: An arbitrary non-blank string of at most 253 characters, such as a date.
+ShortString = Annotated[str, PlainValidator(_short_string)]
 SecretKeyName = Annotated[str, AfterValidator(_secret_key)]
 
 

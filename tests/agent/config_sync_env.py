@@ -93,6 +93,7 @@ class SyncPod:
             config=self.folder / "config",
             secret=self.folder / "password",
             system_secret=self.folder / "system",
+            desired_state_file=self.folder / "declared.json",
             data=self.folder / "data",
             run=self.folder / "run",
             spec_memory_limit=self.spec_memory_limit,

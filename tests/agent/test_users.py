@@ -96,6 +96,32 @@ def test_users_are_added_changed_and_removed_live(env: SyncEnv) -> None:
 
 
 @core_on("9.1")
+def test_lockout_lasts_until_it_is_ended_explicitly(env: SyncEnv) -> None:
+    def declare(**data: str) -> None:
+        env.fake.put(f"{CONFIG_MAPS}/sessions-declared", {"metadata": {}, "data": data})
+
+    pod, mounted = env.pod, env.pod.environment.desired_state_file.with_name("lockout")
+    mounted.write_text("true")
+    pod.restart()
+    assert not accepts(pod, "app", "one"), "a new Pod has only the mount"
+    declare(lockout="false")
+    eventually(lambda: accepts(pod, "app", "one"), lambda: env.logs)
+
+    mounted.write_text("false")
+    with connect(pod, "app", "one"):
+        declare(lockout="true")
+        eventually(lambda: "user=app" not in as_admin(pod, "CLIENT LIST"), lambda: env.logs)
+    declare()
+    write_users(env, APP, DEFAULT, OPEN)
+    eventually(lambda: "open" in as_admin(pod, "ACL USERS"), lambda: env.logs)
+    pod.restart()
+    disabled = {line.split()[1] for line in as_admin(pod, "ACL LIST") if line.split()[2] == "off"}
+    assert disabled == {"app", "default", "open"}
+    declare(lockout="false")
+    eventually(lambda: accepts(pod, "app", "one"), lambda: env.logs)
+
+
+@core_on("9.1")
 def test_changed_secret_is_applied_and_an_emptied_one_is_reported(env: SyncEnv) -> None:
     pod, hashed = env.pod, f"#{password_hash(b'two').upper()}\n"
     write_secret(env, blue="one", green=hashed)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import subprocess
-from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from collections.abc import Generator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Any
 
@@ -51,6 +51,19 @@ class Deployment(ExitStack):
         sentinel = self._start_sentinel(primary)
         self.entry_points = {"standalone": primary, "sentinel": sentinel, "cluster": self._start_cluster()}
         eventually(lambda: "ok" in str(execute(sentinel, "SENTINEL", "REPLICAS", "primary")))
+
+    @contextmanager
+    def locked(self) -> Generator[None]:
+        """Lock clients out of the servers during the block, as a restore does."""
+        servers = [address for address in self._addresses if address != self.entry_points["sentinel"]]
+        for address in servers:
+            execute(address, "ACL", "SETUSER", acl.DEFAULT, "off")
+            execute(address, "CLIENT", "KILL", "USER", acl.DEFAULT)
+        try:
+            yield
+        finally:
+            for address in servers:
+                execute(address, "ACL", "LOAD")
 
     def take_denials(self) -> list[str]:
         """Return what each process has denied since the last call, according to `ACL LOG`."""

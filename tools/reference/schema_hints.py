@@ -13,11 +13,11 @@ from typing import Any, get_args
 
 from components.args.backup import BUCKET
 from components.args.bootstrap import BACKUP_NAME, SHA256
-from components.args.instance import NODE_TIMEOUT_MS, Image, ShortString
+from components.args.instance import NODE_TIMEOUT_MS, Image
 from components.args.networking import MAX_CLUSTER_DOMAIN
 from components.args.sentinel import SentinelSettings
 from components.args.users import COMMAND
-from components.args.validation import SECRET_KEY, KubernetesObject, ObjectName
+from components.args.validation import SECRET_KEY, KubernetesObject, ObjectName, ShortString
 from components.config.validate import CLAMPED_RANGES
 from components.config.versions import RELEASES
 from components.manifests.monitoring.alerts import ALERT_NAMES

@@ -63,16 +63,16 @@ class Agent:
         """Run until SIGTERM or until a thread fails, and return whether none failed. Call it in the main thread."""
         shutdown = ShutdownSignal(self._threads.stopping)
         env = self._environment
-        lacks_passwords = not initialize_users(env, self._log)
+        needs_user_sync = not initialize_users(env, self._log)
         self._start_server_parts()
         self._start_metrics()
         self._log.info("agent", f"started for {env.member} of {env.instance}", cpu_s=round(time.process_time(), 3))
         config_sync_at: float | None = None
         pause_s = STARTUP_CHECK_S
         while not shutdown.wait(pause_s):
-            if config_sync_at is None and (lacks_passwords or self._needs_api_parts()):
+            if config_sync_at is None and (needs_user_sync or self._needs_api_parts()):
                 self._topology.start_reconcile(self._threads)
-                config_sync_at = time.monotonic() + (0.0 if lacks_passwords else CONFIG_SYNC_DELAY_S)
+                config_sync_at = time.monotonic() + (0.0 if needs_user_sync else CONFIG_SYNC_DELAY_S)
             if config_sync_at is not None and (time.monotonic() >= config_sync_at or self._appendonly_differs()):
                 self._start_config_sync()
                 break

@@ -1,4 +1,4 @@
-"""The subcommand `bootstrap`: a restore that runs once per instance, and records its progress in the status.
+"""The subcommand `bootstrap`: a restore that runs once per request, and records its progress in the status.
 
 See `valkeyctl.operations.bootstrap.lifecycle` for the states of the record.
 """
@@ -6,7 +6,7 @@ See `valkeyctl.operations.bootstrap.lifecycle` for the states of the record.
 from __future__ import annotations
 
 from argparse import ArgumentParser, Namespace
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import cast
 
@@ -14,78 +14,85 @@ from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.job import Job
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.command import add_origin_arguments, instance_of, origin_of
-from valkeyctl.backup.restore.copy import Existing, NotEmptyError, not_empty, restore
-from valkeyctl.kube.records.status import BootstrapRecord, BootstrapState, read_status, write_bootstrap
+from valkeyctl.backup.restore.copy import Existing, check, restore
+from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, read_lockout
+from valkeyctl.kube.records.status import read_status, write_bootstrap
+
+_RUN_UP = "Run `pulumi up`, which starts this Job."
 
 
 def add_subcommand(add_parser: Callable[..., ArgumentParser]) -> None:
     """Add `bootstrap` to the Job's command line."""
-    parser = add_parser("bootstrap", help="fill a new instance, unless that has been done")
+    parser = add_parser("bootstrap", help="fill the instance, unless that has been done")
     parser.add_argument("--origin", required=True, help="the description of the origin in the status")
     add_origin_arguments(parser)
-    parser.add_argument("--allow-data-loss", action="store_true", help="delete the keys of an earlier attempt")
+    parser.add_argument("--check", action="store_true", help="only check that the origin is intact and fits")
     parser.set_defaults(handler=_bootstrap)
 
 
-def treatment_of_existing_keys(record: BootstrapRecord | None, origin: str, *, allow_data_loss: bool) -> Existing:
-    """Return what a bootstrap from `origin` does if the instance has keys. Pure.
+class BackupGuard:
+    """The check that no bootstrap overlaps a backup, which could then hold a partial dataset or expire the origin.
 
-    Only an attempt that found the instance empty can have written keys. Deleting those still requires consent, because
-    clients may have added their own since then.
+    Only the safety backup, marked by `before_restore`, runs during a bootstrap. The constructor and `endpoints` raise
+    PermanentError if the backup must stop, or KubeError.
     """
-    if record is None or record.state is not BootstrapState.STARTED:
-        return Existing.REFUSE
-    if allow_data_loss:
-        return Existing.DISCARD
-    return Existing.OVERWRITE if record.origin == origin else Existing.REFUSE
+
+    def __init__(self, job: Job, *, before_restore: bool) -> None:
+        self._job = job
+        self._initial = record = _read_record(job)
+        if record is not None and record.is_active and not (before_restore and record.is_preparing):
+            raise _backup_refused(f"its bootstrap from {record.origin} is not complete")
+
+    def endpoints(self) -> Mapping[Member, Endpoint]:
+        """Return the members' endpoints, unless a bootstrap has begun since the backup did.
+
+        `pulumi up` records the bootstrap of a new instance before it publishes the members, so the check comes second.
+        """
+        endpoints = self._job.endpoints()
+        if _read_record(self._job) != self._initial:
+            raise _backup_refused("a bootstrap began during the backup")
+        return endpoints
 
 
-def refusal(record: BootstrapRecord | None, cause: str) -> PermanentError:
-    """Return the error for an instance whose keys the bootstrap may neither overwrite nor delete."""
-    if record is None or record.state is not BootstrapState.STARTED:
-        return not_empty(cause)
-    return PermanentError(
-        "the instance has data from an earlier attempt with another origin",
-        cause=f"{cause}, and an incomplete copy of {record.origin} is among that data",
-        remedy="Set `allowDataLoss: true` for one `pulumi up`. It deletes all keys and functions, also those that "
-        "clients have written, and starts over.",
-    )
+def _backup_refused(cause: str) -> PermanentError:
+    return PermanentError("the instance cannot be backed up yet", cause=cause, remedy="Run `pulumi up` to its end.")
 
 
-def require_complete(job: Job) -> None:
-    """Raise PermanentError during a bootstrap, because a backup of the incomplete data would become the latest."""
+def _read_record(job: Job) -> BootstrapRecord | None:
     status = read_status(job.api(), job.namespace, job.instance)
-    if status is not None and (record := status.incomplete_bootstrap):
-        raise PermanentError(
-            "the instance cannot be backed up yet",
-            cause=f"its bootstrap from {record.origin} is not complete",
-            remedy="Run `pulumi up` to its end, or remove `bootstrap`.",
-        )
+    return status.bootstrap if status else None
 
 
 def _bootstrap(job: Job, args: Namespace) -> dict[str, object]:
-    """Restore the origin, and return the result of `restore`, or {} if it is complete already. Idempotent."""
-    status = read_status(job.api(), job.namespace, job.instance)
-    previous = status.incomplete_bootstrap if status else None
-    if previous is None:
-        if status is not None and status.bootstrap is not None:
-            return {}
-        raise PermanentError("no bootstrap is pending", remedy="Run `pulumi up`, which starts this Job.")
-    existing = treatment_of_existing_keys(previous, args.origin, allow_data_loss=args.allow_data_loss)
-    if existing is Existing.OVERWRITE and previous.backup:
-        args.backup = previous.backup  # `latest` may be another backup by now.
-    record = BootstrapRecord(BootstrapState.STARTED, args.origin)
+    """Check or restore the origin, and return the result of `restore`, or {} if it did not run. Idempotent."""
+    record = _read_record(job)
+    if record is not None and record.state in (BootstrapState.VERIFIED, BootstrapState.COMPLETE):
+        return {}
+    if record is None or not record.is_active or record.origin != args.origin:
+        raise PermanentError(f"no bootstrap from {args.origin} is pending", remedy=_RUN_UP)
+    args.backup = record.backup or args.backup  # `latest` may be another backup by now.
+    if not args.check:
+        return _restore(job, args, record)
+    if record.state is BootstrapState.PENDING:
+        dataset = check(origin_of(job, args), instance_of(job), job.report)
+        checked = replace(record, state=BootstrapState.CHECKED, backup=dataset.backup or "")
+        write_bootstrap(job.api(), job.namespace, job.instance, checked)
+    return {}
 
+
+def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, object]:
     def record_start(dataset: Dataset) -> None:
         nonlocal record
-        record = replace(record, backup=dataset.backup or "")
+        if not read_lockout(job.api(), job.namespace, job.instance):
+            raise PermanentError("the restore cannot start", cause="clients are not locked out", remedy=_RUN_UP)
+        record = replace(record, state=BootstrapState.STARTED, backup=dataset.backup or "")
         write_bootstrap(job.api(), job.namespace, job.instance, record)
 
-    try:
-        result = restore(origin_of(job, args), instance_of(job), existing, job.report, record_start)
-    except NotEmptyError as error:
-        raise refusal(previous, error.cause) from error
+    # `Checked` implies consent. After `Started`, all keys are those of an earlier attempt.
+    existing = Existing.REFUSE if record.state is BootstrapState.PENDING else Existing.DISCARD
+    result = restore(origin_of(job, args), instance_of(job), existing, job.report, record_start)
     keys, warnings = cast("int", result["copiedKeys"]), tuple(cast("list[str]", result["warnings"]))
-    record = replace(record, state=BootstrapState.COMPLETE, keys=keys, warnings=warnings)
+    record = replace(record, state=BootstrapState.VERIFIED, keys=keys, warnings=warnings)
     write_bootstrap(job.api(), job.namespace, job.instance, record)
     return result

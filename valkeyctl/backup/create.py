@@ -66,6 +66,7 @@ class BackupRun:
         try:
             manifest = self._manifest(self._store_shards())
             self._reconcile_files(manifest)
+            self.servers.endpoints()  # Raises if a restore has begun meanwhile; see `BackupGuard`.
             write_manifest(self.storage, manifest)
         except BaseException:
             with suppress(StorageError):  # A later backup deletes the rest.

@@ -108,7 +108,7 @@ class Capacity:
     databases: int | None = None
 
 
-def check_fit(dataset: Dataset, capacity: Capacity) -> str:
+def check_fit(dataset: Dataset, capacity: Capacity, overfull_ratio: float = OVERFULL_RATIO) -> str:
     """Return a warning if the data may not fit or keys will be evicted, otherwise "".
 
     Raises PermanentError if the instance lacks a database that has keys, or if it would certainly reject writes.
@@ -122,7 +122,7 @@ def check_fit(dataset: Dataset, capacity: Capacity) -> str:
     usage = f"it needs {format_bytes(dataset.memory_bytes)}, and `maxmemory` allows {format_bytes(limit)} in total"
     if capacity.policy != "noeviction":
         return f"the data may not fit, and `{capacity.policy}` would evict keys: {usage}"
-    if dataset.memory_bytes > OVERFULL_RATIO * limit:
+    if dataset.memory_bytes > overfull_ratio * limit:
         raise PermanentError("the data does not fit into the instance", cause=usage, remedy=MORE_MEMORY)
     return f"the data may not fit: {usage}"
 

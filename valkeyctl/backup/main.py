@@ -9,14 +9,13 @@ import sys
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 from typing import NoReturn
 
 from valkeyctl.backup import bootstrap
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.job import Job
-from valkeyctl.backup.manifest import LATEST, find_backup, list_backups
+from valkeyctl.backup.manifest import LATEST, SAFETY_SUFFIX, find_backup, list_backups
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter
 from valkeyctl.backup.restore import command as restore_command
 from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
@@ -24,7 +23,6 @@ from valkeyctl.backup.scratch import Scratch
 from valkeyctl.backup.sources import Servers
 from valkeyctl.backup.verify import verify_backup
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.records.status import LastBackup, write_last_backup
 
 Result = Mapping[str, object]
@@ -68,6 +66,7 @@ def _parser() -> argparse.ArgumentParser:
     create.add_argument("--keep", type=int, help="number of backups to keep")
     create.add_argument("--max-age-days", type=int, help="days for which a backup is kept")
     create.add_argument("--timeout", type=int, default=86400, help="seconds after which Kubernetes stops such a Job")
+    create.add_argument("--before-restore", action="store_true", help="take the safety backup of a restore in place")
     create.set_defaults(handler=_create)
     commands.add_parser("list", help="list the complete backups").set_defaults(handler=_list)
     verify = commands.add_parser("verify", help="load the files of a backup into the scratch server")
@@ -79,31 +78,24 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _create(job: Job, args: argparse.Namespace) -> Result:
-    bootstrap.require_complete(job)
+    guard = bootstrap.BackupGuard(job, before_restore=args.before_restore)
     storage, report = job.storage(), job.report
     # First, so that bad credentials are reported before a server forks, and so that the space is free.
     paths = storage.files()
     with _warning_on_error(report):
         delete_abandoned(storage, paths, timeout_s=args.timeout, now=datetime.now(UTC), report=report)
-    servers = Servers(partial(_endpoints_to_back_up, job), job.credentials)
-    manifest = BackupRun(servers, storage, report, job.creator(), job.architecture).run()
+    servers = Servers(guard.endpoints, job.credentials)
+    backup = BackupRun(servers, storage, report, job.creator(), job.architecture)
+    if args.before_restore:
+        backup.name += SAFETY_SUFFIX
+        return backup.run().summary()
+    manifest = backup.run()
     with _warning_on_error(report):
         last = LastBackup(manifest.name, manifest.started_at, manifest.keys, manifest.size_bytes)
         write_last_backup(job.api(), job.namespace, job.instance, last)
     with _warning_on_error(report):
         delete_expired(storage, Retention(args.keep, args.max_age_days), manifest, report)
     return {**manifest.summary(), "location": storage.location}
-
-
-def _endpoints_to_back_up(job: Job) -> Mapping[Member, Endpoint]:
-    """Return the members' endpoints. Raises PermanentError during a bootstrap.
-
-    A Job that starts while the instance is being created waits for it, and would then store an empty backup for the
-    bootstrap to select. `pulumi up` records the bootstrap before it publishes the members, so the check comes second.
-    """
-    endpoints = job.endpoints()
-    bootstrap.require_complete(job)
-    return endpoints
 
 
 @contextmanager

@@ -29,6 +29,8 @@ from valkeyctl.kube.records.serialization import decode, encode
 MANIFEST_FILE = "manifest.json"
 #: The name that selects the newest backup.
 LATEST = "latest"
+#: Ends the name of the backup that precedes a restore in place. Such a backup is never `LATEST`, and never expires.
+SAFETY_SUFFIX = "-before-restore"
 NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
 SHARD_FILE_PATTERN = r"shard-\d+\.rdb"
 _TIME_FORMAT = "%Y%m%d-%H%M%S"
@@ -218,7 +220,7 @@ def find_backup(storage: Storage, name: str | None = None, *, creator: Creator |
     """
     if name is None or name == LATEST:
         _refuse_newer_latest(storage)
-        if backups := list_backups(storage):
+        if backups := [backup for backup in list_backups(storage) if not backup.name.endswith(SAFETY_SUFFIX)]:
             return _latest(storage, (creator and creator.own_backups(backups)) or backups)
         raise NotFoundError(
             f"there is no complete backup in {storage.location}",

@@ -82,6 +82,12 @@ class Deadline:
         """The summary for the error of an operation that this deadline ends."""
         return f"timed out after {self.stall_timeout_s:g} s without progress"
 
+    def restart(self) -> None:
+        """Start the timer again, and let every milestone count again, for a further reconcile after a long step."""
+        self.at = time.monotonic() + self.stall_timeout_s
+        self._best.clear()
+        self._restarts.clear()
+
     def record(self, subject: Hashable, milestone: Milestone, value: int = 0) -> None:
         """Extend the deadline unless `subject` has reached `milestone` with at least this value before. Idempotent."""
         best = self._best.get((subject, milestone))

@@ -57,6 +57,8 @@ SERVER_CONTAINER = "server"
 PASSWORD_VOLUME = "secret"  # noqa: S105 - a volume name
 #: The key of the password in a generated Secret for applications.
 PASSWORD_KEY = "password"  # noqa: S105 - a key in a Secret
+#: The key of the desired-state ConfigMap that is "true" while a restore locks clients out.
+LOCKOUT_KEY = "lockout"
 #: The directory in a bootstrap's Pod with the source's password (`PASSWORD_KEY`) and TLS files. Each is optional.
 SOURCE_SECRETS_DIR = "/source"
 #: The volume that mounts the system Secret in a server Pod.

@@ -17,8 +17,10 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import DesiredStateError
 from valkeyctl.kube.pods.diagnosis import paused_condition
 from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
+from valkeyctl.kube.records.bootstrap import read_lockout
 from valkeyctl.kube.records.desired_state import read_desired_state
 from valkeyctl.kube.records.status import read_status
+from valkeyctl.operations.bootstrap.plan import describe_withdrawal
 from valkeyctl.operations.props import endpoint_outputs
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.topology.base import DriftQuery, Observation, Topology, health_outputs
@@ -66,6 +68,8 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
         with suppress(DesiredStateError):
             current = read_desired_state(api, ref.namespace, ref.instance)
             published = current == topology.desired.published(formed=query.formed)
+        # An update may have been killed after it canceled a bootstrap, and before it admitted the clients.
+        published &= topology.desired.paused or not read_lockout(api, ref.namespace, ref.instance)
         observation = _compare_paused(topology, api) if topology.desired.paused else topology.compare(status, query)
     except ValkeyctlError as error:
         # All other outputs keep their last known values.
@@ -73,7 +77,7 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
         return Observation(up_to_date=False, problem=str(error), outputs=outputs)
     if status is not None and status.incomplete_bootstrap and observation.outputs.get("phase") == Phase.READY:
         outputs = {**observation.outputs, "phase": str(Phase.INITIALIZING)}
-        todo = [] if topology.desired.bootstrap else [PlanLine("cancel the incomplete bootstrap")]
+        todo = [] if topology.desired.bootstrap else [PlanLine(describe_withdrawal(status.incomplete_bootstrap))]
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *todo), outputs=outputs)
     return replace(observation, published=published)
 

@@ -142,6 +142,7 @@ class AssignmentInputs(DesiredState):
         access: The Services for outside clients, from which an update reads `external`.
         bootstrap: The data with which to fill the instance once.
         bootstrapped: The origin of the complete bootstrap according to Pulumi's state, or "".
+        restore_tokens: The tokens of the finished restores in place according to Pulumi's state.
         previous_sentinel_config: The previous Sentinels according to Pulumi's state.
         previous_source: The source that the instance replicated according to Pulumi's state.
         layout_changed: Whether the layout has changed since the cluster was last Ready.
@@ -168,6 +169,7 @@ class AssignmentInputs(DesiredState):
     access: ExternalAccess | None = None
     bootstrap: BootstrapSpec | None = None
     bootstrapped: str = field(default="", metadata=COMPUTED)
+    restore_tokens: tuple[str, ...] = field(default=(), metadata=COMPUTED)
     previous_sentinel_config: SentinelConfig | None = field(default=None, metadata=COMPUTED)
     previous_source: SourceConfig | None = field(default=None, metadata=COMPUTED)
     layout_changed: bool = field(default=False, metadata=COMPUTED)
@@ -226,6 +228,7 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
         bootstrap=decoded.bootstrap and decoded.bootstrap.in_namespace(decoded.namespace),
         switchover=parse_switchover(props),
         bootstrapped=str((olds or {}).get("bootstrapped") or ""),
+        restore_tokens=tuple((olds or {}).get("restore_tokens") or ()),
         previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace)
         if olds
         else None,

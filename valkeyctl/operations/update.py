@@ -138,7 +138,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         )
         prepare_lower_limit(session, context)
         updater.reconcile()
-        for warning in verify_config(session, reporter.deadline, updater):
+        for warning in verify_config(session, reporter.deadline, updater, locked=bootstrap.is_locked):
             engine.warn(warning)
         verify_modules(session, topology.desired.modules)
         wait_for_sidecars(updater.watch, session.members, reporter.deadline, context)
@@ -147,7 +147,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
             # From the first key on, the agents must protect the data as they do in any formed instance.
             reporter.record_formed(updater.finish().health)
             _publish(topology.desired, context.api, formed=True)
-            bootstrap.run()
+            bootstrap.run(updater)
         result = updater.finish()
         context.check_interrupted()  # Only the holder of the Lease may record success.
     except ValkeyctlError as error:

@@ -43,7 +43,7 @@ _FORMED = "formed"
 #: Output of a formed cluster that holds the planned layout, because the output `layout` holds the observed one.
 _PLANNED_LAYOUT = "planned_layout"
 #: Outputs that keep their previous value if an update does not report one.
-_RETAINED_OUTPUTS = ("server_version", "primary", "bootstrapped")
+_RETAINED_OUTPUTS = ("server_version", "primary", "bootstrapped", "restore_tokens")
 #: The result of `read` by URN. A refresh calls `diff` right afterward, which need not query every server again.
 _last_read: dict[str, Observation] = {}
 
@@ -143,7 +143,7 @@ class AssignmentProvider(Provider):
 def _preview_bootstrap(olds: Props, news: Props) -> None:
     """Preview a bootstrap that may be due, given the inputs. This is part of `check`, because a creation has no `diff`.
 
-    Raises a ValkeyctlError if the instance already has data.
+    Raises a ValkeyctlError if it would replace data without consent.
     """
     # Pulumi stores the inputs only after a successful update, which completes the bootstrap unless it pauses.
     if not news.get("bootstrap") or not changed(olds, news, ("bootstrap", "paused")):

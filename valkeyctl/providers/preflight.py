@@ -243,6 +243,7 @@ class ServerInputs:
     client_secret: pulumi.Input[Mapping[str, str] | None] = None
     access: pulumi.Input[Mapping[str, Any] | None] = None
     paused: bool = False
+    has_bootstrap: bool = False
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -1,4 +1,4 @@
-"""The template of the Job that fills a new instance, and the description of its origin for `pulumi up`."""
+"""The template of the Job that fills an instance, and the description of its origin for `pulumi up`."""
 
 from __future__ import annotations
 
@@ -57,6 +57,8 @@ def bootstrap_input(instance: str, spec: InstanceSettings) -> BootstrapSpec | No
         rdb=bootstrap.rdb.file if bootstrap.rdb else "",
         source=source_config(bootstrap.source) if bootstrap.source else None,
         bucket=_bucket_access(storage.s3, _location(storage, instance)) if storage and storage.s3 else None,
+        token=bootstrap.in_place.token if bootstrap.in_place else "",
+        backup_first=bootstrap.in_place is None or bootstrap.in_place.backup_first,
     )
 
 

@@ -2,6 +2,7 @@
 
 import os
 import sys
+import time
 from typing import Any
 
 import glide_sync as glide
@@ -25,6 +26,12 @@ def connect(*, cluster: bool, host: str, port: int) -> Any:
 
 
 def check(client: Any, *, cluster: bool) -> None:
+    while key := os.environ.get("COUNT_FOREVER"):
+        try:
+            client.incr(key)
+        except glide.GlideError as error:
+            sys.stderr.write(f"{error!r}\n")
+        time.sleep(0.1)
     assert client.set("{a}string", "value") == glide.OK
     client.mget(["{a}string", "{b}string", "{c}string"])
     batch = (glide.ClusterBatch if cluster else glide.Batch)(is_atomic=True).incr("{a}counter").expire("{a}counter", 60)

@@ -26,15 +26,9 @@ from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, Record, RecordT
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, URL_VARIABLE, NotFoundError, Storage, storage_from
 from valkeyctl.dataplane.auth.acl import BACKUP
 from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.desired_state import write_desired_state
-from valkeyctl.kube.records.status import (
-    BootstrapRecord,
-    BootstrapState,
-    LastBackup,
-    ensure_status,
-    read_status,
-    write_bootstrap,
-)
+from valkeyctl.kube.records.status import LastBackup, ensure_status, read_status, write_bootstrap
 from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, agent_bundle
 
 TIMEOUT_S = 120.0

@@ -1,6 +1,7 @@
 """The lifecycle of a bootstrap: the real provider, preview and Job code on real servers, with a fake API server.
 
-The Job runs inside the test process, with the arguments of the component's template.
+The Job runs inside the test process, with the arguments of the component's template. There are no agents, so the
+lockout is only recorded; tests/e2e/backup/test_wrong_command.py shows its effect.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from local.toolchain import rclone
 from tests.dataplane.servers import PORT
 from tests.integration.cli.test_replication import collect_overview
 from tests.integration.providers import replication_env
-from tests.integration.providers.replication_env import FIRST, STATUS, GroupEnv, group_env
+from tests.integration.providers.replication_env import DECLARED, FIRST, STATUS, GroupEnv, group_env
 from tests.integration.restore.conftest import DuringCopy
 from tests.integration.restore.harness import (
     BACKUP,
@@ -39,13 +40,15 @@ from tests.integration.restore.harness import (
 from tests.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, S3Server
 from tests.unit.kube.fake_api import FakeApi, Object
 from valkeyctl.backup import main
+from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.report import Reporter
+from valkeyctl.backup.storage import StorageError
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.operations.backup.jobs import main_container
-from valkeyctl.operations.bootstrap import lifecycle
+from valkeyctl.operations.bootstrap import lifecycle, lockout
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 NEWER_BACKUP = "20261201-030000-aaaa"
@@ -79,14 +82,18 @@ class Stage:
     cli_exits: bool = False
 
     def declare(self, **bootstrap: Any) -> None:
-        args = ReplicaArgs.model_validate({"bootstrap": bootstrap})
+        args = ReplicaArgs.model_validate({"bootstrap": bootstrap, "backup": {"destination": VOLUME}})
         assert args.bootstrap is not None
         spec = bootstrap_cron_job_spec(Identity("sessions", "valkey", "owner", "9.1"), args, args.bootstrap)
-        self.env.fake.put("/apis/batch/v1/namespaces/valkey/cronjobs/sessions-bootstrap", {"spec": spec})
+        for name in ("bootstrap", "backup"):
+            self.env.fake.put(f"/apis/batch/v1/namespaces/valkey/cronjobs/sessions-{name}", {"spec": spec})
         self.env.more["bootstrap"] = encode(bootstrap_input("sessions", args))
 
     def run(self, *arguments: str) -> Outcome:
-        log, scope = io.StringIO(), {"INSTANCE": "sessions", "POD_NAMESPACE": "valkey"}
+        log, scope = (
+            io.StringIO(),
+            {"INSTANCE": "sessions", "POD_NAMESPACE": "valkey", "VALKEY_ARCHITECTURE": "replica"},
+        )
         variables = self.pod.variables | scope | {"SCRATCH_DIR": str(self.scratch.directory)}
         servers = list(self.env.group.servers.values())
         job = BootstrapJob(variables, Reporter(log), servers, PORT, self.env.fake.kubeconfig)
@@ -95,6 +102,7 @@ class Stage:
     def run_job(self, _api: Api, manifest: Object, **_: object) -> Mapping[str, Any]:
         assert self.env.fake.objects[STATUS]["data"]["phase"] == "Initializing"
         self.jobs.append(main_container(manifest)["args"])
+        assert self.is_locked == ("--check" not in self.jobs[-1])
         try:
             outcome = self.run(*self.jobs[-1])
         except Killed:
@@ -126,6 +134,14 @@ class Stage:
         return self.execute("DBSIZE")
 
     @property
+    def is_locked(self) -> bool:
+        return self.env.fake.objects[DECLARED]["data"].get("lockout") == "true"
+
+    @property
+    def safety_backups(self) -> list[str]:
+        return [path.name for path in self.pod.storage.glob("*-before-restore")]
+
+    @property
     def state(self) -> str | None:
         return json.loads(self.env.fake.objects[STATUS]["data"].get("bootstrap", "{}")).get("state")
 
@@ -135,6 +151,7 @@ def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, pod: JobPod, scratch: 
     with group_env(fake, monkeypatch, 0) as env:
         created = Stage(env, pod, scratch)
         monkeypatch.setattr(lifecycle, "run_job", created.run_job)
+        monkeypatch.setattr(lockout, "_disconnect_clients", lambda _: None)
         put_secret(fake, "source", password=PASSWORD)
         yield created
 
@@ -158,7 +175,7 @@ def fail_halfway(stage: Stage, origin: Servers, during_copy: DuringCopy) -> None
     during_copy(kill)
     with pytest.raises(ValkeyctlError, match="killed"):
         stage.env.create()
-    assert stage.state == "Started"
+    assert (stage.state, stage.is_locked) == ("Started", True)
     assert 0 < stage.keys < FILLED
 
 
@@ -212,25 +229,89 @@ def test_interrupted_restore_resumes_with_the_same_backup(
 
     origin.write(("SET", "newer", "value"))
     store_backup(origin, stage.pod.storage, NEWER_BACKUP)
-    assert f"resume the interrupted bootstrap from backup {BACKUP}, which overwrites" in stage.preview(capsys)
+    assert f"resume the interrupted bootstrap from backup {BACKUP}" in stage.preview(capsys)
     assert stage.env.create()["phase"] == "Ready"
     assert stage.keys == FILLED
 
 
-def test_other_origin_replaces_written_keys_only_with_consent(
-    stage: Stage, origin: Servers, during_copy: DuringCopy, capsys: Capture
-) -> None:
-    fail_halfway(stage, origin, during_copy)
-    stage.execute("SET", "from a client", "value")
-    stage.declare(source=source_of(origin))
-    assert "allowDataLoss" in stage.refusal()
-    arguments = ("bootstrap", "--origin=another", "--source", origin.first.address, "--source-port", str(PORT))
-    assert "allowDataLoss" in stage.run(*arguments).error.remedy
-    assert stage.execute("EXISTS", "from a client")
+@pytest.fixture
+def damaged(stage: Stage, origin: Servers) -> Stage:
+    """Return a Ready instance with one key, whose spec requests the latest backup in place, with consent."""
+    stage.env.create()
+    stage.execute("SET", "current", "value")
+    store_backup(origin, stage.pod.storage)
+    stage.declare(backup=VOLUME, inPlace={"token": "first"})
+    stage.env.more["allow_data_loss"] = True
+    return stage
 
-    assert "DATA LOSS" in stage.preview(capsys, allow_data_loss=True)
-    stage.env.create(allow_data_loss=True)
-    assert stage.keys == FILLED
+
+@pytest.mark.core
+def test_restore_in_place_runs_once_per_token(damaged: Stage, capsys: Capture) -> None:
+    env = damaged.env
+    env.more["allow_data_loss"] = False
+    assert "allowDataLoss" in damaged.refusal()
+    assert "discard all data (1 key now)" in capsys.readouterr().err
+    env.more["allow_data_loss"] = True
+    for token in ("first", "second"):
+        damaged.declare(backup=VOLUME, inPlace={"token": token})
+        assert env.update()["phase"] == "Ready"
+        assert (damaged.keys, damaged.is_locked) == (FILLED, False), "a safety backup is never the latest"
+        damaged.execute("SET", "newer", "value")
+
+    damaged.declare(backup=VOLUME, inPlace={"token": "first"})
+    assert "has been used" in damaged.preview(capsys)
+    del env.fake.objects[STATUS]
+    env.update()
+    env.outs = {}
+    env.create()
+    assert (damaged.keys, len(damaged.safety_backups)) == (FILLED + 1, 2)
+
+
+@pytest.mark.parametrize("fault", ["is damaged", "does not fit", "storage is full"])
+def test_failure_before_the_first_write_returns_the_instance_to_its_clients(damaged: Stage, fault: str) -> None:
+    def fail(*_: object) -> None:
+        raise StorageError(fault)
+
+    file = damaged.pod.storage / BACKUP / "shard-0.rdb"
+    intact = file.read_bytes()
+    with pytest.MonkeyPatch.context() as patch:
+        if fault == "is damaged":
+            file.write_bytes(intact[::-1])
+        elif fault == "does not fit":
+            damaged.execute("CONFIG", "SET", "maxmemory", "3mb")
+        else:
+            patch.setattr(BackupRun, "_upload", fail)
+        with pytest.raises(ValkeyctlError, match=f"(?s){fault}.*The data is unchanged"):
+            damaged.env.update()
+    assert (damaged.keys, damaged.is_locked, damaged.state) == (1, False, "Canceled")
+
+    file.write_bytes(intact)
+    damaged.execute("CONFIG", "SET", "maxmemory", "0")
+    damaged.env.update()
+    assert damaged.keys == FILLED
+
+
+def test_failed_restore_in_place_can_return_to_the_safety_backup(damaged: Stage, during_copy: DuringCopy) -> None:
+    during_copy(kill)
+    with pytest.raises(ValkeyctlError, match="before-restore has the previous data"):
+        damaged.env.update()
+    (safety_backup,) = damaged.safety_backups
+    damaged.declare(backup=VOLUME)
+    assert "partial copy" in damaged.refusal(), "a reverted config must not end the lockout"
+    assert damaged.is_locked
+
+    damaged.declare(backup={"name": safety_backup, **VOLUME}, inPlace={"token": "first"})
+    damaged.env.update()
+    assert (damaged.keys, damaged.execute("EXISTS", "current")) == (1, 1)
+    assert (damaged.safety_backups, damaged.is_locked) == ([safety_backup], False)
+
+
+def test_backup_that_overlaps_a_whole_restore_is_discarded(damaged: Stage, monkeypatch: pytest.MonkeyPatch) -> None:
+    damaged.declare(backup=VOLUME, inPlace={"token": "first", "backupFirst": False})
+    monkeypatch.setattr(BackupRun, "_reconcile_files", lambda *_: damaged.env.update())
+    assert "began during the backup" in damaged.run("create").error.cause
+    assert [path.parent.name for path in damaged.pod.storage.glob("*/manifest.json")] == [BACKUP]
+    assert damaged.keys == FILLED
 
 
 def test_instance_with_data_is_refused_even_with_consent(stage: Stage, origin: Servers) -> None:
@@ -242,20 +323,19 @@ def test_instance_with_data_is_refused_even_with_consent(stage: Stage, origin: S
     assert "already has data" in stage.refusal()
     with pytest.raises(ValkeyctlError, match="already has data"):
         PrimaryAssignmentProvider().update("valkey/sessions", stage.env.outs, checked)
-    assert (stage.keys, stage.state) == (1, "Pending")
-
-    stage.env.more.clear()
-    assert stage.env.changes(), "Pulumi's state has the inputs from before the failed update"
-    assert stage.env.update()["phase"] == "Ready"
-    assert (stage.keys, stage.state) == (1, None)
+    assert (stage.keys, stage.state, stage.is_locked) == (1, None, False)
 
 
-def test_removing_the_key_cancels_and_forgets_an_attempt(
+def test_removing_the_key_serves_a_partial_copy_only_with_consent(
     stage: Stage, origin: Servers, during_copy: DuringCopy, capsys: Capture
 ) -> None:
     fail_halfway(stage, origin, during_copy)
     del stage.env.more["bootstrap"]
-    assert stage.env.create()["phase"] == "Ready"
+    with pytest.raises(ValkeyctlError, match="allowDataLoss"):
+        stage.env.create()
+    assert stage.is_locked
+    assert stage.env.create(allow_data_loss=True)["phase"] == "Ready"
+    assert not stage.is_locked
     assert "keeps an incomplete copy" in capsys.readouterr().err
     stage.declare(backup=VOLUME)
     assert "already has data" in stage.refusal()

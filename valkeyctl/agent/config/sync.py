@@ -42,7 +42,14 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.api.watch import ObjectWatch
-from valkeyctl.kube.labels import CLUSTER, DRIFT_REASON, REFUSED_REASON, config_name, system_secret_name
+from valkeyctl.kube.labels import (
+    CLUSTER,
+    DRIFT_REASON,
+    REFUSED_REASON,
+    config_name,
+    desired_state_name,
+    system_secret_name,
+)
 
 SOURCE = "config"
 INTERVAL_S = 0.5
@@ -80,7 +87,7 @@ def force_full_sync(link: ServerConnection) -> bool:
 class ConfigSync:
     """The part of the agent that applies configuration changes.
 
-    `run` is its main thread. One more thread each watches the ConfigMap and the Secrets.
+    `run` is its main thread. One more thread each watches the ConfigMaps and the Secrets.
     """
 
     def __init__(
@@ -144,6 +151,7 @@ class ConfigSync:
         namespace, instance = self._environment.namespace, self._environment.instance
         objects: list[tuple[str, str, Callable[[dict[str, Any] | None], None]]] = [
             ("configmaps", config_name(instance), self._on_config_map),
+            ("configmaps", desired_state_name(instance), self._users.set_lockout),
             ("secrets", system_secret_name(instance), self._on_system_secret),
         ]
         if self._secret:

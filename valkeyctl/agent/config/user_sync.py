@@ -26,6 +26,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import DRIFT_REASON, REFUSED_REASON, SECRET_MISSING_REASON
+from valkeyctl.kube.records.bootstrap import parse_lockout
 
 _LIST = ("ACL", "LIST")
 
@@ -91,6 +92,8 @@ class UserSync:
         self._changed = threading.Event()
         self._desired: str | None = None  # The `USERS` key of the ConfigMap.
         self._tried: str | None = None
+        self._locked: bool | None = None
+        self._stored_locked: bool | None = None
         self._loaded: _Loaded | None = None
         self._load_error = ""
         self._checks_without_password: dict[str, int] = {}
@@ -106,6 +109,12 @@ class UserSync:
             self._desired = text
             self._note_change()
 
+    def set_lockout(self, desired_state: Object | None) -> None:
+        """Accept the desired-state ConfigMap. Deleting it or its key does not end a lockout. Thread-safe."""
+        if (locked := parse_lockout(desired_state)) not in (None, self._locked):
+            self._locked = locked
+            self._note_change()
+
     def stop(self) -> None:
         """Stop watching the Secrets."""
         self._secrets.stop()
@@ -118,6 +127,7 @@ class UserSync:
         """
         self._changed.clear()
         try:
+            self._store_lockout()
             self._store_specs(link)
             users = self._applied.specs
             if api is not None:
@@ -132,6 +142,13 @@ class UserSync:
     def _note_change(self) -> None:
         self._changed.set()
         self._wake.set()
+
+    def _store_lockout(self) -> None:
+        if (locked := self._locked) is not None and locked != self._stored_locked:
+            if locked != self._applied.is_locked:
+                self._log.info(SOURCE, "locking clients out for a restore" if locked else "admitting clients")
+            self._applied.write_locked(locked=locked)
+            self._stored_locked = locked
 
     def _store_specs(self, link: ServerConnection) -> None:
         """Store the desired users if the server accepts the rules of all of them."""

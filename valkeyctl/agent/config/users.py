@@ -9,16 +9,18 @@ The startup gate imports this module, so the slow Kubernetes client is imported 
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from valkeyctl.agent.config.files import USERS, AppliedConfig, read_consistent, read_shared, replace_file
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
 from valkeyctl.dataplane.auth.acl import DEFAULT, User
-from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX, UserSpec
 from valkeyctl.kube.api.errors import KubeError, SecretMissingError
+from valkeyctl.kube.labels import LOCKOUT_KEY
 from valkeyctl.kube.records.serialization import decode, encode
 
 Hashes = Mapping[str, tuple[str, ...]]
@@ -68,33 +70,50 @@ class AppliedUsers:
         """Store the hashes."""
         replace_file(self.environment.run / _HASHES_FILE, json.dumps(hashes).encode())
 
+    @property
+    def is_locked(self) -> bool:
+        """Return whether a restore locks clients out. A new Pod has the value of the mounted ConfigMap (ADR 0029)."""
+        stored = AppliedConfig(self.environment.run).kept / LOCKOUT_KEY
+        mounted = self.environment.desired_state_file.with_name(LOCKOUT_KEY)
+        if stored.exists():
+            return read_shared(stored) == b"true"
+        return os.path.lexists(mounted) and read_consistent((mounted,))[mounted] == b"true"
+
+    def write_locked(self, *, locked: bool) -> None:
+        """Durably store the value from the API server, which overrides the mount from then on."""
+        replace_file(AppliedConfig(self.environment.run).kept / LOCKOUT_KEY, json.dumps(locked).encode(), durable=True)
+
 
 def with_application_users(environment: Environment, built_in: Mapping[str, User]) -> Iterable[User]:
     """Return the `built_in` users and the stored ones. `default` keeps its passwords. Raises OSError or ValueError."""
     applied = AppliedUsers(environment)
     hashes = {**applied.hashes, DEFAULT: built_in[DEFAULT].hashes}
-    return {**built_in, **{spec.name: spec.to_user(hashes.get(spec.name, ())) for spec in applied.specs}}.values()
+    users = {**built_in, **{spec.name: spec.to_user(hashes.get(spec.name, ())) for spec in applied.specs}}.values()
+    if applied.is_locked:
+        return [user if user.name.startswith(SYSTEM_PREFIX) else replace(user, enabled=False) for user in users]
+    return users
 
 
 def initialize_users(environment: Environment, log: Log) -> bool:
     """Store the users of a new Pod with their passwords, so that its server accepts them from the start. Idempotent.
 
-    Returns whether every user has its passwords. A failure does not hold the server's start: the affected users cannot
-    authenticate until `UserSync` has read their Secrets.
+    Returns False if some users cannot authenticate until `UserSync` runs, because their Secrets could not be read or
+    because clients are locked out. Neither holds the server's start.
     """
     applied = AppliedUsers(environment)
     try:
         users, hashes = applied.specs, applied.hashes
+        is_complete = not applied.is_locked
         if users:
             applied.write_specs(users)
         if missing := [user for user in users if user.secret and user.name not in hashes]:
             found = _read_hashes(environment.namespace, missing, log)
             applied.write_hashes({**hashes, **found})
-            return len(found) == len(missing)
+            is_complete &= len(found) == len(missing)
     except (OSError, ValueError) as error:
         log.warning(SOURCE, f"cannot initialize the users: {error}")
         return False
-    return True
+    return is_complete
 
 
 def _read_hashes(namespace: str, users: Sequence[UserSpec], log: Log) -> Hashes:

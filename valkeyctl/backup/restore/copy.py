@@ -39,7 +39,7 @@ class NotEmptyError(PermanentError):
 
 def not_empty(cause: str) -> NotEmptyError:
     """Return the error for an instance that has data."""
-    remedy = "Remove `bootstrap`, or restore into a new instance."
+    remedy = "Remove `bootstrap`, or set `bootstrap.inPlace` to replace the data."
     return NotEmptyError("the instance already has data", cause=cause, remedy=remedy)
 
 
@@ -52,6 +52,27 @@ def inspect(origin: Origin, report: Reporter) -> dict[str, object]:
 
     # A preview waits for this, so only the NetworkPolicy of a new Pod gets time to apply.
     return _retrying(attempt, RETRY_DELAYS_S[:2], report)
+
+
+def check(origin: Origin, instance: Instance, report: Reporter) -> Dataset:
+    """Read every shard of the origin, and return its dataset if the instance can hold it. Changes nothing.
+
+    Raises like `restore`.
+    """
+
+    def attempt() -> Dataset:
+        loaded: list[Info] = []
+        with origin.open() as contents:
+            for connect in contents.shards:
+                with connect() as server:
+                    loaded.append(server.info())
+        measured = Dataset.from_info(loaded)
+        with instance.connect(instance.discover()) as target:
+            target.select(max(measured.databases, default=0))
+            check_fit(measured, _capacity(target.info()), overfull_ratio=1)
+        return contents.dataset
+
+    return _retrying(attempt, RETRY_DELAYS_S, report)
 
 
 def restore(

@@ -11,11 +11,10 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from enum import StrEnum
 from typing import TypeVar
 
 from valkeyctl.dataplane.model import member_of_host
-from valkeyctl.dataplane.view import Condition, Status
+from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, timestamp
@@ -30,6 +29,7 @@ from valkeyctl.kube.labels import (
     replicas_service_name,
     status_name,
 )
+from valkeyctl.kube.records.bootstrap import BootstrapRecord
 from valkeyctl.kube.records.desired_state import DesiredState, delete_desired_state, published_formed, upsert_config_map
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 
@@ -102,40 +102,6 @@ class LastBackup:
         return datetime.datetime.fromisoformat(self.time).timestamp()
 
 
-class BootstrapState(StrEnum):
-    """The stage of a bootstrap."""
-
-    #: Nothing has been written yet.
-    PENDING = "Pending"
-    #: The instance was empty, and the Job has begun to write keys.
-    STARTED = "Started"
-    COMPLETE = "Complete"
-
-
-@dataclass(frozen=True)
-class BootstrapRecord:
-    """The progress of the operation that fills a new instance once. See docs/how-to/restore.md.
-
-    Attributes:
-        origin: The data that the spec requests, such as "the latest backup in s3://backups/prod/sessions".
-        backup: The name of the backup that the Job selected, or "".
-        keys: The number of copied keys, once it is complete.
-        warnings: The findings of the verification, for the update that reports the result.
-    """
-
-    state: BootstrapState
-    origin: str
-    backup: str = ""
-    keys: int = 0
-    warnings: tuple[str, ...] = ()
-
-    @property
-    def condition(self) -> Condition:
-        """The condition Bootstrapped of an incomplete bootstrap."""
-        message = f"{self.origin} has not been copied completely; `pulumi up` shows the progress or retries"
-        return Condition("Bootstrapped", Status.FALSE, str(self.state), message)
-
-
 @dataclass(frozen=True)
 class InstanceStatus:
     """The last observed state of an instance.
@@ -187,8 +153,8 @@ class InstanceStatus:
 
     @property
     def incomplete_bootstrap(self) -> BootstrapRecord | None:
-        """The bootstrap, unless it is complete. Until then, the instance is not Ready and must not be backed up."""
-        return self.bootstrap if self.bootstrap and self.bootstrap.state is not BootstrapState.COMPLETE else None
+        """The bootstrap, if it is active. Meanwhile, the instance is not Ready and must not be backed up."""
+        return self.bootstrap if self.bootstrap and self.bootstrap.is_active else None
 
 
 def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | None:

@@ -41,6 +41,7 @@ from valkeyctl.operations.backup.jobs import (
 )
 
 STALL_TIMEOUT_S = 600.0
+STOP_TIMEOUT_S = 120.0
 POLL_INTERVAL_S = 0.4
 
 
@@ -83,6 +84,22 @@ def run_job(
     if not keep:
         run.delete()
     return result
+
+
+def stop_job(api: Api, namespace: str, name: str, operation: Operation) -> None:
+    """Delete a Job, unless it has failed and is kept for its log, and wait until none of its Pods runs. Idempotent.
+
+    Raises JobStalledError after `STOP_TIMEOUT_S`, or KubeError.
+    """
+    job = api.find(job_path(namespace, name))
+    if job is not None and job_state(job) is not JobState.FAILED:
+        delete_job(api, namespace, name)
+    poll = Poll(f"Job {name} to stop", STOP_TIMEOUT_S, POLL_INTERVAL_S, operation)
+    if not poll.until(lambda: not unfinished_pods(api, namespace, name)):
+        raise JobStalledError(
+            f"Job {name} did not stop within {STOP_TIMEOUT_S:.0f} s",
+            remedy=f"Check its Pod with `kubectl -n {namespace} get pods`, and run `pulumi up` again.",
+        )
 
 
 @dataclass

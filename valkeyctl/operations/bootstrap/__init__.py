@@ -1,1 +1,1 @@
-"""The `bootstrap` key: filling a new instance once, before it is reported Ready, and the preview of that."""
+"""The `bootstrap` key: filling a new instance or restoring one in place, and the preview of that."""

@@ -1,118 +1,198 @@
-"""The phase of an update that fills a new instance, after its servers are reconciled and before it is reported Ready.
+"""The phase of an update that fills an instance, after its servers are reconciled and before it is reported Ready.
 
-The record in the status ConfigMap makes the operation run once:
+The record in the status ConfigMap lets the next update resume after any step (ADR 29):
 
-1. The update records `Pending` before the agents get the desired state, so that they never report Ready early.
-2. The Job records `Started` after it has found the instance empty, and before it writes the first key.
-3. The Job records `Complete` after it has verified the key counts, even if `pulumi up` was killed meanwhile.
-
-Pulumi's state and retained PVCs have copies, which replace a lost record. If all are lost, the Job refuses the data
-that it finds.
+1. The update records `Pending`, which suspends backups and their retention.
+2. For a restore in place, a Job checks the origin while clients are still served, and records `Checked`.
+3. The update locks clients out. For a restore in place, it then takes the safety backup.
+4. The Job records `Started`, replaces the data, and records `Verified`, even if `pulumi up` was killed meanwhile.
+5. The update waits for the replicas, admits clients, and records `Complete`.
 """
 
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from valkeyctl.backup.dataset import format_keys
-from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
-from valkeyctl.kube.labels import bootstrap_name, status_name
-from valkeyctl.kube.records.status import BootstrapRecord, BootstrapState, read_status, write_bootstrap
+from valkeyctl.kube.labels import backup_name, bootstrap_name, status_name
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, read_lockout, write_lockout
+from valkeyctl.kube.records.status import read_status, write_bootstrap
+from valkeyctl.operations.backup.commands import describe_contents, require_template
+from valkeyctl.operations.backup.diagnosis import JobError
 from valkeyctl.operations.backup.jobs import delete_job, job_from, main_container, read_template
-from valkeyctl.operations.backup.runner import run_job
+from valkeyctl.operations.backup.runner import run_job, stop_job
+from valkeyctl.operations.bootstrap.lockout import Lockout
+from valkeyctl.operations.bootstrap.plan import canceled, plan_bootstrap, recovery_options, require_consent
 from valkeyctl.operations.output.progress import format_duration
 from valkeyctl.operations.props import AssignmentInputs
-from valkeyctl.operations.topology.base import UpdateContext
+from valkeyctl.operations.topology.base import AnyUpdater, UpdateContext
 
 
 @dataclass
 class BootstrapPhase:
-    """The bootstrap within one update, which holds the instance's Lease. All methods raise KubeError."""
+    """The bootstrap within one update, which holds the instance's Lease. All methods raise KubeError.
+
+    Attributes:
+        is_locked: Whether clients are locked out after `prepare`.
+    """
 
     desired: AssignmentInputs
     context: UpdateContext
+    is_locked: bool = False
 
     def __post_init__(self) -> None:
         self._record = self.context.previous.bootstrap if self.context.previous else None
+        self._scope = self.context.api, self.desired.namespace, self.desired.instance
+        self._job = bootstrap_name(self.desired.instance)
+        self._backup_job = f"{self.desired.instance}-safety-backup"
 
     @property
     def is_due(self) -> bool:
         """Whether `run` must be called. Valid after `prepare`."""
-        return self._record is not None and self._record.state is not BootstrapState.COMPLETE
+        return self._record is not None and self._record.is_active
 
     @property
-    def outputs(self) -> dict[str, str]:
-        """The output that records a complete bootstrap in Pulumi's state."""
-        return {} if self._record is None or self.is_due else {"bootstrapped": self._record.origin}
+    def outputs(self) -> dict[str, object]:
+        """The outputs that record the finished requests in Pulumi's state."""
+        if (record := self._record) is None:
+            return {}
+        origin = {"bootstrapped": record.origin} if record.state is BootstrapState.COMPLETE else {}
+        return {**origin, "restore_tokens": list(record.used_tokens)}
 
     def prepare(self) -> None:
-        """Update the record to match the spec, and cancel an incomplete bootstrap whose key was removed."""
-        spec, record = self.desired.bootstrap, self._record
-        if record is not None and record.state is BootstrapState.COMPLETE:
-            if spec is not None and not self.desired.bootstrapped:
-                self._report(record, "in an earlier run")
-                self._delete_job()
-        elif self.desired.bootstrapped:
-            self._write(BootstrapRecord(BootstrapState.COMPLETE, self.desired.bootstrapped))
-        elif spec is not None and record is None:
-            self._write(BootstrapRecord(BootstrapState.PENDING, spec.origin))
-        elif spec is None and record is not None:
-            self._cancel(record)
+        """Update the record to match the spec, and end a lockout that is not needed. Raises ChangeRefusedError."""
+        planned = plan_bootstrap(self.desired, self.context.previous)
+        require_consent(self.desired, planned)
+        if self.is_due and planned != self._record:
+            # The Job of a killed update may have advanced since the status was read.
+            self._stop_jobs()
+            planned = plan_bootstrap(self.desired, read_status(*self._scope))
+        stays_active = planned is not None and planned.is_active
+        if self._record is not None and self._record.state is BootstrapState.STARTED and not stays_active:
+            self.context.warn(f"canceled the bootstrap: the instance keeps an incomplete copy of {self._record.origin}")
+        if planned != self._record:
+            self._write(planned)
+        self.is_locked = read_lockout(*self._scope)
+        if self.is_locked and not stays_active:
+            write_lockout(*self._scope, locked=False)
+            self.is_locked = False
 
-    def run(self) -> None:
-        """Run the Job, or re-attach to that of a killed update, and wait until the data is copied and verified.
+    def run(self, updater: AnyUpdater) -> None:
+        """Run or resume the bootstrap, and return when clients can use the verified data.
 
-        The update's deadline does not apply: `timeout_s` limits the time without progress. Raises JobError, or the
-        errors of `UpdateContext.check_interrupted`, after which the Job keeps running.
+        `timeout_s` limits the time for which each Job makes no progress. Raises a ValkeyctlError whose remedy gives the
+        state of the data, or the errors of `UpdateContext.check_interrupted`, after which a Job keeps running.
         """
-        desired, context, name = self.desired, self.context, bootstrap_name(self.desired.instance)
-        template = read_template(context.api, desired.namespace, name)
+        lockout, started_at = Lockout(updater.session, self.context), time.monotonic()
+        record, duration = self._read(), "in an earlier run"
+        if record.state is BootstrapState.VERIFIED:
+            delete_job(self.context.api, self.desired.namespace, self._job)
+        else:
+            try:
+                record = self._restore(record, lockout)
+            except ReconcileInterruptedError:
+                raise
+            except ValkeyctlError as error:
+                self.context.check_interrupted()
+                error.remedy = f"{error.remedy}\n{self._recover()}".strip()
+                raise
+            duration = format_duration(time.monotonic() - started_at)
+        # The agents could not repair the instance meanwhile, because this update holds the Lease.
+        self.context.reporter.deadline.restart()
+        updater.reconcile()
+        lockout.await_replicas()
+        lockout.end()
+        self._write(replace(record, state=BootstrapState.COMPLETE))
+        self._report(record, duration)
+
+    def _restore(self, record: BootstrapRecord, lockout: Lockout) -> BootstrapRecord:
+        if record.is_in_place and record.state is BootstrapState.PENDING:
+            record = self._run_job("the check before the restore", BootstrapState.CHECKED, "--check")
+            self._log(f"checked {f'backup {record.backup}' if record.backup else record.origin}")
+        lockout.begin()
+        if record.was_serving:
+            self._log("locked clients out")
+        backup_first = self.desired.bootstrap is not None and self.desired.bootstrap.backup_first
+        if backup_first and record.state is BootstrapState.CHECKED and not record.safety_backup:
+            self._back_up()
+        return self._run_job("the bootstrap", BootstrapState.VERIFIED)
+
+    def _run_job(self, action: str, goal: BootstrapState, *flags: str) -> BootstrapRecord:
+        """Run the Job, or re-attach to that of a killed update, and return the record that it wrote."""
+        desired, context = self.desired, self.context
+        template = read_template(context.api, desired.namespace, self._job)
         if template is None:
             raise ValkeyctlError(
-                "the bootstrap cannot start",
-                cause=f"its template, CronJob {name}, does not exist",
+                f"{action} cannot start",
+                cause=f"its template, CronJob {self._job}, does not exist",
                 remedy="Run `pulumi up --refresh` to create it.",
             )
-        args: list[str] = main_container(template["spec"]["jobTemplate"])["args"]
-        started_at = time.monotonic()
+        job = job_from(template, self._job, [*main_container(template["spec"]["jobTemplate"])["args"], *flags])
         run_job(
-            context.api,
-            job_from(template, name, [*args, "--allow-data-loss"] if desired.allow_data_loss else args),
-            action="the bootstrap",
-            operation=context,
-            spec_key="bootstrap",
-            stall_timeout_s=desired.timeout_s,
+            context.api, job, action=action, operation=context, spec_key="bootstrap", stall_timeout_s=desired.timeout_s
         )
-        status = read_status(context.api, desired.namespace, desired.instance)
-        self._record = status.bootstrap if status else None
-        if self._record is None or self.is_due:
+        if (record := self._read()).state is not goal:
             raise ValkeyctlError(
-                "the result of the bootstrap is unknown",
-                cause=f"Job {name} succeeded, but ConfigMap {status_name(desired.instance)} has no record of that",
+                f"the result of {action} is unknown",
+                cause=f"Job {self._job} succeeded, but ConfigMap {status_name(desired.instance)} has no record of that",
             )
-        self._report(self._record, format_duration(time.monotonic() - started_at))
+        return record
+
+    def _back_up(self) -> None:
+        """Take the safety backup. Clients are locked out, so it has every acknowledged write."""
+        template = require_template(*self._scope, backup_name(self.desired.instance))
+        try:
+            result = run_job(
+                self.context.api,
+                job_from(template, self._backup_job, ["create", "--before-restore"]),
+                action="the backup of the current data",
+                operation=self.context,
+                stall_timeout_s=self.desired.timeout_s,
+            )
+        except JobError as error:
+            error.remedy += " To restore without that backup, set `bootstrap.inPlace.backupFirst: false`."
+            raise
+        self._write(replace(self._read(), safety_backup=result["name"]))
+        self._log(f"created backup {result['name']}: {describe_contents(result['keys'], result['sizeBytes'])}")
+
+    def _recover(self) -> str:
+        """Return an instance to its clients if the failed request has changed no data. Returns a part of the remedy."""
+        if (record := self._read()).is_preparing and record.was_serving:
+            self._stop_jobs()
+            if (record := self._read()).is_preparing:
+                # The record goes first: once clients write again, no attempt may rely on the safety backup.
+                self._write(canceled(record))
+                write_lockout(*self._scope, locked=False)
+                return "The data is unchanged, and clients have access."
+        return recovery_options(record) if record.state is BootstrapState.STARTED else ""
+
+    def _stop_jobs(self) -> None:
+        for name in (self._job, self._backup_job):
+            stop_job(self.context.api, self.desired.namespace, name, self.context)
 
     def _report(self, record: BootstrapRecord, when: str) -> None:
         selected = "" if record.backup in record.origin else f"{record.backup}, "
         amount = f"{format_keys(record.keys)} from " if record.keys else ""
-        message = f"restored {amount}{record.origin} ({selected}{when})"
-        self.context.reporter.record_steps([CompletedStep(message)])
+        previous = record.safety_backup and f"; backup {record.safety_backup} has the previous data"
+        self._log(f"restored {amount}{record.origin} ({selected}{when}){previous}")
         for warning in record.warnings:
-            self.context.engine.warn(warning)
+            self.context.warn(warning)
 
-    def _cancel(self, record: BootstrapRecord) -> None:
-        self._delete_job()
-        self._write(None)
-        if record.state is BootstrapState.STARTED:
-            self.context.engine.warn(
-                f"canceled the bootstrap: the instance keeps an incomplete copy of {record.origin}"
+    def _log(self, message: str) -> None:
+        self.context.reporter.record_steps([CompletedStep(message)])
+
+    def _read(self) -> BootstrapRecord:
+        status = read_status(*self._scope)
+        if status is None or status.bootstrap is None:
+            raise ValkeyctlError(
+                "the progress of the bootstrap is unknown",
+                cause=f"its record was deleted from ConfigMap {status_name(self.desired.instance)}",
             )
-
-    def _delete_job(self) -> None:
-        delete_job(self.context.api, self.desired.namespace, bootstrap_name(self.desired.instance))
+        return status.bootstrap
 
     def _write(self, record: BootstrapRecord | None) -> None:
-        write_bootstrap(self.context.api, self.desired.namespace, self.desired.instance, record)
+        write_bootstrap(*self._scope, record)
         self._record = record

@@ -1,7 +1,7 @@
 """The preview of a bootstrap: its origin, its size, and whether it fits. Read-only.
 
-Only an instance that has data fails the preview. Any other problem is a warning: the same `pulumi up` may create what
-is missing, and the Job repeats every check before it writes the first key.
+Only data that may not be replaced fails the preview. Any other problem is a warning: the same `pulumi up` may create
+what is missing, and the Job repeats every check before it writes the first key.
 """
 
 from __future__ import annotations
@@ -9,18 +9,19 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from valkeyctl.backup.bootstrap import refusal, treatment_of_existing_keys
 from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, format_keys
 from valkeyctl.backup.report import PermanentError
-from valkeyctl.backup.restore.copy import Existing
+from valkeyctl.backup.restore.copy import not_empty
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.desired_state import SourceConfig
-from valkeyctl.kube.records.status import BootstrapRecord, BootstrapState, read_status
+from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.bootstrap.estimate import NotReadableError, estimate
+from valkeyctl.operations.bootstrap.plan import plan_bootstrap, require_consent
 from valkeyctl.operations.bootstrap.spec import BootstrapSpec
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.output.engine import Engine
@@ -32,23 +33,29 @@ _CHECKED_LATER = "`pulumi up` checks the origin and its size before it writes a 
 
 
 def preview_bootstrap(desired: AssignmentInputs, log: Engine) -> None:
-    """Log what the next update does about the `bootstrap` key. Raises PermanentError if the instance has data."""
-    spec, record = desired.bootstrap, None
+    """Log what the next update does about the `bootstrap` key. Raises NotEmptyError or ChangeRefusedError."""
+    spec, status = desired.bootstrap, None
     if spec is None or desired.paused:
         return
     with suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
         status = read_status(kube_client(desired.ref), desired.namespace, desired.instance)
-        record = status.bootstrap if status else None
-    if record is not None and record.state is BootstrapState.COMPLETE:
-        if record.origin != spec.origin:
+    record = plan_bootstrap(desired, status)
+    if record is None or not record.is_active:
+        if record is None or record.origin != spec.origin or spec.token not in ("", record.token):
+            reason = f"the token `{spec.token}` has been used" if spec.token else "it runs only once"
             log.warn(
-                f"`bootstrap` has no effect, because it runs only once: the instance was filled from {record.origin}. "
-                f"To restore {spec.origin}, declare a new instance."
+                f"`bootstrap` has no effect, because {reason}. To replace the data with {spec.origin}, set a new "
+                "`bootstrap.inPlace.token`."
             )
-        return
-    _preview_existing_keys(desired, spec, record, log)
-    action = f"{'copy' if spec.source else 'restore'} {spec.origin}"
-    _preview_origin(desired, spec, log, action=action, capacity=_capacity(desired))
+    elif record.state is BootstrapState.VERIFIED:
+        log.log_planned(f"admit clients to the verified copy of {record.origin}")
+    else:
+        _preview_existing_keys(desired, spec, record, log)
+        action = f"{'copy' if spec.source else 'restore'} {spec.origin}"
+        # The Job keeps the backup that it selected, even if a newer one exists now.
+        selected = replace(spec, backup=record.backup or spec.backup)
+        _preview_origin(desired, selected, log, action=action, capacity=_capacity(desired))
+        require_consent(desired, record)
 
 
 def preview_first_sync(desired: AssignmentInputs, source: SourceConfig, log: Engine) -> None:
@@ -60,25 +67,21 @@ def preview_first_sync(desired: AssignmentInputs, source: SourceConfig, log: Eng
 
 
 def _preview_existing_keys(
-    desired: AssignmentInputs, spec: BootstrapSpec, record: BootstrapRecord | None, log: Engine
+    desired: AssignmentInputs, spec: BootstrapSpec, record: BootstrapRecord, log: Engine
 ) -> None:
-    existing = treatment_of_existing_keys(record, spec.origin, allow_data_loss=desired.allow_data_loss)
-    if existing is Existing.OVERWRITE:
-        # The Job keeps the backup that it selected, even if a newer one exists now.
-        selected = record.backup if record else ""
+    if record.state is BootstrapState.STARTED:
+        log.log_planned(f"resume the interrupted bootstrap{record.backup and f' from backup {record.backup}'}")
+        return
+    keys = _count_keys(desired)
+    if record.is_in_place:
+        # A count of 0 may also mean that no server responded.
+        contents = f"all data ({format_keys(keys)} now)" if keys else "all data"
+        backup = "after a backup of it" if spec.backup_first else "WITHOUT a backup of it"
         log.log_planned(
-            f"resume the interrupted bootstrap{selected and f' from backup {selected}'}, which overwrites any changes "
-            "that clients have made to its keys",
-            warn=True,
+            f"DATA LOSS: discard {contents} {backup}, and lock clients out until the restore is verified", warn=True
         )
-    elif keys := _count_keys(desired):
-        if existing is Existing.REFUSE:
-            raise refusal(record, f"it has {format_keys(keys)}")
-        log.log_planned(
-            f"accept DATA LOSS because `allowDataLoss` is set: delete all {format_keys(keys)} and start the bootstrap "
-            "over",
-            warn=True,
-        )
+    elif keys:
+        raise not_empty(f"it has {format_keys(keys)}")
 
 
 def _count_keys(desired: AssignmentInputs) -> int:

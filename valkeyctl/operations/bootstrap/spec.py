@@ -45,6 +45,8 @@ class BootstrapSpec:
         backup: The name of a backup, or "latest".
         rdb: The path of an RDB file in the storage.
         bucket: The storage, or None if it is a PVC or there is none.
+        token: `inPlace.token`, or "" if only an empty instance may be filled.
+        backup_first: `inPlace.backupFirst`.
     """
 
     origin: str
@@ -52,6 +54,8 @@ class BootstrapSpec:
     rdb: str = ""
     source: SourceConfig | None = None
     bucket: BucketAccess | None = None
+    token: str = ""
+    backup_first: bool = True
 
     def in_namespace(self, namespace: str) -> BootstrapSpec:
         """Return a copy in which `NAMESPACE_REFERENCE` is expanded."""

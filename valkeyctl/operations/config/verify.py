@@ -7,7 +7,7 @@ may have an older agent or less memory than the directives assume.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, cast
 
 from valkeyctl.dataplane.connection.client import Client
@@ -56,12 +56,12 @@ class Difference:
         return self.text
 
 
-def verify_config(session: AnySession, deadline: Deadline, operation: Operation) -> list[str]:
+def verify_config(session: AnySession, deadline: Deadline, operation: Operation, *, locked: bool = False) -> list[str]:
     """Wait until every member has the desired live directives and users. Leaves the servers unchanged.
 
     Waits at most `VERIFY_TIMEOUT_S` seconds, and not beyond `deadline`. Returns one warning for each
     mismatch that remains on an outdated Pod or `is_capped`. Raises ConfigMismatchError for any other mismatch,
-    KubeError, or the errors of `operation`.
+    KubeError, or the errors of `operation`. While a restore has `locked` clients out, all users must be disabled.
     """
     if not session.desired.live_settings and not session.desired.users:
         return []
@@ -71,7 +71,7 @@ def verify_config(session: AnySession, deadline: Deadline, operation: Operation)
     )
     with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
         for _ in poll:
-            diffs = [*_setting_differences(session, pool), *_user_differences(session, pool)]
+            diffs = [*_setting_differences(session, pool), *_user_differences(session, pool, locked=locked)]
             if not diffs:
                 return []
             pods = pluralize(len({diff.member for diff in diffs}), "Pod")
@@ -107,12 +107,12 @@ def _setting_differences(session: AnySession, pool: ConnectionPool) -> list[Diff
     return mismatches
 
 
-def _user_differences(session: AnySession, pool: ConnectionPool) -> list[Difference]:
+def _user_differences(session: AnySession, pool: ConnectionPool, *, locked: bool) -> list[Difference]:
     """Compare the users of every member with the desired ones, and with the current contents of their Secrets."""
-    users, namespace = session.desired.users, session.ref.namespace
+    users = [replace(user, enabled=False) if locked else user for user in session.desired.users]
     if not users:
         return []
-    hashes = {user.name: read_user_secret(session.api, namespace, user) for user in users if user.secret}
+    hashes = {user.name: read_user_secret(session.api, session.ref.namespace, user) for user in users if user.secret}
     replies = pool.each(_endpoints(session), lambda connection: user_differences(connection, users, hashes))
     mismatches: list[Difference] = []
     for member in session.members:

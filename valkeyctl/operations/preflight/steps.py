@@ -14,6 +14,7 @@ from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.leases.reconcile import ensure_lease
 from valkeyctl.kube.ownership import ObjectRef, delete_owned, release_fields, wait_for_deletion
 from valkeyctl.kube.pods.workloads import shard_of
+from valkeyctl.kube.records.bootstrap import write_lockout
 from valkeyctl.kube.records.desired_state import ensure_desired_state, layout_of
 from valkeyctl.kube.records.status import ensure_status, read_status
 from valkeyctl.operations.config.dry_run import ConfigUnderTest, dry_run
@@ -28,6 +29,7 @@ from valkeyctl.operations.preflight.desired import (
     sentinels_of,
     settings_of,
     shards_of,
+    workloads_of,
     workloads_of_other_kind,
 )
 from valkeyctl.operations.preflight.immutable import owners
@@ -157,7 +159,8 @@ def _with_integers(fields: Mapping[str, Any]) -> dict[str, Any]:
 def ensure_shared_objects(props: Props) -> None:
     """Create the status ConfigMap, the desired-state ConfigMap and the Lease if they are missing. Idempotent.
 
-    If the instance is recreated on retained PVCs, the status is restored from their annotations.
+    If the instance is recreated on retained PVCs, the status is restored from their annotations. If it is about to be
+    filled, its first Pods start with clients locked out.
     """
     ref = instance_ref_of(props)
     api, architecture = kube_client(ref, retry_s=WRITE_RETRY_S), architecture_of(props)
@@ -166,6 +169,10 @@ def ensure_shared_objects(props: Props) -> None:
     ensure_status(api, ref.namespace, ref.instance, ref.owner, architecture=architecture, initial=retained)
     for ensure in (ensure_desired_state, ensure_lease):
         ensure(api, ref.namespace, ref.instance, ref.owner, architecture=architecture)
+    if (props.get("has_bootstrap") or retained) and not workloads_of(api, ref):
+        status = read_status(api, ref.namespace, ref.instance)
+        if status is None or not status.formed or status.incomplete_bootstrap:
+            write_lockout(api, ref.namespace, ref.instance, locked=True)
 
 
 def check_capacity(props: Props, engine: Engine) -> None:

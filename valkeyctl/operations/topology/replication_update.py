@@ -194,7 +194,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
 
     def reconcile(self) -> None:
         """Reconcile the servers, Pods and Sentinels, and finally switch over to the desired primary."""
-        request = self._topology.pending_switchover(self._context.previous)
+        request = self._topology.pending_switchover(self._reporter.status)
         if request is not None and request.to is not None and self._context.finished:
             self._rollout.desired_primary = request.to  # Make the rollout promote the requested target directly.
         view = self._rollout.run()

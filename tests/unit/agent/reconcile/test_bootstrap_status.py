@@ -8,7 +8,8 @@ from unittest.mock import Mock
 import pytest
 
 from valkeyctl.agent.reconcile import heal
-from valkeyctl.kube.records.status import BootstrapRecord, BootstrapState, InstanceStatus
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.status import InstanceStatus
 
 
 @pytest.mark.parametrize(

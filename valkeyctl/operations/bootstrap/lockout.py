@@ -1,0 +1,113 @@
+"""The lockout that keeps clients from a partial dataset: the agents disable every ACL user but the system users.
+
+A server enforces its ACL on every address, and a new Pod reads the lockout before its server starts (ADR 29).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import TypeVar, cast
+
+from valkeyctl.dataplane.auth.acl import DEFAULT
+from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX
+from valkeyctl.dataplane.connection.client import Client, Command
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import parse_info
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.records.bootstrap import write_lockout
+from valkeyctl.operations.session import AnySession
+
+#: Seconds for all members to confirm a step. The agent of a new Pod starts to watch for changes within 30 s.
+CONFIRM_TIMEOUT_S = 90.0
+_POLL_S = 0.25
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True)
+class Lockout:
+    """The lockout of one instance. The methods are idempotent, and raise ValkeyctlError unless all members confirm."""
+
+    session: AnySession
+    operation: Operation
+
+    def begin(self) -> None:
+        """Lock clients out, and return when no member has a client connection or accepts one."""
+        self._write(locked=True)
+        self._on_all_members("lock clients out", _disconnect_clients)
+
+    def await_replicas(self) -> None:
+        """Wait until each replica has the writes that its primary has now, because clients read from replicas too."""
+        offsets = self._on_all_members("report their replication offsets", _offset)
+        newest = {member.shard: offsets[member] for member in sorted(offsets, key=offsets.__getitem__)}
+
+        def require_caught_up(client: Client) -> None:
+            if _offset(client) < newest[client.endpoint.member.shard]:
+                raise ValkeyctlError("the replica lags behind its primary")
+
+        self._on_all_members("replicate the restored data", require_caught_up)
+
+    def end(self) -> None:
+        """Admit clients, and return when every member accepts them."""
+        self._write(locked=False)
+        expected = {DEFAULT: True} | {user.name: user.enabled for user in self.session.desired.users}
+
+        def require_enabled(client: Client) -> None:
+            if _client_users(client) != expected:
+                raise ValkeyctlError("its agent has not enabled the users")
+
+        self._on_all_members("admit clients", require_enabled)
+
+    def _write(self, *, locked: bool) -> None:
+        write_lockout(self.session.api, self.session.ref.namespace, self.session.ref.instance, locked=locked)
+
+    def _on_all_members(self, action: str, request: Callable[[Client], T]) -> dict[Member, T]:
+        """Repeat `request` until it succeeds on all members in one pass, and return the results."""
+        session, problems = self.session, list[str]()
+        with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
+            for _ in Poll(f"the servers to {action}", CONFIRM_TIMEOUT_S, _POLL_S, self.operation):
+                replies = pool.each(session.discovery(), request)
+                results = {one: replies.get(one, ValkeyctlError("its Pod is not running")) for one in session.members}
+                problems = [
+                    f"{one}: {result.problem}" for one, result in results.items() if isinstance(result, ValkeyctlError)
+                ]
+                if not problems:
+                    return cast("dict[Member, T]", results)
+        raise ValkeyctlError(
+            f"the servers did not {action} within {CONFIRM_TIMEOUT_S:.0f} s",
+            cause=problems[0],
+            remedy="Check that Pod with `valkeyctl status` and `valkeyctl logs`, and run `pulumi up` again.",
+        )
+
+
+def _disconnect_clients(client: Client) -> None:
+    """Close the connections of the disabled users. The agent does too, but may not have got that far yet."""
+    _call(client, ("PING",))  # Fails while the server loads its data, during which its ACL is not final.
+    for name, enabled in _client_users(client).items():
+        if enabled:
+            raise ValkeyctlError(f"its agent has not disabled user {name}")
+        _call(client, ("CLIENT", "KILL", "USER", name))
+
+
+def _client_users(client: Client) -> dict[str, bool]:
+    """Return whether each user is enabled, omitting the system users."""
+    lines = (line.decode(errors="replace").split() for line in cast("list[bytes]", _call(client, ("ACL", "LIST"))))
+    return {name: state == "on" for _, name, state, *_ in lines if not name.startswith(SYSTEM_PREFIX)}
+
+
+def _offset(client: Client) -> int:
+    info = parse_info(cast("bytes", _call(client, ("INFO", "replication"))))
+    if info.get("master_link_status", "up") != "up":
+        raise ValkeyctlError("the replica is not connected to its primary")
+    return int(info["master_repl_offset"])
+
+
+def _call(client: Client, command: Command) -> object:
+    (reply,) = client.execute([command])
+    if isinstance(reply, ValkeyctlError):
+        raise reply
+    return reply

@@ -1,0 +1,92 @@
+"""The decision whether the spec starts, resumes or cancels a bootstrap, for the preview and the update alike. Pure.
+
+A request runs once. Without `inPlace`, that means once per instance, and with it once per token. The status records
+the requests, and Pulumi's state and retained PVCs have copies that replace a lost record (ADR 29).
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.props import AssignmentInputs
+
+
+def plan_bootstrap(desired: AssignmentInputs, status: InstanceStatus | None) -> BootstrapRecord | None:
+    """Return the record with which an update continues. A bootstrap is due if that record is active.
+
+    Raises ChangeRefusedError if the spec would admit clients to a partial dataset without consent.
+    """
+    spec, record, formed = desired.bootstrap, status and status.bootstrap, bool(status and status.formed)
+    if record is None and (desired.bootstrapped or (formed and desired.restore_tokens)):
+        record = BootstrapRecord(BootstrapState.COMPLETE, desired.bootstrapped, used_tokens=desired.restore_tokens)
+    used = (*desired.restore_tokens, *(record.used_tokens if record else ()))
+    unfinished = record if record and (record.is_preparing or record.state is BootstrapState.STARTED) else None
+    is_requested = spec is not None and (
+        record is None or spec.token not in ("", *used) or (unfinished is not None and spec.token == unfinished.token)
+    )
+    if spec is None or not is_requested:
+        return record if unfinished is None else _withdrawn(unfinished, desired)
+    tokens = tuple(dict.fromkeys(filter(None, (*used, spec.token))))
+    request = BootstrapRecord(BootstrapState.PENDING, spec.origin, token=spec.token, used_tokens=tokens)
+    return replace(request, was_serving=formed) if unfinished is None else _continued(unfinished, request)
+
+
+def _continued(unfinished: BootstrapRecord, request: BootstrapRecord) -> BootstrapRecord:
+    if (unfinished.origin, unfinished.token) == (request.origin, request.token):
+        return unfinished
+    request = replace(request, was_serving=unfinished.was_serving)
+    if unfinished.is_preparing:
+        return request
+    # No client has written to the partial dataset, so replacing it needs neither consent nor another backup.
+    return replace(request, state=unfinished.state, safety_backup=unfinished.safety_backup)
+
+
+def _withdrawn(unfinished: BootstrapRecord, desired: AssignmentInputs) -> BootstrapRecord | None:
+    # A config that was reverted to an earlier request has that request's `allowDataLoss`, which is no consent to this.
+    if not unfinished.is_preparing and (desired.bootstrap is not None or not desired.allow_data_loss):
+        raise ChangeRefusedError(
+            "the spec no longer requests the restore that is in progress",
+            where=desired.instance,
+            cause=f"the instance has a partial copy of {unfinished.origin}",
+            remedy=recovery_options(unfinished),
+        )
+    return canceled(unfinished)
+
+
+def canceled(record: BootstrapRecord) -> BootstrapRecord | None:
+    """Return the record after a request has been canceled. If it has changed no data, its token can be used again."""
+    if not record.token:
+        return None
+    used = tuple(token for token in record.used_tokens if token != record.token or not record.is_preparing)
+    return replace(record, state=BootstrapState.CANCELED, used_tokens=used)
+
+
+def require_consent(desired: AssignmentInputs, record: BootstrapRecord | None) -> None:
+    """Raise ChangeRefusedError if the planned `record` is about to discard data, and the spec does not allow that."""
+    if record is not None and record.is_in_place and record.is_preparing and not desired.allow_data_loss:
+        raise ChangeRefusedError(
+            "a restore in place needs consent",
+            where=desired.instance,
+            cause=f"it replaces all keys and functions with {record.origin}",
+            remedy="Set `allowDataLoss: true` for this `pulumi up`, or remove `bootstrap`.",
+        )
+
+
+def describe_withdrawal(record: BootstrapRecord) -> str:
+    """Return the preview line for an active bootstrap whose key was removed."""
+    if record.state is BootstrapState.STARTED:
+        return f"cancel the bootstrap and serve a partial copy of {record.origin}, which needs `allowDataLoss`"
+    return "cancel the bootstrap, which has changed no data" if record.is_preparing else "admit clients"
+
+
+def recovery_options(record: BootstrapRecord) -> str:
+    """Return the remedy for an instance with a partial dataset."""
+    token = record.token and f" and the token `{record.token}`"
+    previous = record.safety_backup and f" Backup {record.safety_backup} has the previous data."
+    return (
+        f"Clients stay locked out. To finish, run `pulumi up` with this or another origin in `bootstrap`{token}."
+        f"{previous} To serve the partial data instead, remove `bootstrap` and set `allowDataLoss: true`."
+    )
