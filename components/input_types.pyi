@@ -67,6 +67,8 @@ __all__ = [
     "HostnamesDict",
     "ImagePullSecret",
     "ImagePullSecretDict",
+    "InPlace",
+    "InPlaceDict",
     "IssuerReference",
     "IssuerReferenceDict",
     "JobResources",
@@ -242,6 +244,7 @@ class BootstrapDict(TypedDict, total=False):
     backup: Input[bootstrap.BootstrapBackup | BootstrapBackupDict | None]
     rdb: Input[bootstrap.BootstrapRdb | BootstrapRdbDict | None]
     source: bootstrap.Source | SourceDict | None
+    in_place: Input[bootstrap.InPlace | InPlaceDict | None]
     scratch_resources: Input[resources.Resources | ResourcesDict | None]
 
 class Bootstrap(bootstrap.Bootstrap):
@@ -404,6 +407,13 @@ class ImagePullSecretDict(TypedDict, total=False):
 
 class ImagePullSecret(pod.ImagePullSecret):
     def __init__(self, **args: Unpack[ImagePullSecretDict]) -> None: ...
+
+class InPlaceDict(TypedDict, total=False):
+    token: Required[Input[str]]
+    backup_first: Input[bool]
+
+class InPlace(bootstrap.InPlace):
+    def __init__(self, **args: Unpack[InPlaceDict]) -> None: ...
 
 class IssuerReferenceDict(TypedDict, total=False):
     name: Required[Input[str]]

@@ -32,6 +32,7 @@ ALERT_NAMES = (
     "ValkeyRejectingConnections",
     "ValkeyPersistenceFailing",
     "ValkeyAgentCannotRepair",
+    "ValkeyClientsLockedOut",
     "ValkeyStartupHeld",
     "ValkeyCertificateExpiring",
     "ValkeyExporterDown",
@@ -168,6 +169,14 @@ def _agent(scope: AlertScope) -> Iterator[_Alert]:
         "10m",
         "The agents cannot repair the instance.",
         "reconciles keep failing; `valkeyctl status` shows the cause.",
+    )
+    yield _Alert(
+        "ValkeyClientsLockedOut",
+        "critical",
+        f"max({scope.series('valkey_agent_clients_locked_out')}) == 1",
+        "10m",
+        "A restore locks clients out.",
+        "a restore is not complete; if no `pulumi up` is running, start one.",
     )
     yield _Alert(
         "ValkeyStartupHeld",

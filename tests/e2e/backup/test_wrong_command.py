@@ -95,7 +95,7 @@ def kill_update_and_primary(incident: Incident) -> None:
         running = stack.start("up", "--yes", "--skip-preview")
         eventually(
             "the Job that follows the safety backup",
-            lambda: incident.status("bootstrap").get("safetyBackup") and incident.get("jobs", "bootstrap"),
+            lambda: bool(incident.status("bootstrap").get("safetyBackup") and incident.get("jobs", "bootstrap")),
             timeout_s=ROLLOUT_TIMEOUT_S,
         )
         running.kill_all()

@@ -55,6 +55,7 @@ def healthy(*, primary: bool) -> Series:
         "valkey_agent_server_up": 1,
         PRIMARY: int(primary),
         "valkey_agent_replica_in_sync": int(not primary),
+        "valkey_agent_clients_locked_out": 0,
         "valkey_agent_startup_gate_held_seconds": 0,
         "valkey_agent_reconcile_errors_total": 3,
         f'{START} file="tls.crt"': -30 * DAY_S,
@@ -130,6 +131,7 @@ CASES = {
         REPLICA, {"0-1": {"valkey_agent_reconcile_errors_total": rising(1)}}, {"ValkeyAgentCannotRepair": "shop/carts"}
     ),
     "one reconcile fails": Case(REPLICA, {"0-1": {"valkey_agent_reconcile_errors_total": "0x18 1x21"}}, at="13m"),
+    "locked out": Case(REPLICA, {"*": {"valkey_agent_clients_locked_out": 1}}, {"ValkeyClientsLockedOut": "restore"}),
     "start held": Case(
         REPLICA, {"0-1": {"valkey_agent_startup_gate_held_seconds": rising(30)}}, {"ValkeyStartupHeld": "19m"}
     ),

@@ -270,7 +270,7 @@ def test_restore_in_place_runs_once_per_token(damaged: Stage, capsys: Capture) -
 @pytest.mark.parametrize("fault", ["is damaged", "does not fit", "storage is full"])
 def test_failure_before_the_first_write_returns_the_instance_to_its_clients(damaged: Stage, fault: str) -> None:
     def fail(*_: object) -> None:
-        raise StorageError(fault)
+        raise StorageError(fault, remedy="Free space.")
 
     file = damaged.pod.storage / BACKUP / "shard-0.rdb"
     intact = file.read_bytes()

@@ -11,6 +11,7 @@ from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamil
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
+from valkeyctl.agent.config.users import AppliedUsers
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.metrics.endpoint import StatusWatch
@@ -58,6 +59,11 @@ class AgentCollector(Collector):
             "valkey_agent_replica_in_sync",
             "Whether the local server is a replica that is linked to its primary and has finished its full sync.",
             state.is_replica and not state.not_ready_reason and not state.primary_unreachable,
+        )
+        yield GaugeMetricFamily(
+            "valkey_agent_clients_locked_out",
+            "Whether a restore locks clients out of the local server.",
+            AppliedUsers(self._environment).is_locked,
         )
         yield GaugeMetricFamily(
             "valkey_agent_startup_gate_held_seconds",
