@@ -13,7 +13,7 @@ from tests.clients.deployment import PASSWORD, Deployment, execute
 from tests.clients.test_default_user import CLIENTS
 from tests.dataplane.servers import PORT
 
-#: Longer than the retries of one command in any of the libraries.
+#: Long enough for commands and several reconnects to fail.
 LOCKOUT_S = 5
 
 

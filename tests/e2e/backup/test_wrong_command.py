@@ -3,7 +3,7 @@
 import base64
 import json
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -115,6 +115,32 @@ def kill_update_and_primary(incident: Incident) -> None:
     stack.cancel()
 
 
+def keys_seen_first_in_a_second_instance(incident: Incident, backup: str) -> int:
+    """Restore a new instance under a client that keeps trying to `INCR`, and return the key count that it finds."""
+    stack, kube = incident.stack, incident.kube
+    s3 = {**stack.spec(INSTANCE)["backup"]["destination"]["s3"], "path": f"{stack.namespace}/{INSTANCE}"}
+    bootstrap = {"backup": {"name": backup, "s3": s3}}
+    stack.change("second", replication.small(replication.REPLICA, replicas=0, bootstrap=bootstrap))
+
+    def attempt() -> int | None:
+        pod, secret = (
+            kube.get("pods", stack.namespace, "second-s0-0"),
+            kube.get("secrets", stack.namespace, "second-auth"),
+        )
+        if pod and secret:
+            password = base64.b64decode(secret["data"]["password"]).decode()
+            with suppress(direct.UnreachableError), direct.connect(pod, password=password) as server:
+                keys = int(server.execute("DBSIZE"))
+                server.execute("INCR", "visits")
+                return keys
+        return None
+
+    running = stack.start("up", "--yes", "--skip-preview")
+    keys = eventually("the new instance admits the client", attempt, timeout_s=ROLLOUT_TIMEOUT_S)
+    stack.finish(running, timeout_s=ROLLOUT_TIMEOUT_S)
+    return keys
+
+
 def test_flushall_is_undone_and_so_is_that_restore(incident: Incident, sandbox: Sandbox) -> None:
     stack, host, password = incident.stack, incident.host, incident.password
     client = replication.client_of(sandbox, stack)
@@ -144,6 +170,6 @@ def test_flushall_is_undone_and_so_is_that_restore(incident: Incident, sandbox: 
     assert (client.lost(host, discarded), client.count(host)) == ([], pytest.approx(len(discarded), abs=1))
 
     stack.merge(INSTANCE, bootstrap=None, allowDataLoss=None)
-    stack.up()
+    assert keys_seen_first_in_a_second_instance(incident, good) == count
     assert (client.lost(host, discarded), incident.password) == ([], password)
     assert stack.outputs()[INSTANCE]["phase"] == "Ready"
