@@ -991,6 +991,17 @@ spec:
         namespace: valkey
         severity: warning
         valkey_instance: queue
+    - alert: ValkeyClientsLockedOut
+      annotations:
+        description: 'valkey/queue: a restore is not complete; if no `pulumi up` is running, start one.'
+        runbook_url: docs/runbook.md#valkeyclientslockedout
+        summary: A restore locks clients out.
+      expr: max(valkey_agent_clients_locked_out{namespace="valkey", valkey_instance="queue", shard!=""}) == 1
+      for: 10m
+      labels:
+        namespace: valkey
+        severity: critical
+        valkey_instance: queue
     - alert: ValkeyStartupHeld
       annotations:
         description: 'valkey/queue: the start of {{ $labels.pod }} has been held for {{ $value | humanizeDuration }}.'

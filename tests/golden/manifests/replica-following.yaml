@@ -336,6 +336,17 @@ spec:
         namespace: valkey
         severity: warning
         valkey_instance: carts
+    - alert: ValkeyClientsLockedOut
+      annotations:
+        description: 'valkey/carts: a restore is not complete; if no `pulumi up` is running, start one.'
+        runbook_url: docs/runbook.md#valkeyclientslockedout
+        summary: A restore locks clients out.
+      expr: max(valkey_agent_clients_locked_out{namespace="valkey", valkey_instance="carts", shard!=""}) == 1
+      for: 10m
+      labels:
+        namespace: valkey
+        severity: critical
+        valkey_instance: carts
     - alert: ValkeyStartupHeld
       annotations:
         description: 'valkey/carts: the start of {{ $labels.pod }} has been held for {{ $value | humanizeDuration }}.'
