@@ -1,13 +1,15 @@
 """The versions in the documentation, and the third-party notices, agree with what is pinned."""
 
+import io
 import re
+import zipfile
 from importlib import metadata
 
 import pytest
 
 from local.toolchain import host_tools, recipes
 from tests.package import CHECKOUT
-from valkeyctl.providers.bundle.archive import LIBRARIES
+from valkeyctl.providers.bundle.archive import LIBRARIES, agent_bundle
 
 
 def read(path: str) -> str:
@@ -34,8 +36,9 @@ def test_tested_versions_are_the_pinned_ones() -> None:
 
 
 @pytest.mark.parametrize("library", LIBRARIES)
-def test_notices_contain_the_licenses_of_a_bundled_library(library: str) -> None:
+def test_bundle_contains_the_licenses_of_its_libraries(library: str) -> None:
+    notices = zipfile.Path(io.BytesIO(agent_bundle().content), "NOTICES.txt").read_text()
     licenses = [file for file in metadata.files(library) or () if "licenses" in file.parts]
     assert licenses
     for file in licenses:
-        assert file.read_text().strip() in read("valkeyctl/providers/bundle/NOTICES.txt"), file
+        assert file.read_text().strip() in notices, file
