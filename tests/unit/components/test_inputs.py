@@ -124,7 +124,7 @@ def test_outputs_give_the_same_resources_as_plain_values(name: str, *, leaves: b
 def replacement_triggers(program: Program) -> Iterator[tuple[str, str]]:
     """Yield each resource and path with an unknown value for which Pulumi would plan a replacement."""
     for resource in program:
-        paths = ["config_map", "secret_name", "instance", "set_name", "shard"]
+        paths = ["family", "secret_name", "instance", "set_name", "shard"]
         if resource.type.startswith("kubernetes:"):
             paths = ["metadata.name", "metadata.namespace", "roleRef", "spec.clusterIP"]
             paths += [f"spec.{field}" for field in IMMUTABLE.get(resource.kind, ())]

@@ -44,7 +44,7 @@ CHANGEABLE = {
     "revisionHistoryLimit",
 }
 # Inputs that identify a dynamic resource. Any other change is an update.
-IDENTITY = ("namespace", "instance", "shard", "secret_name", "config_map")
+IDENTITY = ("namespace", "instance", "shard", "secret_name", "family")
 
 BASE: dict[str, Any] = {"persistence": {"size": "1Gi"}}
 CHANGES: dict[str, dict[str, Any]] = {

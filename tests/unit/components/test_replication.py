@@ -369,7 +369,8 @@ def test_standalone_sentinel_set_registers_expected_resources() -> None:
     assert workload["template"]["spec"]["containers"][0]["image"] == "valkey/valkey:8.1.8"
     listed = {f"{entry['kind']} {entry['name']}" for entry in stack["Preflight shared-sentinel"].inputs["objects"]}
     written = {one.label for one in stack if one.type.startswith("kubernetes:")}
-    assert listed == written | {"Secret shared-sentinel", "Secret shared-sentinel-system"}
+    code = f"ConfigMap {stack['PodCode shared-sentinel'].inputs['config_map']}"
+    assert listed == written | {code, "Secret shared-sentinel", "Secret shared-sentinel-system"}
     assert all("Preflight shared-sentinel" in stack.below(label) for label in written)
 
 
