@@ -113,7 +113,7 @@ class Names:
 
     @property
     def verify(self) -> str:
-        """The suspended CronJob that is the template for verifying a backup."""
+        """The CronJob that verifies a backup."""
         return verify_name(self.instance)
 
     @property

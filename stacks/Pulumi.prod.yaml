@@ -48,7 +48,8 @@ config:
     # Each instance is stored under <namespace>/<instance> in the bucket.
     backup:
       schedule: "0 3 * * *"
-      retention: {count: 14}
+      retention: {count: 14, weekly: 8}
+      verify: {schedule: "0 5 * * 0"}
       destination:
         s3: {bucket: my-valkey-backups, region: eu-west-1, credentialsSecret: {name: backup-credentials}}
       rcloneImage: "rclone/rclone:1.73.3@sha256:0000000000000000000000000000000000000000000000000000000000000000"

@@ -12,6 +12,7 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
+from valkeyctl.backup.retention import MAX_SHRINK_PERCENT
 from valkeyctl.kube.labels import JOB_IMAGE_KEYS
 
 from ..config.versions import reference_problem
@@ -328,14 +329,47 @@ class JobSettings(PodCustomization):
         return set()
 
 
-class Retention(Model):
-    """The limits beyond which backups are deleted."""
+_Count = Annotated[int, between(1, MAX_BACKUPS, f"must be 1 to {MAX_BACKUPS}")]
 
-    count: Annotated[int, between(1, MAX_BACKUPS, f"must be 1 to {MAX_BACKUPS}")] | None = Field(
-        default=None, description="Number of backups to keep, including those taken on demand.", examples=[14]
+
+class Retention(Model):
+    """The backups to keep: those that `count` or any tier selects. Tiers skip UTC periods without a backup."""
+
+    count: _Count | None = Field(
+        default=None, description="Number of newest backups to keep, including those taken on demand.", examples=[14]
+    )
+    daily: _Count | None = Field(default=None, description="Number of days whose last backup is kept.", examples=[7])
+    weekly: _Count | None = Field(
+        default=None, description="Number of weeks, from Monday to Sunday, whose last backup is kept.", examples=[4]
+    )
+    monthly: _Count | None = Field(
+        default=None, description="Number of months whose last backup is kept.", examples=[12]
     )
     max_age_days: Annotated[int, between(1, MAX_AGE_DAYS, f"must be 1 to {MAX_AGE_DAYS} days")] | None = Field(
-        default=None, description="Days for which a backup is kept.", examples=[30]
+        default=None,
+        description="Days after which a backup is deleted, even if another key selects it.",
+        examples=[400],
+    )
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        for tier, periods, days in (
+            ("daily", self.daily, 1),
+            ("weekly", self.weekly, 7),
+            ("monthly", self.monthly, 31),
+        ):
+            if periods and self.max_age_days and self.max_age_days < (needed := (periods - 1) * days):
+                fail(f"maxAgeDays would delete backups that {tier} keeps; remove it, or raise it to {needed}")
+        return self
+
+
+class BackupVerification(Model):
+    """The restore drill: a Job that loads the newest backup into a scratch server."""
+
+    schedule: Annotated[str, AfterValidator(_schedule)] | None = Field(
+        default=None,
+        description="Cron schedule of the drill. If omitted, backups are verified only on demand.",
+        examples=["0 5 * * 0"],
     )
 
 
@@ -351,16 +385,23 @@ class Backup(JobSettings):
         examples=["0 3 * * *"],
     )
     time_zone: Annotated[str, AfterValidator(_time_zone)] = Field(
-        default=_UTC, description="Time zone of `schedule`.", examples=["Europe/Berlin"]
+        default=_UTC, description="Time zone of `schedule` and `verify.schedule`.", examples=["Europe/Berlin"]
     )
     retention: Retention = Field(
         default=Retention(count=7),
-        description="Limits that are applied after each successful backup. A value replaces the whole default, so "
+        description="Rules that are applied after each successful backup. A value replaces the whole default, so "
         "`{}` keeps all backups.",
-        examples=[{"count": 14, "maxAgeDays": 30}],
+        examples=[{"count": 3, "daily": 7, "weekly": 4}],
     )
+    max_shrink_percent: Annotated[int, between(1, 100, "must be 1 to 100")] = Field(
+        default=MAX_SHRINK_PERCENT,
+        description="Percentage of its keys or bytes that the instance or a shard may lose between two backups. Beyond "
+        "it, the new backup is flagged, and the previous one is held until you release it. 100 turns that off.",
+        examples=[90],
+    )
+    verify: BackupVerification = Field(default=BackupVerification(), description="The scheduled restore drill.")
     timeout_s: Annotated[int, between(*TIMEOUT_RANGE_S, "must be 60 to 86400 seconds")] = Field(
-        default=3600, description="Time limit in seconds for one backup, including its retries.", examples=[7200]
+        default=3600, description="Time limit in seconds for one backup or drill, with its retries.", examples=[7200]
     )
     before_upgrade: Plain[bool] = Field(
         default=True,
@@ -370,10 +411,18 @@ class Backup(JobSettings):
     @property
     def max_age_s(self) -> int | None:
         """The age in seconds beyond which the last backup shows that a scheduled one failed, or None without any."""
-        if self.schedule is None:
+        return self._overdue_after_s(self.schedule)
+
+    @property
+    def max_drill_age_s(self) -> int | None:
+        """The same as `max_age_s` for the last restore drill."""
+        return self._overdue_after_s(self.verify.schedule)
+
+    def _overdue_after_s(self, schedule: str | None) -> int | None:
+        if schedule is None:
             return None
         daylight_saving_s = 0 if self.time_zone in (_UTC, "UTC") else _HOUR_S
-        return longest_interval_s(self.schedule) + self.timeout_s + daylight_saving_s
+        return longest_interval_s(schedule) + self.timeout_s + daylight_saving_s
 
     @property
     def egress_ports(self) -> set[int]:

@@ -8,9 +8,10 @@ from typing import Any
 import pulumi
 import pulumi_kubernetes as kubernetes
 
-from valkeyctl.providers import UpgradeBackup
+from valkeyctl.providers import BackupDestination, UpgradeBackup
 from valkeyctl.providers.upgrade_backup import UpgradeBackupArgs
 
+from ..args.backup import JobSettings
 from ..config.versions import version_label
 from ..manifests import rbac
 from ..manifests.jobs.backup import backup_cron_job_spec, verify_cron_job_spec
@@ -24,7 +25,7 @@ from .context import Children
 def create_jobs(
     children: Children, servers: Servers[Args], secrets: Sequence[pulumi.Resource]
 ) -> list[pulumi.Resource]:
-    """Create the CronJobs and the objects that they share. `secrets` provide the Secrets that the Jobs mount."""
+    """Create the CronJobs, their shared objects, and the test of the destination. The Jobs mount `secrets`."""
     if not servers.jobs:
         return []
     args, names, identity = servers.args, servers.names, servers.identity
@@ -36,10 +37,16 @@ def create_jobs(
         specs[names.bootstrap] = servers.derive(lambda: bootstrap_cron_job_spec(identity, args, bootstrap))
     shared = _create_shared_objects(children, servers)
     opts = children.object_options(*shared, *secrets)
-    return shared + [
+    resources = shared + [
         kubernetes.batch.v1.CronJob(name, metadata=identity.metadata(name), spec=spec, opts=opts)
         for name, spec in specs.items()
     ]
+    if backup:
+        keys = {"destination", *JobSettings.model_fields} - {"resources"}
+        settings = servers.derive(lambda: backup.model_dump(include=keys, by_alias=True, exclude_defaults=True))
+        connection, after = children.access.connection, children.options(*resources)
+        resources.append(BackupDestination(servers.instance, connection, args.namespace, settings, after))
+    return resources
 
 
 def _create_shared_objects(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:

@@ -18,7 +18,7 @@ from itertools import cycle
 from valkeyctl.backup.dataset import volatile_hash_count
 from valkeyctl.backup.manifest import Manifest, ShardFile, list_backups, new_name, write_manifest
 from valkeyctl.backup.report import PermanentError, Reporter, Throttle, timestamp
-from valkeyctl.backup.retention import delete_backup
+from valkeyctl.backup.retention import MAX_SHRINK_PERCENT, delete_backup, hold_before_drop
 from valkeyctl.backup.series import Creator
 from valkeyctl.backup.snapshot import open_snapshot, rdb_version
 from valkeyctl.backup.sources import Servers, ServerState, Shard, plan_shards
@@ -47,9 +47,12 @@ class BackupRun:
     report: Reporter
     creator: Creator
     architecture: str
+    max_shrink_percent: int = MAX_SHRINK_PERCENT
     wait_s: float = WAIT_S
     catch_up_s: float = CATCH_UP_S
     name: str = field(init=False)
+    #: The names of the instance's held backups, once the run is complete.
+    held: list[str] = field(init=False, default_factory=list[str])
     _start: datetime = field(init=False, default_factory=lambda: datetime.now(UTC))
     _files: dict[int, ShardFile] = field(init=False, default_factory=dict[int, ShardFile])
     _versions: set[str] = field(init=False, default_factory=set[str])
@@ -64,9 +67,11 @@ class BackupRun:
         """
         self.report.progress(f"starting backup {self.name} in {self.storage.location}", backup=self.name)
         try:
-            manifest = self._manifest(self._store_shards())
+            files, earlier = self._store_shards(), list_backups(self.storage)
+            manifest = self._manifest(files, earlier)
             self._reconcile_files(manifest)
             self.servers.endpoints()  # Raises if a restore has begun meanwhile; see `BackupGuard`.
+            manifest, self.held = hold_before_drop(self.storage, earlier, manifest, self.max_shrink_percent)
             write_manifest(self.storage, manifest)
         except BaseException:
             with suppress(StorageError):  # A later backup deletes the rest.
@@ -167,14 +172,14 @@ class BackupRun:
                     self.report.progress(f"storing {file}: {format_bytes(size)}", bytes=size)
         return size, digest.hexdigest(), version
 
-    def _manifest(self, files: list[ShardFile]) -> Manifest:
+    def _manifest(self, files: list[ShardFile], earlier: list[Manifest]) -> Manifest:
         return Manifest(
             name=self.name,
             instance=self.creator.instance,
             namespace=self.creator.namespace,
             owner=self.creator.owner,
             kubernetes_cluster=self.creator.kubernetes_cluster,
-            series=self.creator.series_in(list_backups(self.storage)),
+            series=self.creator.series_in(earlier),
             architecture=self.architecture,
             version=max(sorted(self._versions), key=lambda version: minor_version_tuple(version) or (0, 0)),
             started_at=timestamp(self._start),

@@ -10,7 +10,7 @@ from pathlib import Path
 from valkeyctl.backup import scratch
 from valkeyctl.backup.report import PermanentError, Reporter
 from valkeyctl.backup.series import Creator
-from valkeyctl.backup.storage import Storage, storage_from
+from valkeyctl.backup.storage import S3Storage, Storage, storage_from
 from valkeyctl.dataplane.connection.client import Client, Credentials, DirectDialer
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -71,8 +71,11 @@ class Job:
         return Creator.from_status(self.namespace, self.instance, owner, status)
 
     def storage(self) -> Storage:
-        """Return the storage that the Job reads or writes."""
-        return storage_from(self.variables)
+        """Return the storage that the Job reads or writes, once its server responds. Raises StorageError."""
+        storage = storage_from(self.variables)
+        if isinstance(storage, S3Storage):
+            storage.await_response()
+        return storage
 
     def api(self) -> Api:
         """Return a Kubernetes client for the Pod's ServiceAccount, or for $KUBECONFIG. Raises KubeconfigError."""

@@ -15,15 +15,28 @@ from typing import NoReturn
 from valkeyctl.backup import bootstrap
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.job import Job
-from valkeyctl.backup.manifest import LATEST, SAFETY_SUFFIX, find_backup, list_backups
-from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter
+from valkeyctl.backup.manifest import LATEST, SAFETY_SUFFIX, Manifest, find_backup, hold_path, list_backups
+from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter, timestamp
 from valkeyctl.backup.restore import command as restore_command
-from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
+from valkeyctl.backup.retention import (
+    MAX_SHRINK_PERCENT,
+    SHRINK_VARIABLE,
+    Retention,
+    delete_abandoned,
+    delete_expired,
+)
 from valkeyctl.backup.scratch import Scratch
 from valkeyctl.backup.sources import Servers
-from valkeyctl.backup.verify import verify_backup
+from valkeyctl.backup.verify import RECORD_VARIABLE, verify_backup, verify_destination
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.records.status import LastBackup, write_last_backup
+from valkeyctl.kube.records.status import (
+    BackupEvent,
+    LastBackup,
+    read_status,
+    write_held_backups,
+    write_last_backup,
+    write_last_verification,
+)
 
 Result = Mapping[str, object]
 Handler = Callable[[Job, argparse.Namespace], Result]
@@ -64,6 +77,8 @@ def _parser() -> argparse.ArgumentParser:
     commands = parser.add_subparsers(required=True)
     create = commands.add_parser("create", help="back up the instance, and delete expired backups")
     create.add_argument("--keep", type=int, help="number of backups to keep")
+    for tier in ("daily", "weekly", "monthly"):
+        create.add_argument(f"--keep-{tier}", type=int, help=f"number of {tier} backups to keep")
     create.add_argument("--max-age-days", type=int, help="days for which a backup is kept")
     create.add_argument("--timeout", type=int, default=86400, help="seconds after which Kubernetes stops such a Job")
     create.add_argument("--before-restore", action="store_true", help="take the safety backup of a restore in place")
@@ -72,6 +87,10 @@ def _parser() -> argparse.ArgumentParser:
     verify = commands.add_parser("verify", help="load the files of a backup into the scratch server")
     verify.add_argument("name", nargs="?", default=LATEST)
     verify.set_defaults(handler=_verify)
+    release = commands.add_parser("release", help="return a held backup to retention")
+    release.add_argument("name")
+    release.set_defaults(handler=_release)
+    commands.add_parser("check", help="test the destination with a small file").set_defaults(handler=_check)
     restore_command.add_subcommands(commands.add_parser)
     bootstrap.add_subcommand(commands.add_parser)
     return parser
@@ -89,13 +108,22 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
     if args.before_restore:
         backup.name += SAFETY_SUFFIX
         return backup.run().summary()
+    backup.max_shrink_percent = int(job.variables.get(SHRINK_VARIABLE, MAX_SHRINK_PERCENT))
     manifest = backup.run()
+    _warn_if_shrunken(manifest, report)
     with _warning_on_error(report):
-        last = LastBackup(manifest.name, manifest.started_at, manifest.keys, manifest.size_bytes)
+        last = LastBackup(manifest.name, manifest.started_at, manifest.keys, manifest.size_bytes, manifest.shrunk_from)
         write_last_backup(job.api(), job.namespace, job.instance, last)
+        write_held_backups(job.api(), job.namespace, job.instance, backup.held)
     with _warning_on_error(report):
-        delete_expired(storage, Retention(args.keep, args.max_age_days), manifest, report)
+        retention = Retention(args.keep, args.keep_daily, args.keep_weekly, args.keep_monthly, args.max_age_days)
+        delete_expired(storage, retention, manifest, report)
     return {**manifest.summary(), "location": storage.location}
+
+
+def _warn_if_shrunken(manifest: Manifest, report: Reporter) -> None:
+    for name in manifest.shrunk_from:
+        report.warning(f"backup {manifest.name} is far smaller than {name}, which is held until you release it")
 
 
 @contextmanager
@@ -115,5 +143,39 @@ def _list(job: Job, _args: argparse.Namespace) -> Result:
 
 def _verify(job: Job, args: argparse.Namespace) -> Result:
     storage = job.storage()
-    manifest = find_backup(storage, args.name, creator=job.creator())
-    return verify_backup(storage, manifest, Scratch(job.scratch, job.report), job.report)
+    manifest = find_backup(storage, args.name, creator=job.creator(), allow_shrunken=True)
+    _warn_if_shrunken(manifest, job.report)
+    result = verify_backup(storage, manifest, Scratch(job.scratch, job.report), job.report)
+    if job.variables.get(RECORD_VARIABLE):
+        with _warning_on_error(job.report):
+            _record_verification(job, manifest, is_latest=args.name == LATEST)
+    return result
+
+
+def _record_verification(job: Job, manifest: Manifest, *, is_latest: bool) -> None:
+    """Record that the newest backup is restorable. An older one proves nothing about the backups that are taken now."""
+    status = read_status(job.api(), job.namespace, job.instance)
+    if status and (is_latest or (status.last_backup and status.last_backup.name == manifest.name)):
+        write_last_verification(job.api(), job.namespace, job.instance, BackupEvent(manifest.name, timestamp()))
+
+
+def _release(job: Job, args: argparse.Namespace) -> Result:
+    storage = job.storage()
+    held = [backup.name for backup in list_backups(storage) if backup.held]
+    if args.name not in held:
+        raise PermanentError(
+            f"backup {args.name} is not held",
+            remedy=f"Name a held backup: {', '.join(held)}." if held else "There is nothing to release.",
+        )
+    # The file goes last, so that an interrupted release can be repeated.
+    if status := read_status(job.api(), job.namespace, job.instance):
+        remaining = [name for name in status.held_backups if name != args.name]
+        write_held_backups(job.api(), job.namespace, job.instance, remaining)
+    storage.delete(hold_path(args.name))
+    return {"backup": args.name}
+
+
+def _check(job: Job, _args: argparse.Namespace) -> Result:
+    storage = job.storage()
+    verify_destination(storage, job.report)
+    return {"location": storage.location}

@@ -2,6 +2,7 @@
 
     <name>/shard-<n>.rdb    One RDB file per shard.
     <name>/manifest.json    Written last. Without it, the directory is not a backup.
+    <name>/hold             Optional and empty. It exempts the backup from retention.
 
 A name is the UTC start time and a random suffix, such as `20261130-030000-4f9c`.
 
@@ -16,17 +17,19 @@ import json
 import re
 import secrets
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import CHUNK_BYTES, NotFoundError, Storage, copy_to_file
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.kube.records.compatibility import RELEASE, RELEASE_KEY, refuse_newer
 from valkeyctl.kube.records.serialization import decode, encode
 
 MANIFEST_FILE = "manifest.json"
+HOLD_FILE = "hold"
 #: The name that selects the newest backup.
 LATEST = "latest"
 #: Ends the name of the backup that precedes a restore in place. Such a backup is never `LATEST`, and never expires.
@@ -86,6 +89,8 @@ class Manifest:
     """The description of a complete backup. Times are in RFC 3339 format, and `version` is the newest source's.
 
     `series` identifies the instance across renames and recoveries. See `Creator` for `owner` and `kubernetes_cluster`.
+    `shrunk_from` names the held backups that are far larger than this one, oldest first. `held` is not stored in the
+    manifest; `list_backups` sets it.
     """
 
     name: str
@@ -99,6 +104,8 @@ class Manifest:
     started_at: str
     finished_at: str
     shards: tuple[ShardFile, ...]
+    shrunk_from: tuple[str, ...] = ()
+    held: bool = False
 
     def __post_init__(self) -> None:
         if not self.shards:
@@ -153,6 +160,8 @@ class Manifest:
             "keys": self.keys,
             "sizeBytes": self.size_bytes,
             "memoryBytes": self.memory_bytes,
+            "held": self.held,
+            "shrunkFrom": list(self.shrunk_from),
         }
 
 
@@ -173,8 +182,9 @@ def start_time_of(name: str) -> datetime | None:
 
 def write_manifest(storage: Storage, manifest: Manifest) -> None:
     """Write the manifest, which completes the backup."""
+    stored = {key: value for key, value in encode(manifest).items() if key != "held"}
     with storage.open_write(f"{manifest.name}/{MANIFEST_FILE}") as file:
-        file.write(json.dumps({RELEASE_KEY: RELEASE, **encode(manifest)}, indent=1).encode())
+        file.write(json.dumps({RELEASE_KEY: RELEASE, **stored}, indent=1).encode())
 
 
 def read_manifest(storage: Storage, name: str) -> Manifest:
@@ -198,30 +208,44 @@ def backup_names(paths: Iterable[str]) -> list[str]:
     return sorted(name for name, _, file in (path.partition("/") for path in paths) if file == MANIFEST_FILE)
 
 
+def hold_path(name: str) -> str:
+    """Return the path of the file that holds the backup `name`."""
+    return f"{name}/{HOLD_FILE}"
+
+
 def list_backups(storage: Storage, warn: Callable[[str], None] | None = None) -> list[Manifest]:
     """Return the complete backups, oldest first. An invalid manifest is skipped, and described to `warn`."""
-    manifests: list[Manifest] = []
-    for name in backup_names(storage.files()):
+    paths, manifests = storage.files(), list[Manifest]()
+    for name in backup_names(paths):
         try:
-            manifests.append(read_manifest(storage, name))
+            manifest = read_manifest(storage, name)
         except NotFoundError:
             continue  # Another Job has just deleted it.
         except InvalidManifestError as error:
             if warn is not None:
                 warn(error.problem)
+        else:
+            unreleased = tuple(larger for larger in manifest.shrunk_from if hold_path(larger) in paths)
+            manifests.append(replace(manifest, held=hold_path(name) in paths, shrunk_from=unreleased))
     return sorted(manifests, key=lambda manifest: (manifest.start_time, manifest.name))
 
 
-def find_backup(storage: Storage, name: str | None = None, *, creator: Creator | None = None) -> Manifest:
+def find_backup(
+    storage: Storage, name: str | None = None, *, creator: Creator | None = None, allow_shrunken: bool = False
+) -> Manifest:
     """Return the backup `name`, or the newest valid one for None or `LATEST`.
 
     If `creator` has backups, the newest is chosen among those. Raises NotFoundError, InvalidManifestError, or
-    PermanentError if it would have to choose among the backups of several instances.
+    PermanentError if it would have to choose among the backups of several instances, or if the newest has shrunk
+    and `allow_shrunken` is not set.
     """
     if name is None or name == LATEST:
         _refuse_newer_latest(storage)
         if backups := [backup for backup in list_backups(storage) if not backup.name.endswith(SAFETY_SUFFIX)]:
-            return _latest(storage, (creator and creator.own_backups(backups)) or backups)
+            latest = _latest(storage, (creator and creator.own_backups(backups)) or backups)
+            if latest.shrunk_from and not allow_shrunken:
+                raise _shrunken_error(latest, backups)
+            return latest
         raise NotFoundError(
             f"there is no complete backup in {storage.location}",
             remedy="Check `path`. It defaults to <namespace>/<instance>, so it must be set to read the backups of "
@@ -260,6 +284,15 @@ def _latest(storage: Storage, backups: Sequence[Manifest]) -> Manifest:
         f"`{LATEST}` is ambiguous, because {storage.location} has the backups of several instances",
         cause=f"their newest backups are {', '.join(choices[:_MAX_LISTED_NAMES])}",
         remedy="Name the backup, and give each instance a `path` of its own.",
+    )
+
+
+def _shrunken_error(latest: Manifest, backups: Sequence[Manifest]) -> PermanentError:
+    compared = (backup for backup in backups if backup.name in (*latest.shrunk_from, latest.name))
+    return PermanentError(
+        f"`{LATEST}` is refused, because the newest backup is far smaller than an earlier one",
+        cause="; ".join(f"{one.name} has {pluralize(one.keys, 'key')} in {one.size_bytes:,} bytes" for one in compared),
+        remedy=f"Name the backup: {latest.shrunk_from[-1]} for the data before the drop, or {latest.name}.",
     )
 
 

@@ -1,21 +1,21 @@
-"""The deletion of expired backups, and of the files of backups that never completed.
+"""Retention: which backups expire, which are held because the data shrank after them, and their deletion (ADR 26).
 
-Only directories and files with the names that a backup creates are deleted, so the storage can hold other data. To
-exempt a backup from retention, copy it to a directory with another name.
+Only directories and files with the names that a backup creates are deleted, so the storage can hold other data.
 """
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
-from datetime import datetime, timedelta
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime, timedelta
 
 from valkeyctl.backup.manifest import (
     MANIFEST_FILE,
     SHARD_FILE_PATTERN,
     Manifest,
     backup_names,
+    hold_path,
     list_backups,
     start_time_of,
 )
@@ -25,36 +25,91 @@ from valkeyctl.backup.storage import PARTIAL_SUFFIX, Storage
 _OWN_FILE = re.compile(rf"({SHARD_FILE_PATTERN}|{re.escape(MANIFEST_FILE)})({re.escape(PARTIAL_SUFFIX)})?")
 #: Added to a Job's time limit, for its termination grace period and for clock skew between Kubernetes nodes.
 ABANDONED_MARGIN = timedelta(minutes=5)
+#: The environment variable with the percentage by which a backup may be smaller than its predecessor.
+SHRINK_VARIABLE = "BACKUP_MAX_SHRINK_PERCENT"
+MAX_SHRINK_PERCENT = 50
+#: Smaller losses are the normal fluctuation of a nearly empty instance or shard.
+_MIN_LOST_KEYS, _MIN_LOST_BYTES = 10, 64 << 10
 
 
 @dataclass(frozen=True)
 class Retention:
-    """The limits beyond which a backup expires. None means no limit."""
+    """The rules for the backups to keep. None turns a rule off.
+
+    A backup is kept if `count` or a tier selects it, or if none of them is set. A tier selects the last backup of
+    each of the most recent UTC days, ISO weeks or months that have one, as `restic forget` does. `max_age_days`
+    limits the result.
+    """
 
     count: int | None = None
+    daily: int | None = None
+    weekly: int | None = None
+    monthly: int | None = None
     max_age_days: int | None = None
 
     def expired(self, backups: Sequence[Manifest], newest: Manifest) -> list[Manifest]:
         """Return those of `backups`, which are ordered oldest first, that expire now that `newest` is complete.
 
-        These are only older backups of the same series, never `newest` itself. The last backup that has
-        keys never expires either, because empty ones follow a `FLUSHALL` or the loss of all data.
+        These are only older backups of the same series that are not held, and never `newest` itself.
         """
-        older = [
-            backup
-            for backup in backups
-            if backup.series == newest.series
-            and backup.start_time < newest.start_time
-            and start_time_of(backup.name) is not None
-        ]
-        surplus = 0 if self.count is None else len(older) + 1 - self.count
+        older = [backup for backup in backups if _precedes(backup, newest)]
+        selected = self._selected([*older, newest])
         max_age = timedelta.max if self.max_age_days is None else timedelta(days=self.max_age_days)
-        last_with_keys = next((backup for backup in (newest, *reversed(older)) if backup.keys), None)
         return [
             backup
-            for index, backup in enumerate(older)
-            if backup is not last_with_keys and (index < surplus or newest.start_time - backup.start_time > max_age)
+            for backup in older
+            if not backup.held and (backup.name not in selected or newest.start_time - backup.start_time > max_age)
         ]
+
+    def _selected(self, backups: Sequence[Manifest]) -> set[str]:
+        names = [backup.name for backup in backups]
+        selected = names[-self.count :] if self.count else []
+        for periods, period_format in ((self.daily, "%Y-%j"), (self.weekly, "%G-%V"), (self.monthly, "%Y-%m")):
+            if periods:
+                last = {backup.start_time.astimezone(UTC).strftime(period_format): backup.name for backup in backups}
+                selected += list(last.values())[-periods:]
+        return set(selected or names)
+
+
+def _precedes(backup: Manifest, newest: Manifest) -> bool:
+    """Return whether `backup` is an older backup of the same series, and not a copy under another name."""
+    return (
+        backup.series == newest.series
+        and backup.start_time < newest.start_time
+        and start_time_of(backup.name) is not None
+    )
+
+
+def has_shrunk(before: Manifest, after: Manifest, max_percent: int) -> bool:
+    """Return whether more than `max_percent` of the keys or bytes are gone, in total or from one shard. Pure.
+
+    In a cluster, `FLUSHALL` empties only the shard that receives it. Shards are compared only if their slots are equal.
+    """
+    shards = {shard.slots: shard for shard in before.shards}
+    pairs = [(before, after), *((shards[shard.slots], shard) for shard in after.shards if shard.slots in shards)]
+    min_keys = _MIN_LOST_KEYS if after.keys else 1
+    return any(
+        had - has >= minimum and 100 * (had - has) > max_percent * had
+        for old, new in pairs
+        for had, has, minimum in ((old.keys, new.keys, min_keys), (old.size_bytes, new.size_bytes, _MIN_LOST_BYTES))
+    )
+
+
+def hold_before_drop(
+    storage: Storage, backups: Sequence[Manifest], newest: Manifest, max_percent: int
+) -> tuple[Manifest, list[str]]:
+    """Hold the predecessor of `newest` among `backups`, which are ordered oldest first, if it is far larger.
+
+    Returns `newest` with its `shrunk_from`, and the names of all held backups of its series. Call it before writing
+    the manifest, so that no drop exists without its hold. Idempotent. Raises StorageError.
+    """
+    older = [backup for backup in backups if _precedes(backup, newest)] if start_time_of(newest.name) else []
+    held = [backup for backup in older if backup.held]
+    if older and not older[-1].held and has_shrunk(older[-1], newest, max_percent):
+        with storage.open_write(hold_path(older[-1].name)):
+            held.append(older[-1])
+    larger = tuple(backup.name for backup in held if has_shrunk(backup, newest, max_percent))
+    return replace(newest, shrunk_from=larger), [backup.name for backup in held]
 
 
 def delete_expired(storage: Storage, retention: Retention, newest: Manifest, report: Reporter) -> None:

@@ -21,6 +21,7 @@ from typing import IO, Protocol, cast
 
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.wait import Poll
 
 #: The environment variable with the location: `s3://<bucket>/<path>`, or the path of a directory.
 URL_VARIABLE = "STORAGE_URL"
@@ -42,6 +43,10 @@ class NotFoundError(StorageError, PermanentError):
 
 class StorageDeniedError(StorageError, PermanentError):
     """The storage rejected the credentials, or does not permit the operation."""
+
+
+class EndpointError(StorageError, PermanentError):
+    """The server's protocol, certificate or region does not match the settings."""
 
 
 @dataclass(frozen=True)
@@ -246,6 +251,16 @@ _RCLONE_SETTINGS = {
     "RCLONE_S3_CHUNK_SIZE": "16Mi",
     "RCLONE_S3_UPLOAD_CONCURRENCY": "4",
 }
+#: Seconds for which a first request is repeated. A new Pod's NetworkPolicy may take a moment to apply.
+RESPONSE_RETRY_S = 10.0
+#: With the settings for transfers, rclone retries for minutes before it reports a cause.
+_PROBE_SETTINGS = {"RCLONE_LOW_LEVEL_RETRIES": "1", "RCLONE_CONTIMEOUT": "8s", "RCLONE_TIMEOUT": "8s"}
+#: The remedy for each mistake in the settings, by its text in Go's or the server's error. rclone has no codes for them.
+_ENDPOINT_MISTAKES = {
+    "HTTP response to HTTPS client|not look like a TLS handshake": "The server has no TLS. Use http:// in `endpoint`.",
+    "x509: ": "Set `caSecret` to the CA of the server, and use a name from its certificate in `endpoint`.",
+    "PermanentRedirect|AuthorizationHeaderMalformed": "Set `region` to the region of the bucket.",
+}
 _NOT_FOUND_EXIT_CODES = (3, 4)
 #: The HTTP status of a failed request, as the AWS SDK formats it. rclone has no exit code for a denied request.
 _HTTP_STATUS = re.compile(r"StatusCode: (\d{3})")
@@ -270,6 +285,24 @@ class S3Storage:
     @property
     def location(self) -> str:
         return self._url
+
+    def await_response(self) -> None:
+        """Wait until the server responds to a request. Raises StorageError with the cause within about 20 seconds.
+
+        A refusal counts as a response, because reading one file does not require the permission to list.
+        """
+        probe, failures = S3Storage(self._url, self._environment | _PROBE_SETTINGS), list[StorageError]()
+        for _ in Poll(self._url, RESPONSE_RETRY_S, 1.0):
+            try:
+                with suppress(NotFoundError, StorageDeniedError):
+                    probe._run("reach", "", "lsf", "--dirs-only")
+            except EndpointError:
+                raise
+            except StorageError as error:
+                failures.append(error)
+            else:
+                return
+        raise failures[-1]
 
     def files(self, directory: str = "") -> dict[str, int]:
         flags = ("--recursive", "--max-depth=2", "--files-only", "--no-modtime", "--no-mimetype")
@@ -372,6 +405,8 @@ class _Rclone:
         elif any(status in _DENIED_STATUSES for status in statuses):
             kind = StorageDeniedError
             remedy = "Check `credentialsSecret` or the workload identity, and its permissions on the bucket."
+        elif remedies := [fix for pattern, fix in _ENDPOINT_MISTAKES.items() if re.search(pattern, cause)]:
+            kind, remedy = EndpointError, remedies[0]
         return kind(self._what, cause=cause[:_MAX_CAUSE_LENGTH], remedy=remedy)
 
     def _last_message(self) -> str:

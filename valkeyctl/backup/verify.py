@@ -1,7 +1,8 @@
-"""The verification of a backup: each file must have its checksum, load into a server, and have its key count."""
+"""The verification of a backup, whose files must have their checksums and key counts and load, and of a destination."""
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Generator
 from contextlib import contextmanager
 from functools import partial
@@ -11,7 +12,34 @@ from valkeyctl.backup.dataset import format_keys
 from valkeyctl.backup.manifest import Manifest, ShardFile, download
 from valkeyctl.backup.report import PermanentError, Reporter
 from valkeyctl.backup.scratch import Scratch
-from valkeyctl.backup.storage import Storage
+from valkeyctl.backup.storage import CHUNK_BYTES, Storage, StorageDeniedError, StorageError
+
+#: The environment variable that makes a Job record a successful verification in the instance's status.
+RECORD_VARIABLE = "BACKUP_RECORD_VERIFICATION"
+
+
+def verify_destination(storage: Storage, report: Reporter) -> None:
+    """Write, list, read and delete a small file, as a backup does. Raises StorageError.
+
+    A denied deletion is only a warning, because an append-only bucket can still store backups.
+    """
+    path = f"write-test-{secrets.token_hex(4)}"
+    with storage.open_write(path) as target:
+        target.write(path.encode())
+    try:
+        with storage.open_read(path) as source:
+            content = source.read(CHUNK_BYTES)
+        if content != path.encode() or path not in storage.files():
+            raise StorageError(
+                f"{storage.location}/{path} was not stored correctly",
+                cause="the storage accepted the file, but does not list it or returns other contents",
+                remedy="Check `endpoint` and `provider`.",
+            )
+    finally:
+        try:
+            storage.delete(path)
+        except StorageDeniedError as error:
+            report.warning(f"`retention` will have no effect: {error.problem}")
 
 
 def verify_backup(storage: Storage, manifest: Manifest, scratch: Scratch, report: Reporter) -> dict[str, object]:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Generator, Mapping
+from collections.abc import Generator, Iterator, Mapping
 from contextlib import contextmanager, nullcontext, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any
 
@@ -22,7 +22,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import backup_name, job_selector
-from valkeyctl.kube.records.status import LastBackup
+from valkeyctl.kube.records.status import BackupEvent, InstanceStatus
 from valkeyctl.operations.backup.commands import Backups, describe_contents
 from valkeyctl.operations.backup.diagnosis import failure_of, start_problem
 from valkeyctl.operations.backup.jobs import JobState, job_path, job_state, main_container, pods_of, read_template
@@ -38,6 +38,9 @@ class BackupOverview:
         name: The last good backup, or "" if none is recorded. `time` is when it started.
         problem: Why a later attempt failed or cannot start, or "".
         remedy: How to fix that problem, or "".
+        held: The backups that preceded a drop in size. `shrunk_from` are those far larger than the last backup.
+        verified: The backup that was last proven restorable, and when.
+        verify_problem: Why a later verification failed or cannot start, with the fix, or "".
     """
 
     name: str = ""
@@ -47,35 +50,69 @@ class BackupOverview:
     size_bytes: int | None = None
     problem: str = ""
     remedy: str = ""
+    held: tuple[str, ...] = ()
+    shrunk_from: tuple[str, ...] = ()
+    verified: BackupEvent | None = None
+    verify_problem: str = ""
 
     def describe(self) -> str:
-        """Return the line for the last good backup."""
-        if self.age_seconds is None:
-            return "last backup: none"
-        contents = describe_contents(self.keys or 0, self.size_bytes or 0)
-        return f"last backup: {format_age(self.age_seconds)} ago, {self.name} ({contents})"
+        """Return the lines for the last good backup and the last verification."""
+        text = "last backup: none"
+        if self.age_seconds is not None:
+            contents = describe_contents(self.keys or 0, self.size_bytes or 0)
+            flag = ", SHRUNK" if self.shrunk_from else ""
+            text = f"last backup: {format_age(self.age_seconds)} ago, {self.name} ({contents}){flag}"
+        if self.verified:
+            text += f"\nlast verified: {format_age(time.time() - self.verified.timestamp)} ago, {self.verified.name}"
+        return text
+
+    def warnings(self, namespace: str, instance: str) -> Iterator[str]:
+        """Yield a line for each finding that needs a person."""
+        yield from filter(None, (_with_remedy(self.problem, self.remedy), self.verify_problem))
+        for name in self.held:
+            yield (
+                f"backup {name} is held, because the next one was far smaller. Restore it if data is missing. "
+                f"When it is no longer needed, run `valkeyctl backup release {instance} {name} -n {namespace}`."
+            )
 
 
-def backup_overview(api: Api, namespace: str, instance: str, last: LastBackup | None) -> BackupOverview | None:
+def _with_remedy(problem: str, remedy: str) -> str:
+    return problem and f"{problem.rstrip('.')}. {remedy}".rstrip()
+
+
+def backup_overview(api: Api, namespace: str, instance: str, status: InstanceStatus) -> BackupOverview | None:
     """Return the state of the backups, or None if none was taken and none is configured. Never raises KubeError."""
-    is_configured, problem, remedy = False, "", ""
+    last, is_configured = status.last_backup, False
+    overview = BackupOverview(held=status.held_backups, verified=status.last_verification)
     with suppress(KubeError):  # RBAC may not allow reading CronJobs and Jobs.
         is_configured = read_template(api, namespace, backup_name(instance)) is not None
         if is_configured:
-            problem, remedy = _latest_problem(api, namespace, instance, last)
+            selector = ",".join(f"{label}={value}" for label, value in job_selector(instance).items())
+            jobs = api.items(job_path(namespace), {"labelSelector": selector})
+            problem, remedy = _latest_problem(api, jobs, "create", last)
+            verify_problem = _with_remedy(*_latest_problem(api, jobs, "verify", overview.verified))
+            overview = replace(overview, problem=problem, remedy=remedy, verify_problem=verify_problem)
+        else:
+            overview = BackupOverview()  # No Job is left that could release a backup.
     if last is None:
-        return BackupOverview(problem=problem, remedy=remedy) if is_configured else None
-    age_s = max(0, round(time.time() - last.timestamp))
-    return BackupOverview(last.name, last.time, age_s, last.keys, last.size_bytes, problem, remedy)
+        return overview if is_configured else None
+    return replace(
+        overview,
+        name=last.name,
+        time=last.time,
+        age_seconds=max(0, round(time.time() - last.timestamp)),
+        keys=last.keys,
+        size_bytes=last.size_bytes,
+        shrunk_from=tuple(name for name in last.shrunk_from if name in overview.held),
+    )
 
 
-def _latest_problem(api: Api, namespace: str, instance: str, last: LastBackup | None) -> tuple[str, str]:
-    """Return the problem and remedy of the latest attempt after the last good backup, or two empty strings."""
-    selector = ",".join(f"{label}={value}" for label, value in job_selector(instance).items())
+def _latest_problem(api: Api, jobs: list[Object], command: str, last: BackupEvent | None) -> tuple[str, str]:
+    """Return the problem and remedy of the latest Job of a subcommand after its `last` success, or empty strings."""
     attempts = [
         job
-        for job in api.items(job_path(namespace), {"labelSelector": selector})
-        if main_container(job).get("args", [])[:1] == ["create"] and (last is None or _created_at(job) > last.timestamp)
+        for job in jobs
+        if main_container(job).get("args", [])[:1] == [command] and (last is None or _created_at(job) > last.timestamp)
     ]
     for job in sorted(attempts, key=_created_at, reverse=True):
         state, name = job_state(job), job["metadata"]["name"]
@@ -136,17 +173,25 @@ def print_created(result: Mapping[str, Any]) -> None:
 
 def print_backups(result: Mapping[str, Any]) -> None:
     """Print the result of `Backups.list` as a table, oldest first."""
-    console = Console(soft_wrap=True)
+    console = Console(soft_wrap=True, width=200)  # In a narrow terminal, rich would truncate the names.
     if not result["backups"]:
         console.print(Text(f"No backups in {result['location']}."))
         return
     table = _table(["name", "age", "architecture", "version"], ["shards", "keys", "size"])
+    if any(map(_note, result["backups"])):
+        table.add_column("note", style="red", no_wrap=True)
     for backup in result["backups"]:
         age = format_age(time.time() - datetime.fromisoformat(backup["startedAt"]).timestamp())
-        numbers = (str(backup["shards"]), f"{backup['keys']:,}", decimal(backup["sizeBytes"]))
+        numbers = (str(backup["shards"]), f"{backup['keys']:,}", decimal(backup["sizeBytes"]), *_note(backup))
         table.add_row(*map(Text, (backup["name"], age, backup["architecture"], backup["version"], *numbers)))
     console.print(Text(result["location"], style="bold"))
     console.print(table)
+
+
+def _note(backup: Mapping[str, Any]) -> list[str]:
+    """Return the cell with the flags of a listed backup, or no cell."""
+    flags = [flag for key, flag in (("shrunkFrom", "SHRUNK"), ("held", "HELD")) if backup.get(key)]
+    return [",".join(flags)] if flags else []
 
 
 def print_verified(result: Mapping[str, Any]) -> None:

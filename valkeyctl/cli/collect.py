@@ -257,7 +257,7 @@ def _recorded(api: Api, found: FoundInstance) -> Overview:
         observed_at=status.observed_at,
         failure_by_agent=status.failure_details.by_agent,
         last_failover=status.history.last_change,
-        backup=backup_overview(api, found.namespace, found.instance, status.last_backup),
+        backup=backup_overview(api, found.namespace, found.instance, status),
     )
 
 

@@ -31,7 +31,9 @@ if TYPE_CHECKING:
     from valkeyctl.kube.api.client import Api
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
-backup_app = typer.Typer(no_args_is_help=True, help="Create, list and verify backups. Each command runs a Job.")
+backup_app = typer.Typer(
+    no_args_is_help=True, help="Create, list, verify and release backups. Each command runs a Job."
+)
 app.add_typer(backup_app, name="backup")
 
 _API_RETRY_S = 3.0
@@ -344,6 +346,26 @@ def verify_backup(
         with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
             result = backups.verify(name)
     (_print_json if json_output else print_verified)(result)
+
+
+@backup_app.command("release")
+def release_backup(
+    instance: Instance,
+    name: Annotated[str, typer.Argument(callback=_validate_backup, help="The name of the held backup.")],
+    *,
+    namespace: Namespace = None,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+) -> None:
+    """Accept a drop in size: let retention delete the backup before it, and let `latest` select those after it."""
+    from valkeyctl.cli.backups import backups_with_progress
+
+    with _exit_on_error():
+        api = _connect(kubeconfig, context)
+        found = _find_one(api, namespace, instance)
+        with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
+            backups.release(name)
+    typer.echo(f"Released backup {name}. Retention applies to it from the next backup on.")
 
 
 def _print_json(result: Mapping[str, Any]) -> None:

@@ -153,8 +153,8 @@ def _detail_lines(overview: Overview) -> list[tuple[str, str]]:
             else "the last `pulumi up` failed"
         )
         lines.append((f"{heading}: {overview.failure}", "red"))
-    if overview.backup and overview.backup.problem:
-        lines.append((f"{overview.backup.problem.rstrip('.')}. {overview.backup.remedy}".rstrip(), "red"))
+    if overview.backup:
+        lines += [(line, "red") for line in overview.backup.warnings(overview.namespace, overview.instance)]
     if overview.advice:
         lines.append(("suggested fixes:", "cyan"))
         lines += [(f"  {line}", "cyan") for line in overview.advice]

@@ -235,7 +235,7 @@ def bootstrap_name(instance: str) -> str:
 
 
 def verify_name(instance: str) -> str:
-    """Return the name of the suspended CronJob that is the template for verifying a backup."""
+    """Return the name of the CronJob that verifies a backup."""
     return f"{instance}-verify"
 
 

@@ -4,6 +4,7 @@ from valkeyctl.providers.assignment import PrimaryAssignment, ShardGuard, SlotAs
 from valkeyctl.providers.base import Connection
 from valkeyctl.providers.certificate import IssuedCertificate
 from valkeyctl.providers.code import PodCode
+from valkeyctl.providers.destination import BackupDestination
 from valkeyctl.providers.namespace import Namespace
 from valkeyctl.providers.password import Password, SystemPasswords
 from valkeyctl.providers.preflight import Preflight
@@ -12,6 +13,7 @@ from valkeyctl.providers.sentinels import SentinelMonitor
 from valkeyctl.providers.upgrade_backup import UpgradeBackup
 
 __all__ = [
+    "BackupDestination",
     "Connection",
     "IssuedCertificate",
     "Namespace",

@@ -12,7 +12,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 from valkeyctl.backup import scratch
 from valkeyctl.backup.report import EXIT_PERMANENT
+from valkeyctl.backup.retention import SHRINK_VARIABLE
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, S3_SCHEME, URL_VARIABLE
+from valkeyctl.backup.verify import RECORD_VARIABLE
 from valkeyctl.dataplane.auth.acl import BACKUP
 from valkeyctl.dataplane.connection.tls import CA_FILE
 from valkeyctl.kube.labels import (
@@ -94,23 +96,23 @@ def job_labels(identity: Identity) -> dict[str, str]:
 
 
 def backup_cron_job_spec(identity: Identity, spec: InstanceSettings, backup: Backup) -> Object:
-    """Return the spec of the CronJob that takes backups. It is suspended without a schedule, and during a pause."""
+    """Return the spec of the CronJob that takes backups."""
     limits = {
         "keep": backup.retention.count,
+        "keep-daily": backup.retention.daily,
+        "keep-weekly": backup.retention.weekly,
+        "keep-monthly": backup.retention.monthly,
         "max-age-days": backup.retention.max_age_days,
         "timeout": backup.timeout_s,
     }
     args = ["create", *(f"--{flag}={value}" for flag, value in limits.items() if value is not None)]
-    pod = JobPod(identity=identity, spec=spec, settings=backup, args=args, storage=backup.destination)
-    return cron_job_spec(pod, timeout_s=backup.timeout_s) | {
-        "schedule": backup.schedule or _UNUSED_SCHEDULE,
-        "timeZone": backup.time_zone,
-        "suspend": backup.schedule is None or spec.paused,
-    }
+    env = _variables({SHRINK_VARIABLE: str(backup.max_shrink_percent)})
+    pod = JobPod(identity=identity, spec=spec, settings=backup, args=args, storage=backup.destination, env=env)
+    return _scheduled(pod, backup, backup.schedule)
 
 
 def verify_cron_job_spec(identity: Identity, spec: InstanceSettings, backup: Backup) -> Object:
-    """Return the spec of the suspended CronJob whose Jobs verify the newest backup."""
+    """Return the spec of the CronJob whose Jobs verify the newest backup."""
     pod = JobPod(
         identity=identity,
         spec=spec,
@@ -120,8 +122,18 @@ def verify_cron_job_spec(identity: Identity, spec: InstanceSettings, backup: Bac
         read_only=True,
         user=None,
         scratch=True,
+        env=_variables({RECORD_VARIABLE: "true"}),
     )
-    return cron_job_spec(pod, timeout_s=backup.timeout_s)
+    return _scheduled(pod, backup, backup.verify.schedule)
+
+
+def _scheduled(pod: JobPod, backup: Backup, schedule: str | None) -> Object:
+    """Return the spec of a CronJob that is suspended without a schedule, and during a pause."""
+    return cron_job_spec(pod, timeout_s=backup.timeout_s) | {
+        "schedule": schedule or _UNUSED_SCHEDULE,
+        "timeZone": backup.time_zone,
+        "suspend": schedule is None or pod.spec.paused,
+    }
 
 
 def cron_job_spec(pod: JobPod, *, timeout_s: int | None = None, retries: int = 2) -> Object:

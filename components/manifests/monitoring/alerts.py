@@ -38,6 +38,9 @@ ALERT_NAMES = (
     "ValkeyExporterDown",
     "ValkeyBackupTooOld",
     "ValkeyBackupMissing",
+    "ValkeyBackupShrank",
+    "ValkeyRestoreDrillTooOld",
+    "ValkeyRestoreDrillMissing",
 )
 
 _SLOTS = len(SlotSet.all())
@@ -54,6 +57,7 @@ class AlertScope:
         is_cache: Whether the eviction policy can evict any key, so that reaching `maxmemory` is normal.
         has_source: Whether the instance replicates a source, so that all its members are replicas.
         max_backup_age_s: The age beyond which a scheduled backup is overdue, or None without a schedule.
+        max_drill_age_s: The same for a restore drill.
     """
 
     namespace: str
@@ -65,7 +69,9 @@ class AlertScope:
     tls: bool = False
     is_cache: bool = False
     has_source: bool = False
+    has_backup: bool = False
     max_backup_age_s: int | None = None
+    max_drill_age_s: int | None = None
 
     def series(self, metric: str, *matchers: str) -> str:
         """Return a selector for a metric of the instance's server Pods. Sentinel Pods have no `shard` label."""
@@ -226,26 +232,44 @@ def _memory(scope: AlertScope) -> Iterator[_Alert]:
 
 
 def _backups(scope: AlertScope) -> Iterator[_Alert]:
-    if scope.max_backup_age_s is None:
-        return
-    last = f"max({scope.series('valkey_agent_last_backup_timestamp_seconds')})"
-    yield _Alert(
-        "ValkeyBackupTooOld",
-        "warning",
-        f"time() - ({last} > 0) > {scope.max_backup_age_s}",
-        "5m",
-        "A scheduled backup is overdue.",
-        "the last complete backup is {{ $value | humanizeDuration }} old.",
-    )
-    yield _Alert(
-        "ValkeyBackupMissing",
-        "warning",
-        f"{last} == 0",
-        # A new instance has no backup until its schedule first comes due.
-        f"{scope.max_backup_age_s}s",
-        "No backup has ever completed.",
-        "the first scheduled backup is overdue.",
-    )
+    if scope.has_backup:
+        yield _Alert(
+            "ValkeyBackupShrank",
+            "warning",
+            f"max({scope.series('valkey_agent_held_backups')}) > 0",
+            "1m",
+            "A backup is far smaller than its predecessor.",
+            "data may have been lost; the last backup before the drop is held until it is released.",
+        )
+    for prefix, work, metric, max_age_s in (
+        ("ValkeyBackup", "backup", "valkey_agent_last_backup_timestamp_seconds", scope.max_backup_age_s),
+        (
+            "ValkeyRestoreDrill",
+            "restore drill",
+            "valkey_agent_last_backup_verification_timestamp_seconds",
+            scope.max_drill_age_s,
+        ),
+    ):
+        if max_age_s is None:
+            continue
+        last = f"max({scope.series(metric)})"
+        yield _Alert(
+            f"{prefix}TooOld",
+            "warning",
+            f"time() - ({last} > 0) > {max_age_s}",
+            "5m",
+            f"A scheduled {work} is overdue.",
+            f"the last complete {work} is {{{{ $value | humanizeDuration }}}} old.",
+        )
+        yield _Alert(
+            f"{prefix}Missing",
+            "warning",
+            f"{last} == 0",
+            # A new instance has none until its schedule first comes due.
+            f"{max_age_s}s",
+            f"No {work} has ever completed.",
+            f"the first scheduled {work} is overdue.",
+        )
 
 
 def _server(scope: AlertScope) -> Iterator[_Alert]:

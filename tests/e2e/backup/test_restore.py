@@ -98,8 +98,9 @@ def disaster(module_sandbox: Sandbox, kube: Kube, s3: S3Server) -> Disaster:
     namespace = module_sandbox.namespace
     stack = module_sandbox.stack(config=small(replicas=0, backup={"destination": s3.destination()}))
     stack.env["PATH"] = f"{rclone.ensure().parent}{os.pathsep}{stack.env['PATH']}"
-    stack.up()
+    kube.create_namespace(namespace)
     s3.grant(namespace)
+    stack.up()
     slots, client = layout(assert_ready(kube, namespace, INSTANCE, replicas=0)), module_sandbox.client(stack)
     with dataset.primaries(kube, namespace, INSTANCE) as servers, client.writing(INSTANCE) as record:
 

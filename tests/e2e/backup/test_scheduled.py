@@ -13,6 +13,7 @@ from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.s3 import S3Server, s3_server
 from tests.e2e.harness.sandbox import Sandbox, tiny
+from tests.e2e.journeys import commands
 from valkeyctl.backup.report import Record, RecordType, parse_record
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem
 from valkeyctl.operations.namespaces import RESTRICTED
@@ -66,6 +67,14 @@ class Scheduled:
         return self.records(name)
 
 
+def destinations(s3: S3Server) -> dict[str, Object]:
+    return {
+        "sessions": s3.destination(),
+        "orders": s3.destination(path="shop/orders"),
+        "cache": {"pvc": {"claimName": CLAIM}},
+    }
+
+
 def server_uids(kube: Kube, namespace: str) -> set[str]:
     return {pod["metadata"]["uid"] for pod in kube.items("pods", namespace, SERVERS)}
 
@@ -94,9 +103,7 @@ def scheduled(module_sandbox: Sandbox, kube: Kube) -> Iterator[Scheduled]:
         stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
         write_keys(kube, namespace)
         before = server_uids(kube, namespace)
-        destinations = {"sessions": s3.destination(), "orders": s3.destination(path="shop/orders")}
-        for instance in SPECS:
-            destination = destinations.get(instance, {"pvc": {"claimName": CLAIM}})
+        for instance, destination in destinations(s3).items():
             stack.merge(
                 instance, backup={"schedule": "* * * * *", "retention": {"count": 1}, "destination": destination}
             )
@@ -155,6 +162,20 @@ def test_next_backup_replaces_the_previous_one_and_can_be_loaded(
     assert any(f"deleted the expired backup {results['cache']['name']}" == record.message for record in records)
     verified = scheduled.run("cache-verify", "check")[-1].result
     assert (verified["backup"], verified["keys"]) == (records[-1].result["name"], len(KEYS))
+
+
+def test_restore_drill_runs_on_schedule(scheduled: Scheduled, results: dict[str, Object]) -> None:
+    stack, drill = scheduled.stack, {"schedule": "* * * * *"}
+    for instance, destination in destinations(scheduled.s3).items():
+        stack.merge(
+            instance,
+            backup={"destination": destination, "verify": drill if instance == "sessions" else {}},
+        )
+    assert "tested the backup destination" not in stack.up(timeout_s=ROLLOUT_TIMEOUT_S).output
+    verified = eventually(
+        "a drill", lambda: commands.status(stack, "sessions")["backup"]["verified"], timeout_s=TIMEOUT_S, pause_s=10
+    )
+    assert verified["name"] == results["sessions"]["name"]
 
 
 @pytest.mark.usefixtures("results")

@@ -17,6 +17,7 @@ from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import CONTEXT, Stack
 from tests.e2e.harness.sandbox import Sandbox
+from tests.e2e.journeys import backups
 from tests.unit.ci.test_examples import github_commands, gitlab_commands
 from tests.unit.policies.test_stacks import ENVIRONMENTS, MISTAKES, Config, config_of
 
@@ -93,6 +94,8 @@ def scaled_down(config: Config) -> Config:
         section.pop("image", None)
         section.pop("agent", None)
         section.pop("exporter", None)
+        if "backup" in section:
+            section["backup"] |= backups.SPEC
         if "persistence" in section:
             section["persistence"] = {**section["persistence"], "size": "256Mi", "storageClassName": STORAGE_CLASS}
     result["valkey:instances"] = {"sessions": {**instance, "resources": resources, "replicas": 1}}
@@ -116,6 +119,7 @@ def test_change_to_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kub
     environment.declare(deployed)
     if tls := deployed["valkey:instances"]["sessions"].get("networking", {}).get("tls"):
         TlsSecret(sandbox, kube, tmp_path, secret=tls["certificate"]["secretName"])
+    backups.create_volume(kube, sandbox.namespace)
     environment.stack.up(timeout_s=240)
 
     no_drift = environment.ci("drift")

@@ -10,13 +10,16 @@ from tests.e2e.harness.program import Result
 from tests.e2e.harness.scraping import AGENT_PORT, Scraper
 from tests.e2e.journeys import commands, steps
 from valkeyctl.kube.records.status import LastBackup
+from valkeyctl.operations.namespaces import RESTRICTED
 
 CLAIM = "backups"
 SPEC = {"destination": {"pvc": {"claimName": CLAIM}}}
 
 
 def create_volume(kube: Kube, namespace: str) -> None:
-    """Create the PVC of `SPEC`, which only a Job needs."""
+    """Create the PVC of `SPEC`, and its namespace if that is missing."""
+    if kube.namespace(namespace) is None:
+        kube.create_namespace(namespace, **RESTRICTED)
     spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}}
     kube.create("persistentvolumeclaims", namespace, {"metadata": {"name": CLAIM}, "spec": spec})
 
@@ -42,6 +45,7 @@ def assert_taken_before_upgrade(instance: Instance, upgrade: Result, *, min_keys
 
     status = commands.status(stack, instance.name)["backup"]
     assert (status["name"], status["time"], status["problem"]) == (name, backup["startedAt"], "")
+    assert status["verified"]["name"] == name
     scraper, pod = Scraper(instance.kube, stack.namespace, instance.client.name), next(iter(instance.pods().values()))
     expected = [LastBackup(name, backup["startedAt"]).timestamp]
     eventually(

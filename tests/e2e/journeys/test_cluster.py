@@ -28,10 +28,10 @@ Nodes = Mapping[str, probe.Node]
 @pytest.fixture(scope="module")
 def deployment(module_sandbox: Sandbox, kube: Kube) -> Deployment[Cluster]:
     stack = module_sandbox.stack(config=SPEC)
-    stack.up()
+    backups.create_volume(kube, stack.namespace)
+    assert "tested the backup destination" in stack.up().output
     # `up` returns only when the cluster is Ready. Check that before the client Pod gives it more time.
     probe.assert_ready(kube, stack.namespace, INSTANCE)
-    backups.create_volume(kube, stack.namespace)
     return Deployment(stack, (Cluster(kube, stack, module_sandbox.client(stack)),))
 
 

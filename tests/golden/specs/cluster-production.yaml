@@ -21,8 +21,10 @@ valkey:instances:
     agent: {log: json}
     backup:
       schedule: "0 3 * * *"
-      retention: {count: 14, maxAgeDays: 30}
       containers: [{name: job, env: [{name: HTTPS_PROXY, value: "http://proxy:3128"}]}]
+      retention: {count: 14, daily: 7, weekly: 4, monthly: 3, maxAgeDays: 100}
+      maxShrinkPercent: 80
+      verify: {schedule: "0 5 * * 0"}
       destination:
         s3:
           bucket: backups

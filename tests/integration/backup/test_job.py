@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import time
@@ -17,21 +18,25 @@ from tests.dataplane.replication_group import FIRST, ReplicationGroup
 from tests.dataplane.servers import NEWEST, PORT
 from tests.desired_states import group_state
 from tests.integration.backup.instances import INSTANCE, NAMESPACE, PASSWORD, assert_exact_copy, group
+from tests.integration.restore.harness import scratch_server
 from tests.passwords import mount_secret
 from tests.s3 import SECRET_ACCESS_KEY, S3Server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.backup.manifest import find_backup, list_backups
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, Record, RecordType, parse_record
+from valkeyctl.backup.retention import SHRINK_VARIABLE
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, URL_VARIABLE, NotFoundError, Storage, storage_from
+from valkeyctl.backup.verify import RECORD_VARIABLE
 from valkeyctl.dataplane.auth.acl import BACKUP
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.desired_state import write_desired_state
-from valkeyctl.kube.records.status import LastBackup, ensure_status, read_status, write_bootstrap
+from valkeyctl.kube.records.status import InstanceStatus, LastBackup, ensure_status, read_status, write_bootstrap
 from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, agent_bundle
 
 TIMEOUT_S = 120.0
+CAUSE_TIMEOUT_S = 30.0
 MODULE = (sys.executable, "-m", "valkeyctl.backup")
 #: Runs a command, and prints the peak memory in KiB of the largest of its processes.
 MEASURE = (
@@ -148,6 +153,61 @@ def test_backups_are_listed_and_expire(job: JobPod, tmp_path: Path) -> None:
     assert_exact_copy(NEWEST, job.storage, find_backup(job.storage), keys)
 
 
+def status_in(fake: FakeApi) -> InstanceStatus:
+    """Return the status, after creating it if it is missing."""
+    api = connect(fake.kubeconfig, None)
+    ensure_status(api, NAMESPACE, INSTANCE, "owner")
+    status = read_status(api, NAMESPACE, INSTANCE)
+    assert status is not None
+    return status
+
+
+def test_last_backup_before_a_flush_is_held_until_it_is_released(job: JobPod, fake: FakeApi) -> None:
+    assert status_in(fake).held_backups == ()
+    job.servers.execute(FIRST, "DEBUG", "POPULATE", 1000)
+    good = job.create("--keep=1")
+    job.servers.execute(FIRST, "FLUSHALL")
+    job.servers.execute(FIRST, "SET", "written", "afterward")
+    _, small = job.create("--keep=1"), job.create("--keep=1")
+
+    listed = [(one["name"], one["held"], one["shrunkFrom"]) for one in job.run("list")[1].result["backups"]]
+    assert listed == [(good, True, []), (small, False, [good])]
+    assert status_in(fake).held_backups == (good,)
+    for refused in (("inspect", "--backup=latest"), ("release", small)):
+        code, record = job.run(*refused)
+        assert (code, good in record.error.remedy) == (EXIT_PERMANENT, True)
+
+    assert job.run("release", good)[0] == 0
+    assert (status_in(fake).held_backups, find_backup(job.storage).name) == ((), small)
+    job.servers.execute(FIRST, "FLUSHALL")
+    job.variables[SHRINK_VARIABLE] = "100"
+    newest = job.create("--keep-monthly=1")
+    assert {path.partition("/")[0] for path in job.storage.files()} == {newest}
+
+
+@pytest.mark.parametrize("job", ["pvc"], indirect=True)
+def test_drill_is_recorded_only_if_the_newest_backup_loads(job: JobPod, fake: FakeApi) -> None:
+    status_in(fake)
+    older, damaged = job.create(), job.create()
+    (job.files / damaged / "shard-0.rdb").write_bytes(b"REDIS")
+    with scratch_server() as scratch:
+        job.variables |= {"SCRATCH_DIR": str(scratch.directory), RECORD_VARIABLE: "true"}
+        assert (job.run("verify")[0], job.run("verify", older)[0]) == (EXIT_PERMANENT, 0)
+        assert status_in(fake).last_verification is None
+        newest = job.create()
+        assert job.run("verify")[0] == 0
+    verification = status_in(fake).last_verification
+    assert verification is not None
+    assert verification.name == newest
+
+
+def test_destination_test_writes_and_leaves_no_file(job: JobPod) -> None:
+    assert (job.run("check")[0], job.storage.files()) == (0, {})
+    (job.files.parent / "file").touch()
+    code, record = job.run("check", **{URL_VARIABLE: str(job.files.parent / "file" / "below")})
+    assert (code, "cannot write" in record.error.what) == (EXIT_PERMANENT, True)
+
+
 def test_missing_file_is_an_error(job: JobPod) -> None:
     """rclone reads a missing object as an empty directory."""
     with job.storage.open_write("present.rdb") as file:
@@ -195,7 +255,7 @@ def test_memory_does_not_grow_with_the_dataset(job: JobPod) -> None:
     [
         ({"AWS_SECRET_ACCESS_KEY": "wrong"}, EXIT_PERMANENT, ("403", "credentialsSecret")),
         ({URL_VARIABLE: "s3://misspelled/path"}, EXIT_PERMANENT, ("s3://misspelled/path", "bucket must exist")),
-        ({CA_FILE_VARIABLE: ""}, EXIT_FAILED, ("unknown authority", "caSecret")),
+        ({CA_FILE_VARIABLE: ""}, EXIT_PERMANENT, ("unknown authority", "caSecret")),
         ({"RCLONE_S3_ENDPOINT": "https://127.0.0.1:1"}, EXIT_FAILED, ("connection refused", "endpoint")),
     ],
     ids=["wrong credentials", "missing bucket", "unknown CA", "unreachable endpoint"],
@@ -203,8 +263,33 @@ def test_memory_does_not_grow_with_the_dataset(job: JobPod) -> None:
 def test_storage_error_is_reported_before_a_server_forks(
     job: JobPod, changed: dict[str, str], code: int, facts: tuple[str, ...]
 ) -> None:
-    exit_code, record = job.run("create", RCLONE_LOW_LEVEL_RETRIES="1", **changed)
+    exit_code, record = job.run("create", **changed)
     assert exit_code == code, record
     assert all(fact in record.error.render() for fact in facts), record
     with job.servers.client(FIRST) as client:
         assert client.info("stats")["total_forks"] == 0
+
+
+@only_s3
+@pytest.mark.parametrize(
+    ("endpoint", "fact"),
+    [
+        ("https://{plain}", "Use http://"),
+        ("http://{tls}", "https://"),
+        ("http://{silent}", "timeout"),
+        ("https://{silent}", "timeout"),
+    ],
+)
+def test_wrong_endpoint_is_reported_with_its_cause_in_time(
+    job: JobPod, s3: S3Server, tmp_path: Path, endpoint: str, fact: str
+) -> None:
+    with S3Server(tmp_path / "plain") as plain, socket.create_server(("127.0.0.1", 0)) as silent:
+        url = endpoint.format(
+            plain=plain.endpoint.removeprefix("http://"),
+            tls=s3.endpoint.removeprefix("https://"),
+            silent=f"127.0.0.1:{silent.getsockname()[1]}",
+        )
+        started_at = time.monotonic()
+        _, record = job.run("list", RCLONE_S3_ENDPOINT=url)
+        assert time.monotonic() - started_at < CAUSE_TIMEOUT_S
+    assert fact in record.error.render()

@@ -29,6 +29,8 @@ PRIMARY = 'valkey_agent_role role="primary"'
 OFFSET = 'redis_connected_slave_offset_bytes slave_state="online"'
 BACKUP = "valkey_agent_last_backup_timestamp_seconds"
 USAGE, THROTTLE = "valkey_agent_memory_usage_bytes", "valkey_agent_write_throttle_seconds_total"
+DRILL, HELD = "valkey_agent_last_backup_verification_timestamp_seconds", "valkey_agent_held_backups"
+DRILLED = replace(REPLICA, has_backup=True, max_drill_age_s=600)
 BACKED_UP = replace(REPLICA, max_backup_age_s=600)
 QUORUM = 'valkey_agent_instance_condition condition="Quorum",status="true"'
 
@@ -62,6 +64,8 @@ def healthy(*, primary: bool) -> Series:
         f'{END} file="tls.crt"': 60 * DAY_S,
         QUORUM: 1,
         BACKUP: 0,
+        DRILL: 0,
+        HELD: 0,
         USAGE: 120 * MIB,
         "valkey_agent_memory_limit_bytes": 200 * MIB,
         THROTTLE: 30,
@@ -143,6 +147,9 @@ CASES = {
     "backups stopped": Case(BACKED_UP, {"*": {BACKUP: 60}}, {"ValkeyBackupTooOld": "18m"}),
     "first backup not yet due": Case(BACKED_UP, {}, at="9m"),
     "first backup overdue": Case(BACKED_UP, {}, {"ValkeyBackupMissing": "shop/carts"}),
+    "backup shrank": Case(DRILLED, {"*": {DRILL: rising(30), HELD: 1}}, {"ValkeyBackupShrank": "held"}),
+    "drills stopped": Case(DRILLED, {"*": {DRILL: 60}}, {"ValkeyRestoreDrillTooOld": "18m"}),
+    "first drill overdue": Case(DRILLED, {}, {"ValkeyRestoreDrillMissing": "shop/carts"}),
     "exporter crashed": Case(REPLICA, {"0-1": {"redis_up": GONE}}, {"ValkeyExporterDown": "carts-s0-1"}),
 }
 

@@ -112,6 +112,9 @@ def test_last_backup_is_a_timestamp_or_zero() -> None:
     name, backup = "valkey_agent_last_backup_timestamp_seconds", LastBackup("b", "1970-01-02T00:00:00.500Z")
     assert gauges(status=InstanceStatus("Ready")).value(name) == 0
     assert gauges(status=InstanceStatus("Ready", last_backup=backup)).value(name) == 86400.5
+    drilled = gauges(status=InstanceStatus("Ready", last_verification=backup, held_backups=("a", "b")))
+    assert drilled.value("valkey_agent_last_backup_verification_timestamp_seconds") == 86400.5
+    assert drilled.value("valkey_agent_held_backups") == 2
 
 
 def test_chain_expires_with_its_first_certificate_and_ca_bundle_with_its_last(tmp_path: Path) -> None:

@@ -24,7 +24,14 @@ from valkeyctl.backup.manifest import (
     write_manifest,
 )
 from valkeyctl.backup.report import PermanentError, Reporter, timestamp
-from valkeyctl.backup.retention import Retention, delete_abandoned, delete_backup, delete_expired
+from valkeyctl.backup.retention import (
+    Retention,
+    delete_abandoned,
+    delete_backup,
+    delete_expired,
+    has_shrunk,
+    hold_before_drop,
+)
 from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import DirectoryStorage, NotFoundError, StorageError
 
@@ -55,6 +62,7 @@ def store(
     )
     with storage.open_write(manifest.path_of(shard)) as file:
         file.write(DATA)
+    manifest, _ = hold_before_drop(storage, list_backups(storage), manifest, 50)
     write_manifest(storage, manifest)
     return manifest
 
@@ -79,6 +87,14 @@ def test_backup_expires_if_either_limit_is_exceeded(
     delete_expired(storage, retention, backups[0], REPORT)
     assert list_backups(storage) == [backups[days] for days in kept]
     assert len(list(Path(storage.location).iterdir())) == len(kept)
+
+
+def test_tiers_keep_the_last_backup_of_each_period_that_has_one(storage: DirectoryStorage) -> None:
+    """Two backups a day until Monday, November 30, with an outage on the 27th and 28th."""
+    for half_days in (*range(140, 6, -1), 2, 1, 0):
+        delete_expired(storage, Retention(count=3, daily=3, weekly=4, monthly=3), store(storage, half_days / 2), REPORT)
+    kept = [backup.name[4:11] for backup in list_backups(storage)]
+    assert kept == ["0930-15", "1031-15", "1115-15", "1122-15", "1126-15", "1129-03", "1129-15", "1130-03"]
 
 
 def test_retention_spares_what_is_not_an_older_backup_of_the_instance(storage: DirectoryStorage) -> None:
@@ -121,10 +137,50 @@ def test_latest_of_an_owner_ignores_other_stacks(storage: DirectoryStorage) -> N
         find_backup(storage, "latest", creator=Creator("valkey", "sessions", "acme/valkey/new/sessions"))
 
 
-def test_empty_backups_do_not_displace_the_last_one_with_keys(storage: DirectoryStorage) -> None:
-    _, good, _, newest = (store(storage, days, keys=keys) for days, keys in ((9, 5), (8, 5), (7, 0), (0, 0)))
-    delete_expired(storage, Retention(count=1, max_age_days=1), newest, REPORT)
-    assert list_backups(storage) == [good, newest]
+@pytest.mark.parametrize(
+    ("keys", "kept", "is_flagged"),
+    [
+        ((5, 5, 0, 0), [1, 3], True),
+        ((1000, 3, 40, 499), [0, 3], True),
+        ((1000, 400, 0, 0), [0, 1, 3], True),
+        ((1000, 0, 1000, 1000), [0, 3], False),
+        ((1000, 500, 250, 125), [3], False),
+        ((0, 0, 8, 1), [3], False),
+    ],
+    ids=["flushed", "refilling", "two drops", "restored", "gradual", "nearly empty"],
+)
+def test_last_backup_before_each_drop_is_held(
+    storage: DirectoryStorage, keys: tuple[int, ...], kept: list[int], *, is_flagged: bool
+) -> None:
+    names: list[str] = []
+    for day, count in enumerate(keys):
+        newest = store(storage, -day, keys=count)
+        names.append(newest.name)
+        delete_expired(storage, Retention(count=1, max_age_days=1), newest, REPORT)
+    assert [backup.name for backup in list_backups(storage)] == [names[index] for index in kept]
+    if is_flagged:
+        with pytest.raises(PermanentError, match=names[kept[0]]):
+            find_backup(storage)
+    assert find_backup(storage, names[-1] if is_flagged else "latest").name == names[-1]
+
+
+@pytest.mark.parametrize(
+    ("shards", "expected"),
+    [
+        ([("0-9", 0, 0), ("10-19", 900, 9)], True),
+        ([("0-9", 100, 1), ("10-19", 900, 1)], True),
+        ([("0", 10, 0), ("1-19", 990, 10)], False),
+    ],
+    ids=["one shard flushed", "large values deleted", "slots migrated"],
+)
+def test_drop_in_a_cluster(storage: DirectoryStorage, shards: list[tuple[str, int, int]], *, expected: bool) -> None:
+    base = store(storage, 0)
+
+    def backup(*files: tuple[str, int, int]) -> Manifest:
+        sized = (replace(base.shards[0], slots=slots, keys=keys, size_bytes=mib << 20) for slots, keys, mib in files)
+        return replace(base, shards=tuple(sized))
+
+    assert has_shrunk(backup(("0-9", 100, 1), ("10-19", 900, 9)), backup(*shards), 50) == expected
 
 
 def test_manifest_is_deleted_first(storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch) -> None:

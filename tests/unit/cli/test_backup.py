@@ -17,7 +17,16 @@ from valkeyctl.cli.backups import format_age
 from valkeyctl.cli.main import app
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.status import InstanceStatus, LastBackup, read_status, write_last_backup, write_status
+from valkeyctl.kube.records.status import (
+    BackupEvent,
+    InstanceStatus,
+    LastBackup,
+    read_status,
+    write_held_backups,
+    write_last_backup,
+    write_last_verification,
+    write_status,
+)
 from valkeyctl.operations.backup.jobs import job_from, main_container
 
 NAME, LOCATION = "20260101-000000-abcd", "s3://bucket/shop/carts"
@@ -52,10 +61,10 @@ def test_create_runs_the_scheduled_command(run: Run, fake: FakeApi, jobs: FakeJo
 
 def test_list_prints_a_table_or_only_json(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
     cron_job(fake)
-    listed = {"location": LOCATION, "backups": [summary()]}
+    listed = {"location": LOCATION, "backups": [summary() | {"held": True, "shrunkFrom": ["other"]}]}
     jobs.play(*[lambda: jobs.succeed(**listed)] * 2, lambda: jobs.succeed(location=LOCATION, backups=[]))
     row = run("backup", "list", INSTANCE).stdout.splitlines()[-1]
-    assert row.split() == [NAME, "2d2h", "cluster", "9.1.2", "3", "2,000", "5.0", "MB"]
+    assert row.split() == [NAME, "2d2h", "cluster", "9.1.2", "3", "2,000", "5.0", "MB", "SHRUNK,HELD"]
     assert main_container(jobs.job)["args"] == ["list"]
     assert json.loads(run("backup", "list", INSTANCE, "--json").stdout) == listed
     assert run("backup", "list", INSTANCE).stdout == f"No backups in {LOCATION}.\n"
@@ -104,6 +113,15 @@ def test_status_shows_the_age_of_the_last_backup(run: Run, fake: FakeApi, api: A
     write_status(api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Ready", formed=True))
     assert f"last backup: 3h12m ago, {NAME} (2,000 keys, about 5 MB)" in run("status").stdout
     assert (backup_status(run) or {})["ageSeconds"] == pytest.approx(3.2 * 3600, abs=60)
+
+
+def test_status_shows_a_drop_and_the_last_verification(run: Run, fake: FakeApi, api: Api) -> None:
+    cron_job(fake)
+    write_last_backup(api, NAMESPACE, INSTANCE, LastBackup("small", hours_ago(1), shrunk_from=(NAME,)))
+    write_held_backups(api, NAMESPACE, INSTANCE, [NAME])
+    write_last_verification(api, NAMESPACE, INSTANCE, BackupEvent(NAME, hours_ago(50)))
+    output = run("status").stdout
+    assert all(fact in output for fact in ("SHRUNK", f"backup release {INSTANCE} {NAME}", "verified: 2d2h ago"))
 
 
 @pytest.mark.parametrize(

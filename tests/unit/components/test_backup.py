@@ -57,6 +57,8 @@ def pod_of(program: Program, name: str = "sessions-backup") -> dict[str, Any]:
         (NIGHTLY | {"timeZone": "+01:00"}, "timeZone", "Europe/Berlin"),
         (NIGHTLY | {"retention": {"count": 0}}, "retention.count", "1 to"),
         (NIGHTLY | {"containers": [{"name": "vpn", "image": "vpn:1"}]}, "containers[0].name", "initContainers"),
+        (NIGHTLY | {"retention": {"monthly": 12, "maxAgeDays": 7}}, "retention", "monthly keeps"),
+        (NIGHTLY | {"verify": {"schedule": "weekly"}}, "verify.schedule", "five fields"),
         (NIGHTLY | {"rcloneImage": "rclone/rclone"}, "rcloneImage", "tag"),
         (NIGHTLY | {"resources": {"limits": {"memory": "64Mi"}}}, "resources.limits.memory", "192Mi"),
     ],
@@ -110,6 +112,19 @@ def test_backup_changes_no_server_pod_and_its_jobs_are_not_taken_for_servers(arc
 )
 def test_cron_job_runs_only_with_a_schedule_and_running_servers(spec: dict[str, Any], *, suspended: bool) -> None:
     assert [one.inputs["spec"]["suspend"] for one in declare(**spec).of("CronJob")] == [suspended, True]
+
+
+def test_destination_is_tested_before_the_workloads_and_only_for_its_own_settings() -> None:
+    program, label = declare(backup=NIGHTLY), "BackupDestination sessions"
+    assert "CronJob sessions-backup" in program[label].depends_on
+    assert label in program.below("StatefulSet sessions-s0")
+    changes = (
+        {"schedule": "@daily"},
+        bucket(),
+        {"containers": [{"name": "job", "env": [{"name": "NO_PROXY", "value": "*"}]}]},
+    )
+    settings = [declare(backup=NIGHTLY | change)[label].inputs["settings"] for change in changes]
+    assert [one != program[label].inputs["settings"] for one in settings] == [False, True, True]
 
 
 def test_job_gets_only_its_own_password_and_no_write_access_to_pods() -> None:

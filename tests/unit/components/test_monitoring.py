@@ -47,7 +47,11 @@ def failover() -> Program:
     return declare(
         FailoverArgs,
         networking={"tls": TLS},
-        backup={"schedule": "0 3 * * *", "destination": {"pvc": {"claimName": "backups"}}},
+        backup={
+            "schedule": "0 3 * * *",
+            "verify": {"schedule": "@weekly"},
+            "destination": {"pvc": {"claimName": "backups"}},
+        },
         exporter={
             "args": ["-ping-on-connect"],
             "securityContext": {"runAsUser": 59000, "readOnlyRootFilesystem": False},
@@ -129,6 +133,7 @@ def test_rules_follow_the_assignment_and_carry_the_settings(failover: Program) -
     assert rule["labels"] == {"severity": "critical", "team": "a", "namespace": "shop", "valkey_instance": "carts"}
     assert rule["annotations"]["runbook_url"] == "https://r/b#valkeynoprimary"
     assert rules["ValkeyBackupTooOld"]["expr"].endswith(f"> {25 * 3600}"), "one day, and the Job's time limit"
+    assert rules["ValkeyRestoreDrillTooOld"]["expr"].endswith(f"> {169 * 3600}")
 
 
 def test_rules_depend_on_the_spec() -> None:
@@ -139,6 +144,7 @@ def test_rules_depend_on_the_spec() -> None:
     assert rules["ValkeyNoPrimary"]["expr"].startswith("3 - ")
     assert rules["ValkeyEvictingKeys"]["labels"]["severity"] == "info"
     omitted = {"StartupHeld", "ReplicaDown", "ReplicaLagging", "MemoryNearMaxmemory", "CertificateExpiring"}
+    omitted |= {"BackupShrank", "RestoreDrillTooOld", "RestoreDrillMissing"}
     assert set(ALERT_NAMES) - set(rules) == {
         f"Valkey{name}" for name in (*omitted, "SentinelQuorumLost", "BackupTooOld", "BackupMissing")
     }

@@ -32,6 +32,7 @@ PROVIDERS = {
     "pulumi-python:dynamic/valkey:ShardGuard": "valkeyctl.providers.assignment.ShardGuardProvider",
     "pulumi-python:dynamic/valkey:SlotAssignment": "valkeyctl.providers.assignment.SlotAssignmentProvider",
     "pulumi-python:dynamic/valkey:SystemPasswords": "valkeyctl.providers.password.SystemPasswordsProvider",
+    "pulumi-python:dynamic/valkey:BackupDestination": "valkeyctl.providers.destination.BackupDestinationProvider",
     "pulumi-python:dynamic/valkey:UpgradeBackup": "valkeyctl.providers.upgrade_backup.UpgradeBackupProvider",
 }
 #: Base classes, which are never stored in state.

@@ -151,6 +151,16 @@ def _status_gauges(status: InstanceStatus) -> Iterator[GaugeMetricFamily]:
         "Start of the instance's last complete backup; 0 if none is recorded.",
         0 if status.last_backup is None else status.last_backup.timestamp,
     )
+    yield GaugeMetricFamily(
+        "valkey_agent_last_backup_verification_timestamp_seconds",
+        "When the instance's newest backup was last proven restorable; 0 if that is not recorded.",
+        0 if status.last_verification is None else status.last_verification.timestamp,
+    )
+    yield GaugeMetricFamily(
+        "valkey_agent_held_backups",
+        "Backups that are held until they are released, because the next one was far smaller.",
+        len(status.held_backups),
+    )
 
 
 def _gauge(

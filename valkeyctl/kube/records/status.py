@@ -84,13 +84,11 @@ class PrimaryHistory:
 
 
 @dataclass(frozen=True)
-class LastBackup:
-    """The latest complete backup. `time` is when it started, in RFC 3339 format: it has every earlier write."""
+class BackupEvent:
+    """The name of a backup, and the time at which it was taken or verified, in RFC 3339 format."""
 
     name: str
     time: str
-    keys: int = 0
-    size_bytes: int = field(default=0, metadata={JSON_KEY: "sizeBytes"})
 
     def __post_init__(self) -> None:
         if datetime.datetime.fromisoformat(self.time).tzinfo is None:
@@ -98,8 +96,17 @@ class LastBackup:
 
     @property
     def timestamp(self) -> float:
-        """The start of the backup in seconds since the Unix epoch."""
+        """`time` in seconds since the Unix epoch."""
         return datetime.datetime.fromisoformat(self.time).timestamp()
+
+
+@dataclass(frozen=True)
+class LastBackup(BackupEvent):
+    """The latest complete backup. It has every write before `time`, and is far smaller than those in `shrunk_from`."""
+
+    keys: int = 0
+    size_bytes: int = field(default=0, metadata={JSON_KEY: "sizeBytes"})
+    shrunk_from: tuple[str, ...] = field(default=(), metadata={JSON_KEY: "shrunkFrom"})
 
 
 @dataclass(frozen=True)
@@ -125,6 +132,8 @@ class InstanceStatus:
         bootstrap: The progress of the bootstrap, or None if there was none. Only `write_bootstrap` writes it.
         last_backup: The latest complete backup. Only `write_last_backup` writes it.
         kubernetes_cluster: The ID of the Kubernetes cluster, or "". Only `record_kubernetes_cluster` writes it.
+        held_backups: The backups that preceded a drop in size. Only `write_held_backups` writes them.
+        last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
     """
 
     phase: str
@@ -148,6 +157,8 @@ class InstanceStatus:
     owner: str = ""
     history: PrimaryHistory = field(default=PrimaryHistory(), compare=False)
     last_backup: LastBackup | None = field(default=None, compare=False)
+    held_backups: tuple[str, ...] = field(default=(), compare=False)
+    last_verification: BackupEvent | None = field(default=None, compare=False)
     bootstrap: BootstrapRecord | None = field(default=None, compare=False)
     kubernetes_cluster: str = field(default="", compare=False)
 
@@ -235,6 +246,16 @@ def write_last_backup(api: Api, namespace: str, instance: str, backup: LastBacku
     Raises ApiNotFoundError if the status does not exist, or another KubeError.
     """
     api.merge(_path(namespace, instance), {"data": {"lastBackup": _json(backup)}})
+
+
+def write_held_backups(api: Api, namespace: str, instance: str, names: Sequence[str]) -> None:
+    """Record the backups that are held. Idempotent. Raises like `write_last_backup`."""
+    api.merge(_path(namespace, instance), {"data": {"heldBackups": _json(names) if names else None}})
+
+
+def write_last_verification(api: Api, namespace: str, instance: str, verification: BackupEvent) -> None:
+    """Record that a backup was proven restorable. Idempotent. Raises like `write_last_backup`."""
+    api.merge(_path(namespace, instance), {"data": {"lastVerification": _json(verification)}})
 
 
 def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRecord | None) -> None:
@@ -339,6 +360,8 @@ def parse_status(config_map: Object) -> InstanceStatus:
         history=_load(data, "history", PrimaryHistory) or PrimaryHistory(),
         bootstrap=_load(data, "bootstrap", BootstrapRecord),
         last_backup=_load(data, "lastBackup", LastBackup),
+        held_backups=_load(data, "heldBackups", tuple[str, ...]) or (),
+        last_verification=_load(data, "lastVerification", BackupEvent),
         owner=owner_of(config_map),
         kubernetes_cluster=data.get("kubernetesCluster", ""),
     )

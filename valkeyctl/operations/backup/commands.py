@@ -1,4 +1,4 @@
-"""The operations on an instance's backups: create, list and verify. Each runs a Job made from a CronJob's template."""
+"""The operations on an instance's backups. Each runs a Job made from a CronJob's template."""
 
 from __future__ import annotations
 
@@ -46,10 +46,19 @@ class Backups:
         """Check a backup's checksums, load its files into a scratch server, and return the key counts."""
         return self._run(verify_name(self.instance), "verify", "the verification", ["verify", name])
 
+    def release(self, name: str) -> Mapping[str, Any]:
+        """Return a held backup to retention, which also clears the flag of the smaller backups after it."""
+        return self._run(backup_name(self.instance), "release", "releasing the backup", ["release", name])
+
+    def check_destination(self) -> Mapping[str, Any]:
+        """Write, list, read and delete a small file, and return the destination's `location`."""
+        return self._run(backup_name(self.instance), "check", "the test of `backup.destination`", ["check"])
+
     def _run(self, cron_job: str, kind: str, action: str, args: Sequence[str] | None) -> Mapping[str, Any]:
         template = require_template(self.api, self.namespace, self.instance, cron_job)
         # A unique name, so that the result never comes from a Job that an interrupted command left behind.
         job = job_from(template, f"{self.instance}-{kind}-{secrets.token_hex(3)}", args)
+        job["spec"]["backoffLimit"] = 0  # A person is waiting for the cause, and can repeat the command.
         return run_job(self.api, job, self.operation, action=action)
 
 

@@ -179,7 +179,7 @@ class _Run:
             elif record.type is RecordType.PROGRESS:
                 latest = record.message
             elif record.type is RecordType.ERROR:
-                latest = f"attempt failed: {record.error.what}"
+                latest = f"attempt failed: {record.error.problem}"
         self._advance(latest)
 
     def _result(self, job: Object, pod: Object) -> Mapping[str, Any]:
