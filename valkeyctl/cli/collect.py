@@ -70,7 +70,7 @@ from valkeyctl.kube.pods.orphans import mark_orphans
 from valkeyctl.kube.pods.placement import read_nodes, zones_of
 from valkeyctl.kube.pods.state import PodState, mark_lost_nodes, read_pod_states
 from valkeyctl.kube.pods.workloads import list_workloads, requested_members
-from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers, read_desired_state
+from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers, published_release, read_desired_state
 from valkeyctl.kube.records.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
@@ -90,6 +90,7 @@ class FoundInstance:
     desired: DesiredState
     architecture: str = CLUSTER
     owner: str = ""
+    release: str = ""
 
     def belongs_to(self, stack: str) -> bool:
         """Return whether the instance belongs to `stack`, given as `[[<organization>/]<project>/]<stack>`."""
@@ -121,6 +122,7 @@ def _find(api: Api, namespace: str | None, instance: str | None) -> list[FoundIn
     servers = f"{selector},{SHARD_LABEL}"
     workloads = [item for kind in WorkloadKind for item in list_workloads(api, kind, namespace, servers)]
     statuses = {_key(item): parse_status(item) for item in config_maps if _is_status(item)}
+    releases = {_key(item): release for item in config_maps if (release := published_release(item))}
     # A workload's metadata takes precedence. The status ConfigMap covers an instance without workloads.
     metadata = {_key(item): item["metadata"] for item in (*filter(_is_status, config_maps), *workloads)}
     shards: dict[tuple[str, str], list[Object]] = {}
@@ -135,6 +137,7 @@ def _find(api: Api, namespace: str | None, instance: str | None) -> list[FoundIn
                 metadata[key]["labels"].get(COMPONENT_LABEL) or _desired_state(statuses.get(key)).architecture
             ),
             owner=str((metadata[key].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
+            release=releases.get(key, ""),
         )
         for key in sorted({*statuses, *shards})
     ]
@@ -175,6 +178,7 @@ class Overview:
         problem: Why the instance could not be observed, or "".
         architecture: `cluster`, `failover` or `replica`.
         owner: `<organization>/<project>/<stack>/<instance>`, or "" if unknown.
+        release: The last release of this project whose rollout completed, or "" if unknown.
         observed_at: The time of the conditions if they come from the status ConfigMap, or "" if they are current.
         failure_by_agent: The failed reconcile was an agent's, not that of `pulumi up`.
         last_failover: The last failover or switchover that an agent or `pulumi up` recorded.
@@ -196,6 +200,7 @@ class Overview:
     server_version: str = ""
     architecture: str = CLUSTER
     owner: str = ""
+    release: str = ""
     sentinels: Sequence[SentinelOverview] = ()
     observed_at: str = ""
     failure_by_agent: bool = False
@@ -254,6 +259,7 @@ def _recorded(api: Api, found: FoundInstance) -> Overview:
         server_version=status.server_version,
         architecture=found.architecture,
         owner=found.owner,
+        release=found.release,
         observed_at=status.observed_at,
         failure_by_agent=status.failure_details.by_agent,
         last_failover=status.history.last_change,

@@ -31,6 +31,7 @@ from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.version import VERSION
 
 REDACTED = "[redacted]"
 #: The number of lines that the archive keeps of each log.
@@ -59,7 +60,7 @@ class Report:
 
     def __init__(self, api: Api, found: FoundInstance, transport: str) -> None:
         self._api, self._found, self._transport = api, found, transport
-        self._files: dict[str, str] = {}
+        self._files = {"valkeyctl-version.txt": f"{VERSION}\n"}
         self._secrets: set[str] = set()
         self.problems: list[str] = []
 

@@ -18,7 +18,9 @@ from valkeyctl.cli.logs import LogLine
 from valkeyctl.cli.members import MemberOverview, SentinelOverview, SourceOverview
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.view import Condition
+from valkeyctl.kube.records.compatibility import is_newer
 from valkeyctl.operations.memory.limits import format_limit
+from valkeyctl.version import VERSION
 
 _COLORS = {"Ready": "green", "Initializing": "yellow", "Rebalancing": "yellow", "Degraded": "yellow", "Paused": "cyan"}
 _MAX_STEPS_SHOWN = 8
@@ -52,6 +54,10 @@ def _show(console: Console, overview: Overview) -> None:
     line.append(f"  {overview.architecture}")
     if overview.server_version:
         line.append(f"  Valkey {overview.server_version}")
+    if overview.release:
+        line.append(f"  valkey-pulumi {overview.release}")
+    if is_newer(overview.release, VERSION):
+        line.append(f" (update valkeyctl, which is {VERSION})", style="yellow")
     console.print(line)
     if change := overview.last_failover:
         text = f"last failover or switchover: {change.time}, {change.old_primary} -> {change.new_primary}"

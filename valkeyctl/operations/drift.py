@@ -22,6 +22,7 @@ from valkeyctl.kube.records.desired_state import read_desired_state
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.bootstrap.plan import describe_withdrawal
 from valkeyctl.operations.props import endpoint_outputs
+from valkeyctl.operations.release import release_after_update
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.topology.base import DriftQuery, Observation, Topology, health_outputs
 from valkeyctl.operations.topology.external import with_external_addresses
@@ -67,7 +68,8 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
         published = False
         with suppress(DesiredStateError):
             current = read_desired_state(api, ref.namespace, ref.instance)
-            published = current == topology.desired.published(formed=query.formed)
+            release = release_after_update(current.release if current else "", paused=topology.desired.paused)
+            published = current == replace(topology.desired.published(formed=query.formed), release=release)
         # An update may have been killed after it canceled a bootstrap, and before it admitted the clients.
         published &= topology.desired.paused or not read_lockout(api, ref.namespace, ref.instance)
         observation = _compare_paused(topology, api) if topology.desired.paused else topology.compare(status, query)

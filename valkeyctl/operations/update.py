@@ -41,6 +41,7 @@ from valkeyctl.operations.pods.egress import EgressWatch
 from valkeyctl.operations.pods.repair import restore_replica_counts, restore_selector_labels
 from valkeyctl.operations.pods.watch import wait_for_sidecars
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
+from valkeyctl.operations.release import read_release, release_after_update
 from valkeyctl.operations.session import hold_update_lease, kube_client
 from valkeyctl.operations.topology.base import AnyUpdater, Topology, UpdateContext, health_outputs
 from valkeyctl.operations.topology.external import await_external_addresses, release_node_ports
@@ -96,12 +97,17 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
     return outputs
 
 
-def _publish(desired: AssignmentInputs, api: Api, *, formed: bool) -> None:
-    """Publish the desired state to the agents, which continue toward it if this update does not finish.
+def _publish(desired: AssignmentInputs, api: Api, *, formed: bool, rolled_out: bool = False) -> str:
+    """Publish the desired state to the agents, which continue toward it if the update does not finish. Idempotent.
 
+    `rolled_out` means that no Pod has an outdated template. Returns the release that the instance now records.
     Raises KubeError: the update must not continue while the agents have a different spec.
     """
-    write_desired_state(api, desired.ref.namespace, desired.published(formed=formed))
+    release = read_release(api, desired.ref)
+    if rolled_out or not (release or formed):
+        release = release_after_update(release, paused=desired.paused)
+    write_desired_state(api, desired.namespace, replace(desired.published(formed=formed), release=release))
+    return release
 
 
 def _record_new_warnings(recorder: EventRecorder, previous: DesiredState | None, spec: DesiredState) -> None:
@@ -143,6 +149,8 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         verify_modules(session, topology.desired.modules)
         wait_for_sidecars(updater.watch, session.members, reporter.deadline, context)
         _await_ready_pod(updater, context)
+        context.check_interrupted()
+        release = _publish(topology.desired, context.api, formed=context.formed, rolled_out=True)
         if bootstrap.is_due:
             # From the first key on, the agents must protect the data as they do in any formed instance.
             reporter.record_formed(updater.finish().health)
@@ -158,7 +166,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
     reporter.succeed(result.health, result.summary)
     if not context.formed:
         _publish(topology.desired, context.api, formed=True)
-    return {**result.outputs, **bootstrap.outputs, "formed": True}
+    return {**result.outputs, **bootstrap.outputs, "formed": True, "release": release}
 
 
 def _await_ready_pod(updater: AnyUpdater, context: UpdateContext) -> None:
@@ -228,6 +236,7 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
             write(replace(status, phase=str(Phase.DEGRADED), failure=error.problem, failed_process=status.observer))
         recorder.phase(str(Phase.DEGRADED), error.problem, warning=True)
         raise
+    release = _publish(topology.desired, api, formed=context.formed, rolled_out=True)
     status, condition = topology.finish_pause(api, status, context.engine), paused_condition(())
     write(replace(status, phase=str(Phase.PAUSED), conditions=(condition,), finished=True, observed_at=""))
     recorder.phase(str(Phase.PAUSED), condition.message, warning=False)
@@ -237,6 +246,7 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
         **endpoint_outputs(topology.desired),
         **topology.paused_outputs(status),
         "formed": status.formed,
+        "release": release,
     }
 
 

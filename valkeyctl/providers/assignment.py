@@ -19,6 +19,7 @@ from pulumi import dynamic
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.view import Phase
+from valkeyctl.kube.records.compatibility import refuse_newer
 from valkeyctl.operations.output import preview
 from valkeyctl.operations.preflight.immutable import ROLLOUT_KEYS, planned_inputs, refuse_invalid_primary
 from valkeyctl.operations.props import (
@@ -76,6 +77,8 @@ class AssignmentProvider(Provider):
         from valkeyctl.operations.drift import read_drift, read_drift_with_timeout
         from valkeyctl.operations.topology.base import DriftQuery
 
+        if not engine().in_refresh:
+            _refuse_newer_state(olds)
         replaces = changed(olds, news, ("namespace", "instance"))
         if replaces or is_unknown([news.get(key) for key in input_keys()]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
@@ -137,6 +140,7 @@ class AssignmentProvider(Provider):
         """
         from valkeyctl.operations.teardown import begin_deletion
 
+        _refuse_newer_state(props)
         begin_deletion(props, engine(), requested_urn())
 
 
@@ -174,6 +178,11 @@ def _preview_source(olds: Props, news: Props) -> None:
         preview_first_sync(desired, desired.source, engine())
     for line, warn in preview_source(desired):
         engine().log_planned(line, warn=warn)
+
+
+def _refuse_newer_state(outputs: Props) -> None:
+    """Raise IncompatibleReleaseError where `Preflight` cannot: in a destroy, and after the loss of the namespace."""
+    refuse_newer(f"instance {outputs.get('instance')}", outputs.get("release"))
 
 
 def _is_formed(outputs: Props) -> bool:

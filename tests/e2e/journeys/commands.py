@@ -86,6 +86,7 @@ def collect_report(kube: Kube, stack: Stack, instance: str, primary: str, folder
     files = {str(file.relative_to(root)): file.read_text() for file in root.rglob("*") if file.is_file()}
     assert "problems.txt" not in files, files["problems.txt"]
     assert {"status.json", "objects/pods.yaml", "objects/events.yaml", f"logs/{primary}/agent.log"} <= set(files)
+    assert json.loads(files["status.json"])["release"] == files["valkeyctl-version.txt"].strip()
     assert "role:master" in files[f"servers/{primary}/info-everything.txt"]
     assert "leak [redacted]" in files[f"logs/{primary}/server.log"]
     assert [name for name, text in files.items() if any(word in text for word in ("private-key", *secrets))] == []

@@ -25,7 +25,7 @@ from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, write_status
 
 OWNER = "acme/valkey/prod/sessions"
@@ -323,6 +323,13 @@ def test_exit_code_reflects_health(api: Api, fake: FakeApi, tmp_path: Path) -> N
     ]
 
 
+def test_status_shows_the_release_and_whether_it_is_newer(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+    desired = DesiredState(instance="sessions", replicas=1, paused=True, release="99.1.2")
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Paused", desired=desired))
+    write_desired_state(api, "valkey", desired)
+    assert "valkey-pulumi 99.1.2 (update valkeyctl" in run(fake, tmp_path, "-n", "valkey").output
+
+
 def test_paused_instance_reports_no_missing_members(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     status = InstanceStatus(
         "Paused", formed=True, server_version="9.1.2", desired=DesiredState(shards=2, replicas=1, port=1, paused=True)
@@ -381,6 +388,7 @@ def test_json_output_has_stable_keys(api: Api, fake: FakeApi, tmp_path: Path) ->
     # The keys are camelCase, like the stack outputs.
     assert set(observed[0]) == {
         *("namespace", "instance", "phase", "conditions", "members", "advice", "todo", "failure", "failureOf", "busy"),
+        "release",
         *("problem", "serverVersion", "architecture", "owner", "sentinels", "observedAt", "lastFailover", "source"),
         "backup",
     }

@@ -15,7 +15,6 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError, DesiredStateError
 from valkeyctl.kube.records import desired_state, status
 from valkeyctl.kube.records.desired_state import (
-    FORMAT,
     KEY,
     DesiredState,
     ReplicationSection,
@@ -90,12 +89,12 @@ def test_api_error_is_not_read_as_missing_state(api: Api, fake: FakeApi) -> None
 
 
 def state_json(**changes: object) -> str:
-    fields = {"format": FORMAT, "shards": 1, "replicas": 0, "cluster": {"layout": {"s0": "0-16383"}}}
+    fields = {"shards": 1, "replicas": 0, "cluster": {"layout": {"s0": "0-16383"}}}
     return json.dumps({**fields, **changes})
 
 
-def test_unknown_keys_in_cluster_state_are_ignored(api: Api, fake: FakeApi) -> None:
-    fake.put(PATH, {"data": {KEY: state_json(users=["ann"])}})
+def test_state_of_a_newer_release_is_read_without_its_unknown_keys(api: Api, fake: FakeApi) -> None:
+    fake.put(PATH, {"data": {KEY: state_json(release="99.1.0", users=["ann"])}})
     found = read_desired_state(api, "valkey", "sessions")
     assert found is not None
     assert found.spec == Spec("sessions", 1, 0, planned_layout(1))
@@ -107,7 +106,6 @@ def test_unknown_keys_in_cluster_state_are_ignored(api: Api, fake: FakeApi) -> N
         "{",
         "[]",
         "{}",
-        state_json(format=3),
         state_json(shards=0),
         state_json(shards=2),
         state_json(cluster={"layout": {"s0": "0-100"}}),
@@ -161,7 +159,6 @@ def test_replication_state_round_trips(fake: FakeApi, api: Api, state: DesiredSt
 def test_invalid_replication_state_raises() -> None:
     text = render_desired_state(PLAIN)
     for invalid in (
-        '{"format": 3}',
         "nonsense",
         text.replace('"replica"', '"cluster"'),
         text.replace('"replicas": 2', '"replicas": 17'),

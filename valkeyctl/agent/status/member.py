@@ -14,6 +14,7 @@ from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.replication.model import History
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.leases.primary import HolderIdentity
+from valkeyctl.kube.records.compatibility import RELEASE, RELEASE_KEY
 from valkeyctl.kube.records.serialization import Interned, decode, encode
 
 
@@ -250,12 +251,20 @@ class MemberStatus:
     def _encoded(self) -> bytes:
         # Cached, because one status is sent to many peers at once.
         values = {one.name: value for one in fields(self) if (value := getattr(self, one.name)) != one.default}
+        values[RELEASE_KEY] = RELEASE
         return json.dumps(encode(values, nulls=True), sort_keys=True, separators=(",", ":")).encode()
 
     @classmethod
     def decode(cls, text: bytes) -> MemberStatus:
         """Parse a status from JSON. Unknown keys are ignored, and missing keys get their defaults.
 
+        The sender's release is never a reason to reject a status: a member that ignores a peer could miss newer data.
         Raises ValueError if the input is not a valid status.
         """
-        return decode(cls, json.loads(text))
+        document = json.loads(text)
+        try:
+            return decode(cls, document)
+        except ValueError as error:
+            if isinstance(document, dict) and (sender := document.get(RELEASE_KEY, RELEASE)) != RELEASE:
+                raise ValueError(f"{error} (sent by release {sender} to release {RELEASE})") from error
+            raise

@@ -202,6 +202,8 @@ class DesiredState:
         paused: No member should run. Agents do not heal, even while the last Pods are still stopping.
         warnings: The settings that are honored although they are unsafe, as a map from condition reason to message.
         formed: The instance has been Ready before.
+        release: The last release whose rollout completed, or "" if unknown. A feature that needs the agents of release
+            X must stay off while `is_newer(X, release)`.
         external: The addresses of the Services for outside clients, by the Service's name without the instance prefix,
             such as `s0-1` or `rw`. A member that has an entry announces it. None without external access.
     """
@@ -219,6 +221,7 @@ class DesiredState:
     paused: bool = False
     warnings: Mapping[str, str] = field(default_factory=dict[str, str])
     formed: bool = field(default=False, metadata=COMPUTED)
+    release: str = field(default="", metadata=COMPUTED)
     external: Mapping[str, ExternalAddress] | None = field(default=None, metadata=COMPUTED)
     cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
     replication: ReplicationSection | None = field(default=None, metadata=COMPUTED)
@@ -367,20 +370,18 @@ def _require_positive(name: str, value: float | None) -> None:
 
 
 KEY = "declared.json"
-#: The format version. Increment it if an older reader would misinterpret the document.
-FORMAT = 2
 
 
 def render_desired_state(state: DesiredState) -> str:
     """Serialize the desired state as the content of `declared.json`. Equal states produce identical text."""
-    return json.dumps({"format": FORMAT, **encode(state.published(formed=state.formed))}, indent=1, sort_keys=True)
+    return json.dumps(encode(state.published(formed=state.formed)), indent=1, sort_keys=True)
 
 
 def parse_desired_state(config_map: Object, instance: str) -> DesiredState | None:
     """Parse a desired-state ConfigMap, ignoring unknown keys. Returns None if it is empty.
 
     The owner annotation takes precedence over the document, because `Preflight` updates it when a stack is renamed.
-    Raises DesiredStateError if the document is invalid or has another format version.
+    Raises DesiredStateError if the document is invalid. That of the next release is valid (ADR 31).
     """
     text = (config_map.get("data") or {}).get(KEY)
     if not text:
@@ -388,8 +389,6 @@ def parse_desired_state(config_map: Object, instance: str) -> DesiredState | Non
     document = _document(config_map)
     if document is None:
         raise _invalid(instance, f"{KEY} is not a JSON object")
-    if document.get("format") != FORMAT:
-        raise _invalid(instance, f"{KEY} has format {document.get('format')}, and this version reads format {FORMAT}")
     owner = owner_of(config_map)
     try:
         state = decode(DesiredState, {**document, "instance": instance, "owner": owner or document.get("owner")})
@@ -421,6 +420,11 @@ def published_architecture(config_map: Object | None) -> str:
 def published_formed(config_map: Object | None) -> bool:
     """Return whether a desired-state ConfigMap of any format records that the instance has been Ready."""
     return bool((_document(config_map) or {}).get("formed"))
+
+
+def published_release(config_map: Object | None) -> str:
+    """Return the release in a desired-state ConfigMap of any format, or "" if it has none."""
+    return str((_document(config_map) or {}).get("release") or "")
 
 
 def _document(config_map: Object | None) -> Mapping[str, Any] | None:

@@ -1,7 +1,7 @@
 """The preview of a bootstrap: its origin, its size, and whether it fits. Read-only.
 
-Only data that may not be replaced fails the preview. Any other problem is a warning: the same `pulumi up` may create
-what is missing, and the Job repeats every check before it writes the first key.
+Only data that may not be replaced, or a backup of a newer release, fails the preview. Any other problem is a warning:
+the same `pulumi up` may create what is missing, and the Job repeats every check before it writes the first key.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, format_keys
+from valkeyctl.backup.manifest import NewerBackupError
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.copy import not_empty
 from valkeyctl.dataplane.connection.pool import ConnectionPool
@@ -104,6 +105,8 @@ def _preview_origin(
 ) -> None:
     try:
         found = estimate(kube_client(desired.ref), desired.namespace, spec)
+    except NewerBackupError:
+        raise
     except ValkeyctlError as error:
         log.log_planned(
             f"{action}. Its size cannot be read from this machine: {error.problem.rstrip('.')}. {_CHECKED_LATER}",

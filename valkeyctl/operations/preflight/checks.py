@@ -72,6 +72,7 @@ from valkeyctl.operations.preflight.storage import (
 )
 from valkeyctl.operations.preflight.tls import PAUSE_FIRST_REMEDY, PodGroup, check_certificates, refuse_incompatible_tls
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, is_unknown
+from valkeyctl.operations.release import check_release
 from valkeyctl.operations.rollout.plan import VersionedServer, nodes_blocking_downgrade
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION, read_retained_state
@@ -80,7 +81,7 @@ from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION, read_retain
 def refuse_foreign_objects(props: Props) -> Mapping[ObjectRef, Object]:
     """Return the instance's existing objects. Raises OwnershipError if any has another owner.
 
-    Also rejects an unsupported Kubernetes version, and objects whose CRD is missing.
+    Also rejects an unsupported Kubernetes version, objects whose CRD is missing, and those of an incompatible release.
     """
     ref = instance_ref_of(props)
     check_kubernetes_version(kube_client(ref))
@@ -94,7 +95,10 @@ def refuse_foreign_objects(props: Props) -> Mapping[ObjectRef, Object]:
         wanted.append(ObjectRef("coordination.k8s.io/v1", "Lease", primary_lease_name(ref.instance)))
         for service in (primary_service_name(ref.instance), replicas_service_name(ref.instance)):
             wanted.append(ObjectRef("discovery.k8s.io/v1", "EndpointSlice", service))
-    return check_ownership(kube_client(ref), ref.namespace, wanted, owners({}, props))
+    found = check_ownership(kube_client(ref), ref.namespace, wanted, owners({}, props))
+    if ObjectRef("v1", "ConfigMap", desired_state_name(ref.instance)) in found:
+        check_release(kube_client(ref), ref)
+    return found
 
 
 def check_storage(olds: Props, news: Props) -> None:

@@ -16,6 +16,8 @@ from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.status.member import LeaseSection, MemberStatus
 from valkeyctl.dataplane.model import Member
 
+#: The prefix in the signatures of the messages to `PATH`.
+TOPIC = "lease "
 PATH = "/peer/lease"
 PEER_TIMEOUT_S, SERVER_TIMEOUT_S = 0.5, 0.3
 """Timeouts of a request to the other agents and to another member's server, in seconds."""
@@ -35,7 +37,7 @@ class LeasePeers:
 
     def __init__(self, local: LocalMember, group: ReplicationGroup) -> None:
         self._local, self._group, self._env = local, group, local.environment
-        self.api = PeerApi(self._env, local.files.passwords, PATH, "lease ")
+        self.api = PeerApi(self._env, local.files.passwords, PATH, TOPIC)
         self.wanted: Collection[Member] = ()
         self._agents = Peers(self._env, self.api, lambda: self._sent_status, local.log)
         self._dns = DnsCache(socket.AF_INET6 if ":" in self._env.address else socket.AF_INET)
