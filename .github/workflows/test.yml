@@ -82,6 +82,7 @@ jobs:
       PART: ${{ matrix.part }}
     steps:
       - uses: actions/checkout@v5
+        with: {fetch-depth: 0}  # The part `upgrade` deploys the previous release.
       - uses: ./.github/actions/setup
       - run: sudo --preserve-env env "PATH=$PATH" make test-full PART="$PART"
       - name: Make the results readable

@@ -47,17 +47,20 @@ def sources(checkout: Path = CHECKOUT) -> Path:
     return folder
 
 
-def create_project(folder: Path, main: str | None = None, checkout: Path = CHECKOUT) -> Path:
-    """Create a Pulumi project in `folder`, with the checkout's program or with `main` as its `__main__.py`.
+def use_checkout(project: Path, checkout: Path) -> None:
+    """Give a project the program of `checkout`. Packages are symlinked, and files that Pulumi may modify are copied."""
+    for name in ("components", "valkeyctl"):
+        (project / name).unlink(missing_ok=True)
+        (project / name).symlink_to(sources(checkout) / name)
+    for name in ("Pulumi.yaml", "settings.py", "__main__.py"):
+        shutil.copy(sources(checkout) / name, project)
 
-    The checkout's packages are symlinked. Files that Pulumi may modify are copied.
-    """
+
+def create_project(folder: Path, main: str | None = None, checkout: Path = CHECKOUT) -> Path:
+    """Create a Pulumi project in `folder`, with the checkout's program or with `main` as its `__main__.py`."""
     (folder / "stacks").mkdir(parents=True)
     if main is None:
-        for name in ("components", "valkeyctl"):
-            (folder / name).symlink_to(sources(checkout) / name)
-        for name in ("Pulumi.yaml", "settings.py", "__main__.py"):
-            shutil.copy(sources(checkout) / name, folder)
+        use_checkout(folder, checkout)
     else:
         project = {**yaml.safe_load((CHECKOUT / "Pulumi.yaml").read_text()), "name": "other", "config": {}}
         (folder / "Pulumi.yaml").write_text(yaml.safe_dump(project))

@@ -1,0 +1,1 @@
+"""The upgrade from the previous release of this project."""

@@ -1,0 +1,215 @@
+"""Journey: the previous release deploys all three topologies, and the working tree upgrades them under writes."""
+
+import json
+import re
+import shutil
+import statistics
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from bench.checkout import checkout
+from tests.e2e.harness import pod_processes, probe, replication
+from tests.e2e.harness.cluster import Cluster
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment, Instance
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.program import Stack, sources, use_checkout
+from tests.e2e.harness.replication import FAILOVER, REPLICA, ReplicationGroup
+from tests.e2e.harness.sandbox import Sandbox, small
+from tests.e2e.journeys import backups, steps
+from tests.releases import commits
+from valkeyctl.kube.records.compatibility import RELEASE, is_newer
+from valkeyctl.version import VERSION
+
+KEYS = 1000
+#: The test has budgets of its own, and Kubernetes evicts no Pod that has two.
+NO_BUDGET = {"podDisruptionBudget": {"mode": "Disabled"}}
+SPECS = {
+    "sessions": small(backup=backups.SPEC, **NO_BUDGET),
+    "cache": replication.small(REPLICA, **NO_BUDGET),
+    "orders": replication.small(FAILOVER, replicas=1, **NO_BUDGET),
+}
+
+
+@dataclass(frozen=True)
+class Release:
+    version: str
+    folder: Path
+
+
+@pytest.fixture(scope="module")
+def old() -> Iterator[Release]:
+    version, commit = commits().popitem()
+    with checkout(commit) as folder:
+        yield Release(version, folder)
+
+
+@pytest.fixture(scope="module")
+def new(old: Release, tmp_path_factory: pytest.TempPathFactory) -> Release:
+    """Return the working tree as the next minor release, so that its agents differ even if nothing else has changed."""
+    if is_newer(VERSION, old.version):
+        return Release(VERSION, sources())
+    folder = shutil.copytree(sources(), tmp_path_factory.mktemp("next") / "checkout")
+    major, minor = RELEASE.split(".")
+    following = f"{major}.{int(minor) + 1}"
+    for path, name, value in (
+        ("valkeyctl/version.py", "VERSION", f"{following}.0"),
+        ("valkeyctl/kube/records/compatibility.py", "RELEASE", following),
+    ):
+        (folder / path).write_text(re.sub(f"(?m)^{name} = .*", f'{name} = "{value}"', (folder / path).read_text()))
+    return Release(f"{following}.0", folder)
+
+
+@pytest.fixture(scope="module")
+def deployment(module_sandbox: Sandbox, kube: Kube, old: Release) -> Deployment[Any]:
+    sandbox, stack = module_sandbox, module_sandbox.stack()
+    use_checkout(stack.project, old.folder)
+    kube.create_namespace(stack.namespace)
+    backups.create_volume(kube, stack.namespace)
+    stack.configure(SPECS)
+    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    clients = {name: replication.client_of(sandbox, stack, instance=name, name=f"{name}-client") for name in SPECS}
+    instances = (
+        Cluster(kube, stack, clients["sessions"]),
+        ReplicationGroup(sandbox, stack, clients["cache"], REPLICA, name="cache"),
+        ReplicationGroup(sandbox, stack, clients["orders"], FAILOVER, replicas=1, sentinels=3, name="orders"),
+    )
+    return Deployment(stack, instances)
+
+
+def releases(stack: Stack) -> dict[str, str]:
+    """Return the release of each instance according to `valkeyctl status`."""
+    listed = json.loads(stack.valkeyctl("status", "-n", stack.namespace, "--json"))
+    return {instance["instance"]: instance["release"] for instance in listed}
+
+
+def agents(instance: Instance) -> dict[str, str]:
+    """Return the digest of the agent's code, by Pod."""
+    return {
+        name: volume["configMap"]["name"].rpartition("-")[2]
+        for name, pod in instance.pods().items()
+        for volume in pod["spec"]["volumes"]
+        if volume["name"] == "code-source"
+    }
+
+
+def mixed_shard(instance: Instance) -> set[str]:
+    """Return the Pods of the shards whose members run different agents."""
+    code = agents(instance)
+    return {pod for pod in code for peer in code if pod[:-1] == peer[:-1] and code[pod] != code[peer]}
+
+
+def primaries(instance: Instance, pods: set[str]) -> list[str]:
+    namespace = instance.stack.namespace
+    return [pod for pod in pods if probe.command(instance.kube, namespace, pod, "ROLE").startswith("master")]
+
+
+def allow_one_eviction(instance: Instance) -> None:
+    """Create a PodDisruptionBudget for the current Pods, so that no rollout gets far ahead of the others."""
+    namespace, pods, labels = instance.stack.namespace, instance.pods(), {"held": instance.name}
+    for pod in pods:
+        instance.kube.patch("pods", namespace, pod, {"metadata": {"labels": labels}})
+    spec = {"minAvailable": len(pods) - 1, "selector": {"matchLabels": labels}}
+    instance.kube.create(
+        "poddisruptionbudgets", namespace, {"metadata": {"name": f"hold-{instance.name}"}, "spec": spec}
+    )
+
+
+def only(*instances: str) -> list[str]:
+    """Return the options of `pulumi up` that docs/how-to/upgrade.md gives for updating single instances."""
+    return [*(f"--target=**::valkey:index:*::{name}" for name in instances), "--target-dependents", "--refresh=false"]
+
+
+def test_previous_release_deploys_and_backs_up(deployment: Deployment[Any]) -> None:
+    deployment.write(KEYS)
+    deployment.stack.valkeyctl("backup", "create", "sessions", "-n", deployment.stack.namespace)
+
+
+def test_upgrade_is_killed_after_the_first_pod(deployment: Deployment[Any], old: Release, new: Release) -> None:
+    stack, rolling = deployment.stack, set(SPECS)
+    for instance in deployment.instances:
+        allow_one_eviction(instance)
+
+    def all_are_held(mark: str) -> bool:
+        held = (one for one in deployment.instances if re.search(rf"Pod {one.name}-s\S+ to stay Ready", mark))
+        rolling.difference_update(one.name for one in held if mixed_shard(one))
+        return not rolling
+
+    use_checkout(stack.project, new.folder)
+    with deployment.writing(must_recover=True):
+        running = stack.start("up", "--yes", "--skip-preview")
+        running.until(all_are_held, timeout_s=ROLLOUT_TIMEOUT_S)
+        running.kill_all()
+        stack.cancel()
+    assert releases(stack) == dict.fromkeys(SPECS, old.version)
+    deployment.assert_nothing_lost()
+
+
+def test_mixed_agents_fail_over_twice(deployment: Deployment[Any]) -> None:
+    """With one replica, the primary moves between an old and a new agent in both directions."""
+    for _ in range(2):
+        with deployment.writing(in_flight=replication.IN_FLIGHT, must_recover=True):
+            survivors: dict[str, set[str]] = {}
+            for instance in deployment.instances:
+                pods = mixed_shard(instance)
+                assert pods, f"the agents are not mixed: {agents(instance)}"
+                (primary,) = primaries(instance, pods)
+                pod_processes.one(deployment.stack.namespace, primary, pod_processes.SERVER).kill()
+                survivors[instance.name] = pods - {primary}
+            eventually(
+                "every killed primary has a successor",
+                lambda pods=survivors: all(primaries(one, pods[one.name]) for one in deployment.instances),
+                timeout_s=steps.TIMEOUT_S,
+            )
+            for instance in deployment.instances:
+                instance.healed()
+    deployment.assert_nothing_lost()
+
+
+def test_only_an_incomplete_upgrade_can_be_reverted(
+    deployment: Deployment[Any], kube: Kube, old: Release, new: Release
+) -> None:
+    stack, (_, cache, _) = deployment.stack, deployment.instances
+    old_code = statistics.mode(agents(cache).values())  # Two of its three Pods.
+    for name in SPECS:
+        kube.delete("poddisruptionbudgets", stack.namespace, f"hold-{name}")
+    with deployment.writing(must_recover=True):
+        stack.up(*only("sessions", "orders"), timeout_s=ROLLOUT_TIMEOUT_S)
+        use_checkout(stack.project, old.folder)
+        assert_refused(stack, new, "up", "--yes")
+        stack.up(*only("cache"), timeout_s=ROLLOUT_TIMEOUT_S)
+    assert releases(stack) == {"sessions": new.version, "cache": old.version, "orders": new.version}
+    assert set(agents(cache).values()) == {old_code}
+    deployment.assert_nothing_lost()
+
+
+def test_upgrade_completes_and_restores_the_old_backup(
+    deployment: Deployment[Any], module_sandbox: Sandbox, new: Release
+) -> None:
+    stack = deployment.stack
+    origin = {"pvc": {"claimName": backups.CLAIM, "path": f"{stack.namespace}/sessions"}}
+    stack.change("restored", small(replicas=0, bootstrap={"backup": origin}))
+    use_checkout(stack.project, new.folder)
+    with deployment.writing(must_recover=True):
+        deployment.apply()
+    assert set(releases(stack).values()) == {new.version}
+    assert [len(set(agents(instance).values())) for instance in deployment.instances] == [1, 1, 1]
+    assert module_sandbox.client(stack, "restored").lost("restored", list(range(KEYS))) == []
+    deployment.assert_nothing_lost()
+
+
+def test_previous_release_cannot_destroy_the_stack(deployment: Deployment[Any], old: Release, new: Release) -> None:
+    stack = deployment.stack
+    use_checkout(stack.project, old.folder)
+    assert_refused(stack, new, "destroy", "--yes", "--skip-preview")
+    use_checkout(stack.project, new.folder)
+    stack.run("preview", "--expect-no-changes")
+
+
+def assert_refused(stack: Stack, needed: Release, *command: str) -> None:
+    output = stack.run(*command, expect=-1).output
+    assert f"needs valkey-pulumi {needed.version.rpartition('.')[0]} or later" in output
+    assert "Traceback" not in output

@@ -1,0 +1,11 @@
+"""The released versions: their commits, and in `<version>.json` samples of what they store and send."""
+
+from pathlib import Path
+
+FOLDER = Path(__file__).parent
+
+
+def commits() -> dict[str, str]:
+    """Return the commit of each release by its version, oldest first."""
+    lines = (FOLDER / "commits.txt").read_text().splitlines()
+    return dict(line.split() for line in lines if line and not line.startswith("#"))
