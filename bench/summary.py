@@ -45,7 +45,7 @@ COMPARISONS = (
     Comparison("cluster_operations", "scale-in: time", "Scale in from 4 to 3 shards", _SCRIPT),
     Comparison("cluster_operations", "rollout: time", "Rolling update of 3×1", _SCRIPT),
     Comparison("rollout", "parallel rollout: time", "Rolling update of 12×1 in batches of 3", "One shard at a time"),
-    Comparison("cluster_operations", "switchover: time", "Switchover, whole command", "`CLUSTER FAILOVER`"),
+    Comparison("revisions", "switchover against no-op up", "Switchover, whole command", "An update without changes"),
     Comparison("cluster_operations", "scale-out: write gap", "Write gap in a scale-out", _SCRIPT),
     Comparison("cluster_operations", "scale-in: write gap", "Write gap in a scale-in", _SCRIPT),
     Comparison("cluster_operations", "rollout: write gap", "Write gap in a rolling update", _SCRIPT),
@@ -60,6 +60,7 @@ COMPARISONS = (
     Comparison("pulumi_overhead", "preview 3x2", "Preview 3×2", _BARE),
     Comparison("pulumi_overhead", "preview 32x2", "Preview 32×2", _BARE),
     Comparison("pulumi_overhead", "preview 128x2", "Preview 128×2", _BARE),
+    Comparison("pulumi_overhead", "no-op up 3x1", "Update 3×1 without changes", _BARE),
     Comparison("pulumi_overhead", "no-op up 12x1", "Update 12×1 without changes", _BARE),
     Comparison("pulumi_overhead", "destroy 3x1", "Destroy 3×1", _BARE),
 )
@@ -88,7 +89,7 @@ def load_all() -> dict[str, Result]:
 
 def update_tables(page: str, results: dict[str, Result]) -> str:
     """Return `page` with new tables between its `<!-- NAME -->` and `<!-- /NAME -->` comments."""
-    for name, table in (("ratios", _ratios), ("missed", _missed_targets), ("runs", _runs)):
+    for name, table in (("ratios", _ratios), ("revisions", _revisions), ("missed", _missed_targets), ("runs", _runs)):
         before, _, after = re.split(rf"(?s)(?<=<!-- {name} -->\n)(.*)(?=<!-- /{name} -->)", page)
         page = before + table(results) + after
     return page
@@ -100,6 +101,19 @@ def _ratios(results: dict[str, Result]) -> str:
         for item, row in _compared(results)
     ]
     return _table(("Operation", "This project", "Baseline", "Its result", "Ratio"), lines)
+
+
+def _revisions(results: dict[str, Result]) -> str:
+    rows = results["revisions"].rows
+    lines: dict[str, dict[str, str]] = {}
+    for name, wall in rows.items():
+        if match := re.fullmatch(r"(.+) against (.+): wall", name):
+            operation, revision = match.groups()
+            cpu = rows[f"{operation} against {revision}: CPU"]
+            ours = f"{_median(wall.ours, 's')} ({_median(cpu.ours, 's')})"
+            line = lines.setdefault(operation, {"Operation": operation, "Wall time (CPU time)": ours})
+            line[f"Ratio to {revision}"] = f"{_ratio(wall)} ({_ratio(cpu)})"
+    return _table(list(lines["create"]), [list(line.values()) for line in lines.values()])
 
 
 def _missed_targets(results: dict[str, Result]) -> str:

@@ -16,7 +16,7 @@ E2E = $(PYTEST) --timeout=900
 .PHONY: test test-full list-parts local-cluster $(addprefix test-,$(SUITES) $(PARTS))
 $(addprefix test-,$(SUITES) $(PARTS)): venv
 
-test:  ## the tests for every change: unit, core, journeys and node-loss (35 to 50 minutes)
+test:  ## the tests for every change: unit, core, journeys and node-loss (about 25 minutes)
 	$(if $(PART),$(error `make test` always runs whole. To run a part, use `make test-full PART=$(PART)`))
 	@$(MAKE) --keep-going $(addprefix test-,$(SUITES))
 
