@@ -117,6 +117,16 @@ def copy_to_file(
     return size, digest.hexdigest()
 
 
+def s3_server_variables(endpoint: str | None, region: str | None = None, provider: str | None = None) -> dict[str, str]:
+    """Return the environment variables that select the S3 server for rclone."""
+    values = {
+        "RCLONE_S3_PROVIDER": provider or ("Other" if endpoint else "AWS"),
+        "RCLONE_S3_ENDPOINT": endpoint,
+        "RCLONE_S3_REGION": region,
+    }
+    return {name: value for name, value in values.items() if value}
+
+
 def storage_from(variables: Mapping[str, str]) -> Storage:
     """Return the storage that the environment variables describe. Raises PermanentError if they describe none."""
     url = variables.get(URL_VARIABLE, "")

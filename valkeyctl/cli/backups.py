@@ -154,14 +154,21 @@ class _ConsoleOutput(Operation):
 
 
 @contextmanager
-def backups_with_progress(api: Api, namespace: str, instance: str) -> Generator[Backups]:
-    """Yield an instance's backups, whose Jobs report to standard error: on a terminal, in one changing line."""
+def console_output() -> Generator[Operation]:
+    """Yield a receiver of messages that writes to standard error: on a terminal, in one changing line."""
     console = Console(stderr=True, soft_wrap=True)
     with console.status("") if console.is_terminal else nullcontext() as spinner:
+        yield _ConsoleOutput(console, spinner)
+
+
+@contextmanager
+def backups_with_progress(api: Api, namespace: str, instance: str) -> Generator[Backups]:
+    """Yield an instance's backups, whose Jobs report to standard error."""
+    with console_output() as output:
         try:
-            yield Backups(api, namespace, instance, _ConsoleOutput(console, spinner))
+            yield Backups(api, namespace, instance, output)
         except KeyboardInterrupt:
-            console.print(Text(f"The Job continues; see `kubectl -n {namespace} get jobs`."))
+            output.warn(f"The Job continues; see `kubectl -n {namespace} get jobs`.")
             raise
 
 
@@ -172,20 +179,27 @@ def print_created(result: Mapping[str, Any]) -> None:
 
 
 def print_backups(result: Mapping[str, Any]) -> None:
-    """Print the result of `Backups.list` as a table, oldest first."""
+    """Print the result of `Backups.list` as one table per series, oldest first."""
     console = Console(soft_wrap=True, width=200)  # In a narrow terminal, rich would truncate the names.
     if not result["backups"]:
         console.print(Text(f"No backups in {result['location']}."))
         return
+    console.print(Text(result["location"], style="bold"))
+    for series, newest in {backup["series"]: backup for backup in result["backups"]}.items():
+        stack = newest["owner"].rpartition("/")[0] or "unknown"
+        console.print(Text(f"\ninstance {newest['namespace']}/{newest['instance']}, stack {stack}, series {series}"))
+        console.print(_backup_table([backup for backup in result["backups"] if backup["series"] == series]))
+
+
+def _backup_table(backups: list[Mapping[str, Any]]) -> Table:
     table = _table(["name", "age", "architecture", "version"], ["shards", "keys", "size"])
-    if any(map(_note, result["backups"])):
+    if any(map(_note, backups)):
         table.add_column("note", style="red", no_wrap=True)
-    for backup in result["backups"]:
+    for backup in backups:
         age = format_age(time.time() - datetime.fromisoformat(backup["startedAt"]).timestamp())
         numbers = (str(backup["shards"]), f"{backup['keys']:,}", decimal(backup["sizeBytes"]), *_note(backup))
         table.add_row(*map(Text, (backup["name"], age, backup["architecture"], backup["version"], *numbers)))
-    console.print(Text(result["location"], style="bold"))
-    console.print(table)
+    return table
 
 
 def _note(backup: Mapping[str, Any]) -> list[str]:
@@ -197,6 +211,9 @@ def _note(backup: Mapping[str, Any]) -> list[str]:
 def print_verified(result: Mapping[str, Any]) -> None:
     """Print the result of `Backups.verify`: the key counts of each file, and a summary."""
     console, table = Console(soft_wrap=True), _table(["file"], ["keys", "expired"])
+    if result["keys"] is None:
+        console.print(Text(f"The checksums of backup {result['backup']} match. To load it too, install valkey-server."))
+        return
     for shard in result["shards"]:
         table.add_row(Text(shard["file"]), f"{shard['keys']:,}", f"{shard['expired']:,}")
     console.print(table)

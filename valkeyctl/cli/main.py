@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -28,12 +28,12 @@ from valkeyctl.version import VERSION
 
 if TYPE_CHECKING:
     from valkeyctl.cli.collect import FoundInstance, Overview
+    from valkeyctl.cli.destination import LocalBackups
     from valkeyctl.kube.api.client import Api
+    from valkeyctl.operations.backup.commands import Backups
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
-backup_app = typer.Typer(
-    no_args_is_help=True, help="Create, list, verify and release backups. Each command runs a Job."
-)
+backup_app = typer.Typer(no_args_is_help=True, help="Create, list, verify and release backups.")
 app.add_typer(backup_app, name="backup")
 
 _API_RETRY_S = 3.0
@@ -74,6 +74,13 @@ def _parse_duration(value: str) -> int:
 
 
 Instance = Annotated[str, typer.Argument(callback=_validate_name, help="The name of the instance.")]
+OptionalInstance = Annotated[
+    str | None, typer.Argument(callback=_validate_name, help="The name of the instance. Omit it with --destination.")
+]
+ConfigFile = Annotated[
+    Path | None, typer.Option(help="Read the instance's bucket from this machine, as this stack config declares it.")
+]
+Destination = Annotated[str | None, typer.Option(help="Read s3://BUCKET/PATH or a directory from this machine.")]
 Namespace = Annotated[
     str | None,
     typer.Option("--namespace", "-n", callback=_validate_name, help="The namespace to search. Default: all."),
@@ -309,42 +316,52 @@ def create_backup(
 
 @backup_app.command("list")
 def list_backups(
-    instance: Instance,
+    instance: OptionalInstance = None,
     *,
+    config_file: ConfigFile = None,
+    destination: Destination = None,
     namespace: Namespace = None,
     json_output: Json = False,
     context: Context = None,
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """List the complete backups in the instance's destination, oldest first."""
-    from valkeyctl.cli.backups import backups_with_progress, print_backups
+    from valkeyctl.cli.backups import print_backups
 
-    with _exit_on_error():
-        api = _connect(kubeconfig, context)
-        found = _find_one(api, namespace, instance)
-        with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
-            result = backups.list()
+    with (
+        _exit_on_error(),
+        _stored_backups(
+            instance, namespace, config_file, destination, kubeconfig=kubeconfig, context=context
+        ) as backups,
+    ):
+        result = backups.list()
     (_print_json if json_output else print_backups)(result)
 
 
 @backup_app.command("verify")
 def verify_backup(
-    instance: Instance,
+    instance: OptionalInstance = None,
     name: Annotated[str, typer.Argument(callback=_validate_backup, help="The name of the backup.")] = LATEST,
     *,
+    config_file: ConfigFile = None,
+    destination: Destination = None,
     namespace: Namespace = None,
     json_output: Json = False,
     context: Context = None,
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """Check a backup's checksums, and load its files into a scratch server. Exits with 1 if that fails."""
-    from valkeyctl.cli.backups import backups_with_progress, print_verified
+    from valkeyctl.cli.backups import print_verified
 
-    with _exit_on_error():
-        api = _connect(kubeconfig, context)
-        found = _find_one(api, namespace, instance)
-        with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
-            result = backups.verify(name)
+    if destination and instance and name == LATEST:  # The only argument is the name of the backup.
+        instance, name = None, instance
+    with (
+        _exit_on_error(),
+        _stored_backups(
+            instance, namespace, config_file, destination, kubeconfig=kubeconfig, context=context
+        ) as backups,
+    ):
+        result = backups.verify(name)
     (_print_json if json_output else print_verified)(result)
 
 
@@ -366,6 +383,48 @@ def release_backup(
         with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
             backups.release(name)
     typer.echo(f"Released backup {name}. Retention applies to it from the next backup on.")
+
+
+@contextmanager
+def _stored_backups(
+    instance: str | None,
+    namespace: str | None,
+    config_file: Path | None,
+    destination: str | None,
+    *,
+    kubeconfig: str | None,
+    context: str | None,
+) -> Generator[Backups | LocalBackups]:
+    """Yield the backups that the options select. If the instance is gone, the only stack that declares it is used."""
+    from valkeyctl.cli import destination as local
+    from valkeyctl.cli.backups import backups_with_progress, console_output
+
+    if bool(instance) == bool(destination) or (destination and config_file):
+        raise typer.BadParameter("pass either an instance, optionally with --config-file, or --destination.")
+    if instance and config_file is None:
+        try:
+            api = _connect(kubeconfig, context)
+            found = _find_one(api, namespace, instance)
+        except ValkeyctlError as error:
+            stacks = local.find_in_stacks(instance, namespace)
+            if len(stacks) != 1:
+                error.remedy += (
+                    " For a lost instance, pass `--config-file stacks/Pulumi.<stack>.yaml` or `--destination`."
+                )
+                raise
+            config_file = stacks[0].file
+            typer.echo(f"{error.what.rstrip('.')}. Using the destination in {config_file}.", err=True)
+        else:
+            with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
+                yield backups
+            return
+    with console_output() as output, ExitStack() as cleanup:
+        if instance and config_file:
+            configured = local.ConfiguredInstance.read(config_file, instance)
+            storage = local.open_configured(configured, kubeconfig, context, cleanup, output)
+        else:
+            storage = local.open_destination(destination or "")
+        yield local.LocalBackups(storage, output)
 
 
 def _print_json(result: Mapping[str, Any]) -> None:

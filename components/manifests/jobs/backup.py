@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 from valkeyctl.backup import scratch
 from valkeyctl.backup.report import EXIT_PERMANENT
 from valkeyctl.backup.retention import SHRINK_VARIABLE
-from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, S3_SCHEME, URL_VARIABLE
+from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, S3_SCHEME, URL_VARIABLE, s3_server_variables
 from valkeyctl.backup.verify import RECORD_VARIABLE
 from valkeyctl.dataplane.auth.acl import BACKUP
 from valkeyctl.dataplane.connection.tls import CA_FILE
@@ -299,12 +299,7 @@ def storage_path(root: str, path: str | None, instance: str) -> str:
 
 def s3_variables(s3: S3) -> dict[str, str]:
     """Return the environment variables that select the S3 server for rclone."""
-    values = {
-        "RCLONE_S3_PROVIDER": s3.provider or ("Other" if s3.endpoint else "AWS"),
-        "RCLONE_S3_ENDPOINT": s3.endpoint,
-        "RCLONE_S3_REGION": s3.region,
-    }
-    return {name: value for name, value in values.items() if value}
+    return s3_server_variables(s3.endpoint, s3.region, s3.provider)
 
 
 def s3_credentials(s3: S3) -> dict[str, dict[str, str]]:

@@ -40,7 +40,8 @@ def hours_ago(hours: float) -> str:
 
 def summary() -> dict[str, Any]:
     facts = {"version": "9.1.2", "architecture": "cluster", "shards": 3, "keys": 2000, "sizeBytes": 5_000_000}
-    return {"name": NAME, "startedAt": hours_ago(50), **facts}
+    creator = {"series": "0a1b2c3d", "namespace": NAMESPACE, "instance": INSTANCE, "owner": "acme/shop/prod/carts"}
+    return {"name": NAME, "startedAt": hours_ago(50), **facts, **creator}
 
 
 @pytest.fixture

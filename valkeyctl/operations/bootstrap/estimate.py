@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
+from collections.abc import Mapping
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,6 +21,7 @@ from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.manifest import find_backup
 from valkeyctl.backup.restore.origin import SourceOrigin
 from valkeyctl.backup.restore.source import Source
+from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, Storage, storage_from
 from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -50,10 +52,10 @@ class Estimate:
     dataset: Dataset | None
 
 
-def estimate(api: Api, namespace: str, spec: BootstrapSpec) -> Estimate:
+def estimate(api: Api, spec: BootstrapSpec, creator: Creator) -> Estimate:
     """Read the size of the origin within `TIMEOUT_S`. Raises NotReadableError, or the ValkeyctlError of the attempt."""
     with ExitStack() as cleanup:
-        reader = _Reader(Forwarder(api, namespace, cleanup))
+        reader = _Reader(Forwarder(api, creator.namespace, cleanup), creator)
 
         def attempt(_: None) -> Estimate | ValkeyctlError:
             try:
@@ -72,6 +74,7 @@ def estimate(api: Api, namespace: str, spec: BootstrapSpec) -> Estimate:
 @dataclass(frozen=True)
 class _Reader:
     forwarder: Forwarder
+    creator: Creator
 
     def read(self, spec: BootstrapSpec) -> Estimate:
         if spec.source is not None:
@@ -79,43 +82,12 @@ class _Reader:
                 return Estimate(contents.dataset.describe(), contents.dataset)
         if spec.bucket is None:
             raise NotReadableError("only a Pod can read a PVC")
-        storage = self._storage(spec.bucket)
+        storage = open_bucket(spec.bucket, self.forwarder, _RCLONE_SETTINGS)
         if spec.rdb:
             return _estimate_rdb(storage, spec.rdb)
-        manifest = find_backup(storage, spec.backup)
+        manifest = find_backup(storage, spec.backup, creator=self.creator)
         dataset = Dataset.from_manifest(manifest)
         return Estimate(f"{manifest.name}, taken at {manifest.started_at}, {dataset.describe()}", dataset)
-
-    def _storage(self, bucket: BucketAccess) -> Storage:
-        if shutil.which("rclone") is None:
-            raise NotReadableError("rclone is not on PATH")
-        # Without a Secret, the deployer's AWS credentials replace the Job's workload identity.
-        ignored = ("RCLONE_", "STORAGE_", *(("AWS_",) if bucket.secret_variables else ()))
-        variables = {
-            **{name: value for name, value in os.environ.items() if not name.startswith(ignored)},
-            **_RCLONE_SETTINGS,
-            **bucket.variables,
-            **{name: self._secret(reference) for name, reference in bucket.secret_variables.items()},
-        }
-        if bucket.ca_bundle is not None:
-            ca_file = Path(self.forwarder.cleanup.enter_context(tempfile.TemporaryDirectory()), "ca.crt")
-            ca_file.write_text(self._secret(bucket.ca_bundle))
-            variables[CA_FILE_VARIABLE] = str(ca_file)
-        if endpoint := variables.get(_ENDPOINT_VARIABLE):
-            variables |= self._routing_variables(endpoint)
-        return storage_from(variables)
-
-    def _routing_variables(self, endpoint: str) -> dict[str, str]:
-        """Return the variables that lead rclone through a port-forward if `endpoint` is a Service."""
-        url = urlsplit(endpoint)
-        is_https = url.scheme == "https"
-        address = Address(url.hostname or "", url.port or (443 if is_https else 80))
-        local = self.forwarder.route(address, as_proxy=is_https)
-        if local == address:
-            return {}
-        if is_https:
-            return {"HTTPS_PROXY": f"http://{local}", "NO_PROXY": "", "no_proxy": ""}
-        return {_ENDPOINT_VARIABLE: url._replace(netloc=str(local)).geturl()}
 
     def _source(self, source: SourceConfig) -> Source:
         api, namespace = self.forwarder.api, self.forwarder.namespace
@@ -128,8 +100,49 @@ class _Reader:
             route=self.forwarder.route,
         )
 
-    def _secret(self, reference: SecretKeyRef) -> str:
-        return read_keys(self.forwarder.api, self.forwarder.namespace, reference.name, (reference.key,), "bootstrap")[0]
+
+def open_bucket(bucket: BucketAccess, forwarder: Forwarder | None, settings: Mapping[str, str]) -> Storage:
+    """Return a bucket for use on this machine, with additional rclone `settings`. Raises NotReadableError or KubeError.
+
+    Without `forwarder`, no Secret is read and no port is forwarded.
+    """
+    if shutil.which("rclone") is None:
+        raise NotReadableError("rclone is not on PATH", remedy="Install it: https://rclone.org/install/.")
+    # Without a Secret, the deployer's AWS credentials replace the Job's workload identity.
+    ignored = ("RCLONE_", "STORAGE_", *(("AWS_",) if forwarder and bucket.secret_variables else ()))
+    variables = {
+        **{name: value for name, value in os.environ.items() if not name.startswith(ignored)},
+        **settings,
+        **bucket.variables,
+    }
+    variables[CA_FILE_VARIABLE] = variables.pop("AWS_CA_BUNDLE", "")
+    if forwarder is None:
+        return storage_from(variables)
+    variables |= {name: _secret(forwarder, reference) for name, reference in bucket.secret_variables.items()}
+    if bucket.ca_bundle is not None:
+        ca_file = Path(forwarder.cleanup.enter_context(tempfile.TemporaryDirectory()), "ca.crt")
+        ca_file.write_text(_secret(forwarder, bucket.ca_bundle))
+        variables[CA_FILE_VARIABLE] = str(ca_file)
+    if endpoint := variables.get(_ENDPOINT_VARIABLE):
+        variables |= _routing_variables(forwarder, endpoint)
+    return storage_from(variables)
+
+
+def _routing_variables(forwarder: Forwarder, endpoint: str) -> dict[str, str]:
+    """Return the variables that lead rclone through a port-forward if `endpoint` is a Service."""
+    url = urlsplit(endpoint)
+    is_https = url.scheme == "https"
+    address = Address(url.hostname or "", url.port or (443 if is_https else 80))
+    local = forwarder.route(address, as_proxy=is_https)
+    if local == address:
+        return {}
+    if is_https:
+        return {"HTTPS_PROXY": f"http://{local}", "NO_PROXY": "", "no_proxy": ""}
+    return {_ENDPOINT_VARIABLE: url._replace(netloc=str(local)).geturl()}
+
+
+def _secret(forwarder: Forwarder, reference: SecretKeyRef) -> str:
+    return read_keys(forwarder.api, forwarder.namespace, reference.name, (reference.key,), "bootstrap")[0]
 
 
 def _estimate_rdb(storage: Storage, path: str) -> Estimate:

@@ -13,6 +13,7 @@ from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, format_keys
 from valkeyctl.backup.manifest import NewerBackupError
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.copy import not_empty
+from valkeyctl.backup.series import Creator
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info
@@ -104,7 +105,7 @@ def _preview_origin(
     desired: AssignmentInputs, spec: BootstrapSpec, log: Engine, *, action: str, capacity: Capacity
 ) -> None:
     try:
-        found = estimate(kube_client(desired.ref), desired.namespace, spec)
+        found = estimate(kube_client(desired.ref), spec, Creator(desired.namespace, desired.instance, desired.owner))
     except NewerBackupError:
         raise
     except ValkeyctlError as error:

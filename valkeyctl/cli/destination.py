@@ -1,0 +1,186 @@
+"""`backup list` and `backup verify` without an instance: the destination is read from this machine instead of a Job."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Generator, Mapping
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, cast
+
+import yaml
+
+from valkeyctl.backup.manifest import download, find_backup, list_backups
+from valkeyctl.backup.report import Reporter
+from valkeyctl.backup.scratch import Scratch, server_arguments
+from valkeyctl.backup.storage import S3_SCHEME, URL_VARIABLE, DirectoryStorage, Storage, s3_server_variables
+from valkeyctl.backup.verify import verify_backup
+from valkeyctl.dataplane.connection.tls import CA_FILE
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.api.errors import KubeError, SecretMissingError
+from valkeyctl.operations.bootstrap.estimate import open_bucket
+from valkeyctl.operations.bootstrap.forward import Forwarder
+from valkeyctl.operations.bootstrap.spec import BucketAccess, SecretKeyRef
+
+_CREDENTIAL_KEYS = {"AWS_ACCESS_KEY_ID": "accessKeyIdKey", "AWS_SECRET_ACCESS_KEY": "secretAccessKeyKey"}
+
+
+@dataclass(frozen=True)
+class ConfiguredInstance:
+    """An instance in a stack's config file. The file is not validated, so that it can come from any release."""
+
+    file: Path
+    name: str
+    config: Mapping[str, Any]
+
+    @classmethod
+    def read(cls, file: Path, name: str) -> ConfiguredInstance:
+        """Read the file. Raises ValkeyctlError."""
+        try:
+            return cls(file, name, _lookup(yaml.safe_load(file.read_bytes()), ("config",), {}))
+        except (OSError, yaml.YAMLError) as error:
+            cause = error.strerror if isinstance(error, OSError) else "it is not valid YAML"
+            raise ValkeyctlError(f"cannot read {file}", cause=str(cause), remedy="Check `--config-file`.") from error
+
+    @property
+    def namespace(self) -> str:
+        """The namespace of the stack."""
+        return str(_lookup(self.config, ("valkey:kubernetes", "namespace")) or "valkey")
+
+    @property
+    def context(self) -> str | None:
+        """The kubeconfig context of the stack."""
+        return _lookup(self.config, ("valkey:kubernetes", "context"))
+
+    @property
+    def is_declared(self) -> bool:
+        """Whether the file declares the instance."""
+        return _lookup(self.config, ("valkey:instances", self.name)) is not None
+
+    def bucket(self) -> BucketAccess:
+        """Return `backup.destination.s3`, with the defaults of the spec. Raises ValkeyctlError if there is none."""
+        if not self.is_declared or not (bucket := self._s3("bucket")):
+            raise ValkeyctlError(
+                f"{self.file} has no instance {self.name} with `backup.destination.s3`",
+                remedy="For a PVC, mount its volume and pass the directory as `--destination`, or follow "
+                "docs/how-to/recover-a-namespace.md.",
+            )
+        path, secret, ca = self._s3("path"), self._s3("credentialsSecret", "name"), self._s3("caSecret", "name")
+        url = f"{S3_SCHEME}{bucket}/{f'{self.namespace}/{self.name}' if path is None else path.strip('/')}"
+        server = s3_server_variables(self._s3("endpoint"), self._s3("region"), self._s3("provider"))
+        return BucketAccess(
+            variables={URL_VARIABLE: url, **server},
+            secret_variables={
+                variable: SecretKeyRef(secret, self._s3("credentialsSecret", key) or variable)
+                for variable, key in _CREDENTIAL_KEYS.items()
+                if secret
+            },
+            ca_bundle=SecretKeyRef(ca, self._s3("caSecret", "key") or CA_FILE) if ca else None,
+        )
+
+    def _s3(self, *keys: str) -> str | None:
+        path = ("backup", "destination", "s3", *keys)
+        default = _lookup(self.config, ("valkey:defaults", *path))
+        value = _lookup(self.config, ("valkey:instances", self.name, *path), default)
+        if isinstance(value, dict):
+            raise ValkeyctlError(f"`{'.'.join(path)}` in {self.file} is encrypted", remedy="Pass `--destination`.")
+        return None if value is None else str(value)
+
+
+def _lookup(value: Any, path: tuple[str, ...], default: Any = None) -> Any:
+    """Return the value at `path`, `default` if a key is missing, or None if a `null` on the path removes it."""
+    for key in path:
+        if not isinstance(value, dict):
+            return None
+        if key not in value:
+            return default
+        value = cast("Any", value[key])
+    return value
+
+
+def find_in_stacks(name: str, namespace: str | None) -> list[ConfiguredInstance]:
+    """Return the instances with this name in the stacks of the working directory. Raises ValkeyctlError."""
+    instances = (ConfiguredInstance.read(file, name) for file in sorted(Path("stacks").glob("Pulumi.*.yaml")))
+    return [instance for instance in instances if instance.is_declared and namespace in (None, instance.namespace)]
+
+
+def open_configured(
+    instance: ConfiguredInstance, kubeconfig: str | None, context: str | None, cleanup: ExitStack, output: Operation
+) -> Storage:
+    """Return the instance's bucket, until `cleanup` ends. Raises ValkeyctlError.
+
+    It uses as much of Kubernetes as is left: the Secrets, and a port-forward to an endpoint that is a Service.
+    """
+    bucket = instance.bucket()
+    try:
+        forwarder = Forwarder(connect(kubeconfig, context or instance.context), instance.namespace, cleanup)
+        try:
+            return open_bucket(bucket, forwarder, {})
+        except SecretMissingError:
+            output.progress("the bucket's Secret is missing; using the AWS credentials of this machine")
+            return open_bucket(BucketAccess(variables=bucket.variables), forwarder, {})
+    except KubeError as error:
+        output.progress(f"{error.what}; using the AWS credentials of this machine")
+        return open_bucket(bucket, None, {})
+
+
+def open_destination(url: str) -> Storage:
+    """Return a directory, or a bucket with the settings in the AWS environment variables. Raises ValkeyctlError."""
+    if url.startswith(S3_SCHEME):
+        server = s3_server_variables(os.environ.get("AWS_ENDPOINT_URL"), os.environ.get("AWS_REGION"))
+        return open_bucket(BucketAccess(variables={URL_VARIABLE: url, **server}), None, {})
+    if not Path(url).is_dir():
+        raise ValkeyctlError(f"{url} is not a directory", remedy="Pass s3://<bucket>/<path>, or a directory.")
+    return DirectoryStorage(Path(url))
+
+
+class _OperationReporter(Reporter):
+    def __init__(self, operation: Operation) -> None:
+        super().__init__()
+        self._operation = operation
+
+    def progress(self, message: str, **_fields: object) -> None:
+        self._operation.progress(message)
+
+    def warning(self, message: str) -> None:
+        self._operation.warn(message)
+
+
+@dataclass(frozen=True)
+class LocalBackups:
+    """The read-only operations of `Backups`, with the same results. They raise StorageError or PermanentError."""
+
+    storage: Storage
+    operation: Operation
+
+    def list(self) -> Mapping[str, Any]:
+        """Return the `location`, and the summaries of the complete `backups`, oldest first."""
+        backups = list_backups(self.storage, self.operation.warn)
+        return {"location": self.storage.location, "backups": [manifest.summary() for manifest in backups]}
+
+    def verify(self, name: str) -> Mapping[str, Any]:
+        """Check a backup's checksums and, if `valkey-server` is on PATH, load its files. Otherwise `keys` is None."""
+        manifest, report = find_backup(self.storage, name), _OperationReporter(self.operation)
+        with tempfile.TemporaryDirectory() as directory:
+            if server := shutil.which("valkey-server"):
+                with _running([server, *server_arguments({}, (), directory)]):
+                    return verify_backup(self.storage, manifest, Scratch(Path(directory), report), report)
+            for shard in manifest.shards:
+                report.progress(f"checking {manifest.path_of(shard)}")
+                download(self.storage, manifest, shard, Path(directory, "shard.rdb"))
+        return {"backup": manifest.name, "keys": None, "shards": []}
+
+
+@contextmanager
+def _running(command: list[str]) -> Generator[None]:
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+        try:
+            yield
+        finally:
+            process.kill()
