@@ -42,7 +42,7 @@ from .config.render import (
 )
 from .config.versions import aof_checks_acl, is_9_or_newer, version_label
 from .inputs import Inputs
-from .manifests.jobs.bootstrap import bootstrap_input
+from .manifests.jobs.bootstrap import bootstrap_input, location_of
 from .manifests.metadata import Identity, selector, template_labels
 from .manifests.network import tls
 from .manifests.network.external_access import access_input
@@ -206,6 +206,7 @@ class Servers(Generic[ArgsT_co]):
             "version": derive(lambda: version_label(args.server_image)),
             "paused": args.paused,
             "access": derive(lambda: access_input(args.networking.access, args.exposed_services)),
+            "backup_location": derive(lambda: args.backup and location_of(args.backup.destination, self.instance)),
             "bootstrap": derive(lambda: encode(bootstrap_input(self.instance, args))),
         }
 

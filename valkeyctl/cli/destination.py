@@ -166,7 +166,9 @@ class LocalBackups:
 
     def verify(self, name: str) -> Mapping[str, Any]:
         """Check a backup's checksums and, if `valkey-server` is on PATH, load its files. Otherwise `keys` is None."""
-        manifest, report = find_backup(self.storage, name), _OperationReporter(self.operation)
+        manifest, report = find_backup(self.storage, name, allow_shrunken=True), _OperationReporter(self.operation)
+        if manifest.shrunk_from:
+            report.warning(f"backup {manifest.name} is far smaller than {', '.join(manifest.shrunk_from)}")
         with tempfile.TemporaryDirectory() as directory:
             if server := shutil.which("valkey-server"):
                 with _running([server, *server_arguments({}, (), directory)]):

@@ -64,7 +64,8 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
         api = kube_client(ref)
         topology = with_external_addresses(topology, api)
         status = read_status(api, ref.namespace, ref.instance)
-        query = replace(query, formed=query.formed or bool(status and status.formed))
+        formed = query.formed and not (status and status.original)
+        query = replace(query, formed=formed or bool(status and status.formed))
         published = False
         with suppress(DesiredStateError):
             current = read_desired_state(api, ref.namespace, ref.instance)

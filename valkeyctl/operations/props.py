@@ -19,7 +19,7 @@ from valkeyctl.kube.records.desired_state import (
     SourceConfig,
 )
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, json_key
-from valkeyctl.operations.bootstrap.spec import BootstrapSpec
+from valkeyctl.operations.bootstrap.spec import NAMESPACE_REFERENCE, BootstrapSpec
 
 Props = Mapping[str, Any]
 
@@ -143,6 +143,8 @@ class AssignmentInputs(DesiredState):
         bootstrap: The data with which to fill the instance once.
         bootstrapped: The origin of the complete bootstrap according to Pulumi's state, or "".
         restore_tokens: The tokens of the finished restores in place according to Pulumi's state.
+        backup_location: The URL of `backup.destination`, or "" without `backup`.
+        previous_origin: The origin in the `bootstrap` key of the last successful update, or "".
         previous_sentinel_config: The previous Sentinels according to Pulumi's state.
         previous_source: The source that the instance replicated according to Pulumi's state.
         layout_changed: Whether the layout has changed since the cluster was last Ready.
@@ -170,6 +172,8 @@ class AssignmentInputs(DesiredState):
     bootstrap: BootstrapSpec | None = None
     bootstrapped: str = field(default="", metadata=COMPUTED)
     restore_tokens: tuple[str, ...] = field(default=(), metadata=COMPUTED)
+    backup_location: str = ""
+    previous_origin: str = field(default="", metadata=COMPUTED)
     previous_sentinel_config: SentinelConfig | None = field(default=None, metadata=COMPUTED)
     previous_source: SourceConfig | None = field(default=None, metadata=COMPUTED)
     layout_changed: bool = field(default=False, metadata=COMPUTED)
@@ -223,9 +227,12 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
             }
         }
     decoded = decode(AssignmentInputs, {**inputs, **section})
+    previous_bootstrap: Props = (olds or {}).get("bootstrap") or {}
     return replace(
         decoded,
         bootstrap=decoded.bootstrap and decoded.bootstrap.in_namespace(decoded.namespace),
+        backup_location=decoded.backup_location.replace(NAMESPACE_REFERENCE, decoded.namespace),
+        previous_origin=previous_bootstrap.get("origin", "").replace(NAMESPACE_REFERENCE, decoded.namespace),
         switchover=parse_switchover(props),
         bootstrapped=str((olds or {}).get("bootstrapped") or ""),
         restore_tokens=tuple((olds or {}).get("restore_tokens") or ()),

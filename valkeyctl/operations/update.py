@@ -30,8 +30,15 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import TERMINATING, PodState, read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
 from valkeyctl.kube.records.events import EventRecorder
-from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status, write_status
+from valkeyctl.kube.records.status import (
+    FailureDetails,
+    InstanceStatus,
+    read_status,
+    record_kubernetes_cluster,
+    write_status,
+)
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
+from valkeyctl.operations.bootstrap.lost import check_first_contents, has_never_had_data
 from valkeyctl.operations.config.verify import verify_config, verify_modules
 from valkeyctl.operations.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.output.engine import Engine
@@ -62,6 +69,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
             but may have been deleted. The output `formed` has the new value.
 
     Raises:
+        ChangeRefusedError: The instance was lost, and would be recreated without its data.
         LeaseHeldError: Another process holds the instance's Lease.
         UpdateFailedError: The desired state was not reached, or a load balancer has no usable address.
         KubeError: A Kubernetes request failed.
@@ -78,6 +86,9 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         lease = cleanup.enter_context(hold_update_lease(api, ref, engine))
         # Read under the Lease: the previous holder may have formed the instance or changed its members and roles.
         previous = read_status(api, ref.namespace, ref.instance)
+        if has_never_had_data(previous, formed=formed):
+            check_first_contents(desired, api, engine, is_lost=formed)
+            formed = False
         recorder = EventRecorder(api, ref.namespace, ref.instance, discovery.workloads())
         formed_before = formed or bool(previous and previous.formed)
         context = UpdateContext(
@@ -131,6 +142,8 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
     reporter.begin(previous, previous_spec or spec, formed=context.formed, finished=context.finished)
     bootstrap = BootstrapPhase(topology.desired, context)
     try:
+        if topology.desired.backup_location:
+            record_kubernetes_cluster(context.api, session.ref.namespace, session.ref.instance)
         updater.prepare()
         bootstrap.prepare()
         if reporter.status.desired != spec:

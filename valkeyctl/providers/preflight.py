@@ -14,7 +14,7 @@ from pulumi import dynamic
 
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.operations.output.preview import describe_changes
-from valkeyctl.operations.preflight.immutable import owners, refuse_access_change, refuse_move
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError, owners, refuse_access_change, refuse_move
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, urns, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import OutputState, engine, output_of, requested_urn, state_of
@@ -41,6 +41,9 @@ _UPDATE_KEYS = (
     "access",
     *CONNECTION_KEYS,
 )
+#: Output of an instance with servers: whether a refresh has found it lost, and so removed its objects from the state.
+_LOST = "lost"
+_RECREATE_LOST = "recreate the instance, whose data is gone. To restore it, see docs/how-to/recover-a-namespace.md"
 
 
 class PreflightProvider(Provider):
@@ -110,6 +113,9 @@ class PreflightProvider(Provider):
             if desired.has_servers(news):
                 changes += describe_changes(olds, news)
                 pending += [*steps.preview_scale_in(news), *steps.preview_pause(news)]
+                if _LOST in olds and steps.is_lost(news):
+                    engine().log_planned(_RECREATE_LOST, warn=True)
+                    differs = True
             for line in (*changes, *pending):
                 engine().log_planned(line)
             differs |= bool(pending)
@@ -138,7 +144,14 @@ class PreflightProvider(Provider):
         if desired.has_servers(props):
             steps.ensure_shared_objects(props)
             steps.pause_or_resume(props, engine())
+            props = {**props, _LOST: False}
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", dict(props))
+
+    def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
+        """Record whether the instance is lost."""
+        from valkeyctl.operations.preflight import steps  # noqa: PLC0415
+
+        return dynamic.ReadResult(id_, {**props, _LOST: steps.is_lost(props)} if _LOST in props else props)
 
     def on_update(self, olds: Props, news: Props) -> Props:
         """Repeat the checks of `on_create`, and prepare the servers for a scale-in, pause or resume.
@@ -148,6 +161,13 @@ class PreflightProvider(Provider):
         """
         from valkeyctl.operations.preflight import checks, desired, steps, users  # noqa: PLC0415
 
+        if olds.get(_LOST) is False and steps.is_lost(news):
+            raise ChangeRefusedError(
+                "cannot recreate the lost instance",
+                where=news["instance"],
+                cause="its objects are gone, but Pulumi's state still has them",
+                remedy="Run `pulumi up --refresh`. See docs/how-to/recover-a-namespace.md.",
+            )
         found = checks.refuse_foreign_objects(news)
         users.check_user_secrets(news, engine())
         checks.check_certificate(news, engine())
@@ -162,7 +182,7 @@ class PreflightProvider(Provider):
         steps.ensure_shared_objects(news)
         steps.prepare_scale_in(news, engine())
         steps.pause_or_resume(news, engine())
-        return dict(news)
+        return {**news, _LOST: False}
 
     def on_delete(self, props: Props) -> None:
         """Delete what remains of the instance after all its other resources are gone. Idempotent.

@@ -56,7 +56,7 @@ def bootstrap_input(instance: str, spec: InstanceSettings) -> BootstrapSpec | No
         backup=bootstrap.backup.name if bootstrap.backup else "",
         rdb=bootstrap.rdb.file if bootstrap.rdb else "",
         source=source_config(bootstrap.source) if bootstrap.source else None,
-        bucket=_bucket_access(storage.s3, _location(storage, instance)) if storage and storage.s3 else None,
+        bucket=_bucket_access(storage.s3, location_of(storage, instance)) if storage and storage.s3 else None,
         token=bootstrap.in_place.token if bootstrap.in_place else "",
         backup_first=bootstrap.in_place is None or bootstrap.in_place.backup_first,
     )
@@ -66,14 +66,15 @@ def _origin(bootstrap: Bootstrap, instance: str) -> str:
     """Return `BootstrapSpec.origin`. It omits credentials and endpoints, so that correcting them resumes an attempt."""
     if bootstrap.source is not None:
         return f"the source {bootstrap.source.host}:{bootstrap.source.port}"
-    location = _location(bootstrap.storage, instance)
+    location = location_of(bootstrap.storage, instance)
     if bootstrap.rdb is not None:
         return f"{location}/{bootstrap.rdb.file}"
     name = bootstrap.backup.name if bootstrap.backup else LATEST
     return f"{'the latest backup' if name == LATEST else f'backup {name}'} in {location}"
 
 
-def _location(storage: Destination | None, instance: str) -> str:
+def location_of(storage: Destination | None, instance: str) -> str:
+    """Return the URL by which messages name a storage location."""
     if storage is not None and storage.s3 is not None:
         return storage_path(f"{S3_SCHEME}{storage.s3.bucket}", storage.s3.path, instance)
     if storage is not None and storage.pvc is not None:

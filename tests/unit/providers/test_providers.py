@@ -221,10 +221,22 @@ def test_preflight_reports_unreachable_cluster(fake: FakeApi) -> None:
     assert "cannot be reached" in failures[0].reason
 
 
+def test_lost_instance_is_recreated_only_after_a_refresh(fake: FakeApi) -> None:
+    provider, news = PreflightProvider(), props(fake, objects=OBJECTS)
+    olds = provider.create(news).outs or {}
+    assert not provider.diff("id", olds, news).changes
+    del fake.objects[STATUS]
+    assert provider.diff("id", olds, news).changes
+    with pytest.raises(ChangeRefusedError, match="--refresh"):
+        provider.update("id", olds, news)
+    provider.update("id", provider.read("id", olds).outs or {}, news)
+    assert fake.objects[STATUS]["data"] == {"original": "true"}
+
+
 def test_preflight_manages_config_maps_and_lease_for_agents(fake: FakeApi) -> None:
     news = props(fake, objects=OBJECTS)
     PreflightProvider().create(news)
-    assert fake.objects[STATUS].get("data") == {}
+    assert fake.objects[STATUS].get("data") == {"original": "true"}
     assert fake.objects[DESIRED_STATE].get("data") == {}
     assert not fake.objects[LEASE]["spec"]["holderIdentity"]
     owners = {

@@ -73,7 +73,7 @@ def test_replacement_under_same_urn_keeps_objects(
     assert fake.objects[SET]["metadata"]["managedFields"] == [PULUMI_MANAGER], "the field manager is still in use"
     assert SlotAssignmentProvider().check({}, props(fake, **INPUTS)).failures == []
     SlotAssignmentProvider().delete("valkey/sessions", props(fake, **INPUTS, secret_name="sessions-auth"))  # noqa: S106 - a name
-    assert not fake.objects[STATUS]["data"]
+    assert "destroying" not in fake.objects[STATUS]["data"]
 
 
 def test_a_replacement_at_another_api_server_address_refuses_the_delete(

@@ -34,6 +34,8 @@ from valkeyctl.kube.records.desired_state import DesiredState, delete_desired_st
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 
 _MAX_STEPS_KEPT = 100
+#: The initial data of a status that is created while the instance has neither Pods nor volumes.
+ORIGINAL_STATUS: Mapping[str, str] = {"original": "true"}
 
 T = TypeVar("T")
 
@@ -131,6 +133,8 @@ class InstanceStatus:
         history: The stored history of primaries. Writes derive it from `primaries`, and ignore this field.
         bootstrap: The progress of the bootstrap, or None if there was none. Only `write_bootstrap` writes it.
         last_backup: The latest complete backup. Only `write_last_backup` writes it.
+        original: The status is older than all Pods and volumes of the instance. What it does not record has not
+            happened to them, whatever Pulumi's state says. See `ORIGINAL_STATUS`.
         kubernetes_cluster: The ID of the Kubernetes cluster, or "". Only `record_kubernetes_cluster` writes it.
         held_backups: The backups that preceded a drop in size. Only `write_held_backups` writes them.
         last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
@@ -160,6 +164,7 @@ class InstanceStatus:
     held_backups: tuple[str, ...] = field(default=(), compare=False)
     last_verification: BackupEvent | None = field(default=None, compare=False)
     bootstrap: BootstrapRecord | None = field(default=None, compare=False)
+    original: bool = field(default=False, compare=False)
     kubernetes_cluster: str = field(default="", compare=False)
 
     @property
@@ -363,6 +368,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         held_backups=_load(data, "heldBackups", tuple[str, ...]) or (),
         last_verification=_load(data, "lastVerification", BackupEvent),
         owner=owner_of(config_map),
+        original=ORIGINAL_STATUS.items() <= data.items(),
         kubernetes_cluster=data.get("kubernetesCluster", ""),
     )
 

@@ -20,7 +20,8 @@ def plan_bootstrap(desired: AssignmentInputs, status: InstanceStatus | None) -> 
     Raises ChangeRefusedError if the spec would admit clients to a partial dataset without consent.
     """
     spec, record, formed = desired.bootstrap, status and status.bootstrap, bool(status and status.formed)
-    if record is None and (desired.bootstrapped or (formed and desired.restore_tokens)):
+    may_be_deleted = not (status and status.original)
+    if record is None and may_be_deleted and (desired.bootstrapped or (formed and desired.restore_tokens)):
         record = BootstrapRecord(BootstrapState.COMPLETE, desired.bootstrapped, used_tokens=desired.restore_tokens)
     used = (*desired.restore_tokens, *(record.used_tokens if record else ()))
     unfinished = record if record and (record.is_preparing or record.state is BootstrapState.STARTED) else None

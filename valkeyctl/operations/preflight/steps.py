@@ -10,13 +10,14 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member, pluralize
-from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.labels import selector
 from valkeyctl.kube.leases.reconcile import ensure_lease
-from valkeyctl.kube.ownership import ObjectRef, delete_owned, release_fields, wait_for_deletion
+from valkeyctl.kube.ownership import ObjectRef, delete_owned, find_objects, release_fields, wait_for_deletion
 from valkeyctl.kube.pods.workloads import shard_of
 from valkeyctl.kube.records.bootstrap import write_lockout
 from valkeyctl.kube.records.desired_state import ensure_desired_state, layout_of
-from valkeyctl.kube.records.status import ensure_status, read_status
+from valkeyctl.kube.records.status import ORIGINAL_STATUS, ensure_status, read_status
 from valkeyctl.operations.config.dry_run import ConfigUnderTest, dry_run
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.pause import PauseSpec, describe_pause, pause, resume
@@ -166,13 +167,32 @@ def ensure_shared_objects(props: Props) -> None:
     api, architecture = kube_client(ref, retry_s=WRITE_RETRY_S), architecture_of(props)
     status_missing = read_status(api, ref.namespace, ref.instance) is None
     retained = read_retained_state(api, ref.namespace, claims_of(props)) if status_missing else None
-    ensure_status(api, ref.namespace, ref.instance, ref.owner, architecture=architecture, initial=retained)
+    initial = ORIGINAL_STATUS if status_missing and _has_no_data(props) else retained
+    ensure_status(api, ref.namespace, ref.instance, ref.owner, architecture=architecture, initial=initial)
     for ensure in (ensure_desired_state, ensure_lease):
         ensure(api, ref.namespace, ref.instance, ref.owner, architecture=architecture)
     if (props.get("has_bootstrap") or retained) and not workloads_of(api, ref):
         status = read_status(api, ref.namespace, ref.instance)
         if status is None or not status.formed or status.incomplete_bootstrap:
             write_lockout(api, ref.namespace, ref.instance, locked=True)
+
+
+def is_lost(props: Props) -> bool:
+    """Return whether the instance's status, Pods and volumes are all gone. False if that cannot be determined."""
+    ref = instance_ref_of(props)
+    with suppress(ValkeyctlError):  # Other checks report an unreachable API server.
+        return read_status(kube_client(ref), ref.namespace, ref.instance) is None and _has_no_data(props)
+    return False
+
+
+def _has_no_data(props: Props) -> bool:
+    """Return whether no workload, Pod or PVC of the instance exists. Raises KubeError."""
+    ref = instance_ref_of(props)
+    api, claims = kube_client(ref), [item for item in objects_of(props) if item.kind == "PersistentVolumeClaim"]
+    pods = api.items(
+        path_of("v1", "pods", ref.namespace), {"labelSelector": selector(ref.instance)}, metadata_only=True
+    )
+    return all(map(terminating, pods)) and not workloads_of(api, ref) and not find_objects(api, ref.namespace, claims)
 
 
 def check_capacity(props: Props, engine: Engine) -> None:

@@ -1,0 +1,57 @@
+"""What an instance without any data may start with, given the backups in its destination."""
+
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+
+from tests.unit.kube.fake_api import FakeApi
+from tests.unit.operations.backup.fake_jobs import INSTANCE, NAMESPACE, FakeJobs, cron_job
+from valkeyctl.kube.api.client import Api
+from valkeyctl.operations.bootstrap.lost import check_first_contents
+from valkeyctl.operations.bootstrap.spec import BootstrapSpec
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.props import AssignmentInputs
+
+NAME = "20260101-000000-abcd"
+BACKUP = {"name": NAME, "namespace": NAMESPACE, "instance": INSTANCE, "owner": "old", "keys": 5, "sizeBytes": 500}
+CACHE = AssignmentInputs(namespace=NAMESPACE, instance=INSTANCE, owner="new", replicas=1, persistent=False)
+BACKED_UP = replace(CACHE, backup_location="s3://bucket/own")
+SEED = BootstrapSpec(origin="the latest backup in s3://bucket/other", backup="latest")
+
+
+@pytest.fixture(autouse=True)
+def _destination(fake: FakeApi, jobs: FakeJobs) -> None:
+    cron_job(fake)
+    jobs.play(lambda: jobs.succeed(backups=[BACKUP]))
+
+
+@pytest.mark.parametrize(
+    ("desired", "is_lost", "fact"),
+    [
+        (BACKED_UP, False, NAME),
+        (replace(BACKED_UP, bootstrap=SEED, previous_origin=SEED.origin), True, NAME),
+        (replace(CACHE, persistent=True), True, "gone"),
+        (replace(CACHE, bootstrapped=SEED.origin), True, "gone"),
+    ],
+    ids=["new stack", "outdated origin", "volumes", "removed bootstrap"],
+)
+def test_earlier_data_needs_a_decision(api: Api, desired: AssignmentInputs, fact: str, *, is_lost: bool) -> None:
+    with pytest.raises(ChangeRefusedError, match=fact):
+        check_first_contents(desired, api, Mock(Engine), is_lost=is_lost)
+
+
+@pytest.mark.parametrize("desired", [replace(BACKED_UP, allow_data_loss=True), replace(BACKED_UP, bootstrap=SEED)])
+def test_backups_are_still_named_after_a_decision(api: Api, desired: AssignmentInputs) -> None:
+    engine = Mock(Engine)
+    check_first_contents(desired, api, engine, is_lost=True)
+    assert NAME in engine.warn.call_args.args[0]
+
+
+def test_backups_of_another_instance_do_not_stop_a_new_one(
+    api: Api, jobs: FakeJobs, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(BACKUP, "namespace", "staging")
+    check_first_contents(BACKED_UP, api, Mock(Engine), is_lost=False)
+    assert jobs.created == 1
