@@ -94,7 +94,7 @@ def s3(module_sandbox: Sandbox) -> Iterator[S3Server]:
 
 @pytest.fixture(scope="module")
 def disaster(module_sandbox: Sandbox, kube: Kube, s3: S3Server) -> Disaster:
-    """Lose a cluster, and prepare the stack as docs/how-to/restore.md describes."""
+    """Lose a cluster, and remove it from the stack."""
     namespace = module_sandbox.namespace
     stack = module_sandbox.stack(config=small(replicas=0, backup={"destination": s3.destination()}))
     stack.env["PATH"] = f"{rclone.ensure().parent}{os.pathsep}{stack.env['PATH']}"

@@ -54,6 +54,12 @@ class S3Server:
         }
         self._kube.create("secrets", namespace, {"metadata": {"name": SECRET}, "stringData": data})
 
+    @property
+    def client_variables(self) -> dict[str, str]:
+        """The environment variables of a user who has the credentials and the CA."""
+        key = {"AWS_ACCESS_KEY_ID": ACCESS_KEY_ID, "AWS_SECRET_ACCESS_KEY": SECRET_ACCESS_KEY}
+        return key | {"AWS_CA_BUNDLE": str(self._authority.ca)}
+
     def destination(self, **more: Any) -> Object:
         """Return the value of `backup.destination`. `more` are further keys of `s3`, such as `path`."""
         secrets = {"credentialsSecret": {"name": SECRET}, "caSecret": {"name": SECRET}}
