@@ -21,7 +21,7 @@ import typer
 from rich.console import Console
 from rich.text import Text
 
-from valkeyctl.backup.manifest import LATEST, NAME_PATTERN
+from valkeyctl.backup.manifest import LATEST, NAME_PATTERN, SAFETY_SUFFIX
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.version import VERSION
@@ -61,7 +61,7 @@ def _validate_stack(value: str | None) -> str | None:
 
 
 def _validate_backup(value: str) -> str:
-    if value != LATEST and not re.fullmatch(NAME_PATTERN, value):
+    if value != LATEST and not re.fullmatch(NAME_PATTERN, value.removesuffix(SAFETY_SUFFIX)):
         raise typer.BadParameter(f"'{value}' is not a backup name: use {LATEST}, or one from `valkeyctl backup list`.")
     return value
 
