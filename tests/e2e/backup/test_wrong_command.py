@@ -20,7 +20,7 @@ from tests.e2e.journeys.steps import assert_refused
 
 TIMEOUT_S = 180
 SPECS = {
-    "cluster": small(shards=2),
+    "cluster": small(),
     "failover": replication.small(replication.FAILOVER, replicas=1),
     "replica": replication.small(replication.REPLICA, replicas=1, persistence={"size": "1Gi"}),
 }
