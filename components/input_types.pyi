@@ -43,6 +43,8 @@ __all__ = [
     "AutomaticFailoverDict",
     "Backup",
     "BackupDict",
+    "BackupVerification",
+    "BackupVerificationDict",
     "Bootstrap",
     "BootstrapBackup",
     "BootstrapBackupDict",
@@ -224,11 +226,19 @@ class BackupDict(TypedDict, total=False):
     schedule: Input[str | None]
     time_zone: Input[str]
     retention: Input[backup.Retention | RetentionDict]
+    max_shrink_percent: Input[int]
+    verify: Input[backup.BackupVerification | BackupVerificationDict]
     timeout_s: Input[int]
     before_upgrade: bool
 
 class Backup(backup.Backup):
     def __init__(self, **args: Unpack[BackupDict]) -> None: ...
+
+class BackupVerificationDict(TypedDict, total=False):
+    schedule: Input[str | None]
+
+class BackupVerification(backup.BackupVerification):
+    def __init__(self, **args: Unpack[BackupVerificationDict]) -> None: ...
 
 class BootstrapDict(TypedDict, total=False):
     image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
@@ -563,6 +573,9 @@ class Resources(resources.Resources):
 
 class RetentionDict(TypedDict, total=False):
     count: Input[int | None]
+    daily: Input[int | None]
+    weekly: Input[int | None]
+    monthly: Input[int | None]
     max_age_days: Input[int | None]
 
 class Retention(backup.Retention):

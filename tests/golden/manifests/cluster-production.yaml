@@ -162,7 +162,10 @@ spec:
           - args:
             - create
             - --keep=14
-            - --max-age-days=30
+            - --keep-daily=7
+            - --keep-weekly=4
+            - --keep-monthly=3
+            - --max-age-days=100
             - --timeout=3600
             command:
             - python
@@ -228,6 +231,8 @@ spec:
                 secretKeyRef:
                   key: AWS_SECRET_ACCESS_KEY
                   name: backup-credentials
+            - name: BACKUP_MAX_SHRINK_PERCENT
+              value: '80'
             - name: HTTPS_PROXY
               value: http://proxy:3128
             image: registry.example.com/docker-hub/library/python:3.13-slim
@@ -499,6 +504,8 @@ spec:
                 secretKeyRef:
                   key: AWS_SECRET_ACCESS_KEY
                   name: backup-credentials
+            - name: BACKUP_RECORD_VERIFICATION
+              value: 'true'
             - name: HTTPS_PROXY
               value: http://proxy:3128
             image: registry.example.com/docker-hub/library/python:3.13-slim
@@ -683,9 +690,10 @@ spec:
             name: job-scratch
           - emptyDir: {}
             name: modules
-  schedule: '@yearly'
+  schedule: 0 5 * * 0
   successfulJobsHistoryLimit: 1
-  suspend: true
+  suspend: false
+  timeZone: Etc/UTC
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy

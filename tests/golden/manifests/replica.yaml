@@ -166,6 +166,8 @@ spec:
               value: /etc/valkey-system
             - name: STORAGE_URL
               value: /backups/$(POD_NAMESPACE)/cache
+            - name: BACKUP_MAX_SHRINK_PERCENT
+              value: '50'
             image: python:3.13-slim
             imagePullPolicy: IfNotPresent
             name: job
@@ -347,6 +349,8 @@ spec:
               value: StatefulSet
             - name: STORAGE_URL
               value: /backups/$(POD_NAMESPACE)/cache
+            - name: BACKUP_RECORD_VERIFICATION
+              value: 'true'
             image: python:3.13-slim
             imagePullPolicy: IfNotPresent
             name: job
@@ -474,6 +478,7 @@ spec:
   schedule: '@yearly'
   successfulJobsHistoryLimit: 1
   suspend: true
+  timeZone: Etc/UTC
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
