@@ -1,7 +1,7 @@
 """Time to back up and to restore a dataset, without Kubernetes.
 
 The product runs the code of the Jobs, with a directory as the storage. The baselines are `valkey-cli --rdb`, and
-`valkey-cli --pipe` with a file of the `SET` commands that produce the same data.
+`valkey-cli --pipe` with a file of the commands that produce the same data.
 """
 
 import os
@@ -21,8 +21,14 @@ from tests.integration.restore.harness import PASSWORD, JobPod, info, running, s
 from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.info import key_count
 
-TARGET_RATIO = 2.0
+BACKUP_RATIO, RESTORE_RATIO = 2.0, 1.0
 CLI_TIMEOUT_S = 1800.0
+#: The command that writes a key of a size in bytes. Only random strings bypass the scratch server in a restore.
+VALUES: dict[str, Callable[[str, int], Sequence[str | bytes]]] = {
+    "random": lambda key, size: ("SET", key, os.urandom(size)),
+    "compressible": lambda key, size: ("SET", key, os.urandom(size // 4) * 4),
+    "hashes": lambda key, size: ("HSET", key, *(os.urandom(32) for _ in range(size // 64 * 2))),
+}
 
 
 @dataclass(frozen=True)
@@ -40,10 +46,10 @@ class Sample:
     core_ms: float
 
 
-def measure(version: str, keys: int, size: int, directory: Path) -> Sample:
+def measure(version: str, keys: int, size: int, directory: Path, values: str) -> Sample:
     """Time each method once, with its files in `directory`. Raises RuntimeError if a server lacks keys afterward."""
     pod, commands = JobPod(directory), directory / "commands.resp"
-    _write_commands(commands, keys, size)
+    _write_commands(commands, keys, size, values)
     with running(version) as origin:
         cli_pipe_s = _timed(lambda: _cli(origin.first, "--pipe", stdin=commands))
         _require_keys(origin.first, keys)
@@ -60,10 +66,9 @@ def measure(version: str, keys: int, size: int, directory: Path) -> Sample:
     return Sample(version, keys, size, backup_s, cli_rdb_s, restore_s, import_s, cli_pipe_s, core_ms())
 
 
-def _write_commands(path: Path, keys: int, size: int) -> None:
-    """Write `SET` commands with random values, which cannot be compressed."""
+def _write_commands(path: Path, keys: int, size: int, values: str) -> None:
     with path.open("wb") as file:
-        file.writelines(encode(("SET", f"key:{number}", os.urandom(size))) for number in range(keys))
+        file.writelines(encode(VALUES[values](f"key:{number}", size)) for number in range(keys))
         # Otherwise the kernel would write the file to disk during a measurement.
         file.flush()
         os.fsync(file.fileno())
@@ -91,8 +96,8 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
     """Summarize the samples against the targets."""
     rdb, pipe = [sample.cli_rdb_s for sample in samples], [sample.cli_pipe_s for sample in samples]
     return [
-        Row("backup", "s", [sample.backup_s for sample in samples], rdb, max_ratio=TARGET_RATIO),
-        Row("restore", "s", [sample.restore_s for sample in samples], pipe, max_ratio=TARGET_RATIO),
+        Row("backup", "s", [sample.backup_s for sample in samples], rdb, max_ratio=BACKUP_RATIO),
+        Row("restore", "s", [sample.restore_s for sample in samples], pipe, max_ratio=RESTORE_RATIO),
         Row("import from a server", "s", [sample.import_s for sample in samples], pipe),
     ]
 
@@ -103,12 +108,13 @@ def main() -> int:
     parser.add_argument("--megabytes", type=int, default=1000, help="size of all values (default: %(default)s)")
     parser.add_argument("--size", type=int, default=1024, help="bytes per value (default: %(default)s)")
     parser.add_argument("--version", choices=VERSIONS, default=NEWEST)
+    parser.add_argument("--values", choices=VALUES, default="random", help="kind of values (default: %(default)s)")
     arguments = parser.parse_args()
     servers.require_cli()
     keys, samples = arguments.megabytes * 1_000_000 // arguments.size, list[Sample]()
     for _ in range(arguments.runs):
         with tempfile.TemporaryDirectory() as directory:
-            samples.append(measure(arguments.version, keys, arguments.size, Path(directory)))
+            samples.append(measure(arguments.version, keys, arguments.size, Path(directory), arguments.values))
         print_sample(samples[-1])
     if arguments.keep:
         save("backup", samples)

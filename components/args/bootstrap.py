@@ -181,8 +181,8 @@ class Bootstrap(JobSettings):
     )
     scratch_resources: Resources | None = Field(
         default=None,
-        description="CPU and memory of the temporary server that loads the RDB files, one at a time. Defaults to the "
-        "instance's `resources`. Set it if a file is too large for one server, as when restoring into more shards.",
+        description="CPU and memory of the temporary server that decodes the RDB files. Defaults to the "
+        "instance's `resources`. Set it if the file of `rdb` is too large for one server.",
         examples=[{"requests": {"memory": "8Gi"}, "limits": {"memory": "8Gi"}}],
     )
 

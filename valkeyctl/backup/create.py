@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -47,6 +47,7 @@ class BackupRun:
     report: Reporter
     creator: Creator
     architecture: str
+    encoding: Mapping[str, str] = field(default_factory=dict[str, str])
     max_shrink_percent: int = MAX_SHRINK_PERCENT
     wait_s: float = WAIT_S
     catch_up_s: float = CATCH_UP_S
@@ -185,6 +186,7 @@ class BackupRun:
             started_at=timestamp(self._start),
             finished_at=timestamp(),
             shards=tuple(files),
+            encoding=self.encoding,
         )
 
     def _reconcile_files(self, manifest: Manifest) -> None:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Self
 
 from valkeyctl.backup.manifest import Manifest
@@ -18,6 +19,12 @@ TIGHT_RATIO = 0.9
 """The fraction of `maxmemory` above which the data may not fit, because shards are uneven and buffers count too."""
 OVERFULL_RATIO = 1.5
 """The multiple of `maxmemory` above which the data cannot fit, although newer versions store it more compactly."""
+OVERDRAFT_RATIO = 1.05
+"""The multiple of `maxmemory` up to which a restore fills a server, so that the backup of a full one fits again."""
+_ENCODING_DIRECTIVE = re.compile(
+    r"(hash|list|set|zset)-max-(listpack|ziplist|intset)-(entries|value|size)"
+    r"|list-compress-depth|stream-node-max-(bytes|entries)"
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -29,6 +36,8 @@ class Dataset:
         databases: The key count of each non-empty database.
         memory_bytes: The memory that the keys and values use, in all shards together.
         backup: The name of the backup, or None for another origin.
+        encoding: The `encoding_settings` under which `memory_bytes` was measured, as far as they are known.
+        slots: The slots of each shard, for the backup of a cluster.
     """
 
     server: str
@@ -36,6 +45,8 @@ class Dataset:
     databases: Mapping[int, int]
     memory_bytes: int
     backup: str | None = None
+    encoding: Mapping[str, str] = field(default_factory=dict[str, str])
+    slots: tuple[str, ...] = ()
 
     @classmethod
     def from_info(cls, primaries: Sequence[Mapping[str, str]]) -> Self:
@@ -57,6 +68,8 @@ class Dataset:
             databases=_total(shard.databases for shard in manifest.shards),
             memory_bytes=manifest.memory_bytes,
             backup=manifest.name,
+            encoding=manifest.encoding,
+            slots=tuple(shard.slots for shard in manifest.shards if shard.slots),
         )
 
     @classmethod
@@ -68,6 +81,8 @@ class Dataset:
             databases=_total([fields["databases"]]),
             memory_bytes=fields["memoryBytes"],
             backup=fields["backup"],
+            encoding=fields["encoding"],
+            slots=tuple(fields.get("slots", ())),
         )
 
     @property
@@ -84,6 +99,7 @@ class Dataset:
             "databases": {str(database): keys for database, keys in self.databases.items()},
             "memoryBytes": self.memory_bytes,
             "backup": self.backup,
+            "encoding": dict(self.encoding),
         }
 
     def describe(self) -> str:
@@ -100,31 +116,47 @@ class Capacity:
         maxmemory: The limit of each shard in bytes; 0 means none.
         policy: `maxmemory-policy`.
         databases: The number of databases, or None to skip that check.
+        encoding: The `encoding_settings` in its `config`.
     """
 
     shards: int
     maxmemory: int
     policy: str
     databases: int | None = None
+    encoding: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
-def check_fit(dataset: Dataset, capacity: Capacity, overfull_ratio: float = OVERFULL_RATIO) -> str:
+def check_fit(dataset: Dataset, capacity: Capacity, max_ratio: float = OVERFULL_RATIO) -> str:
     """Return a warning if the data may not fit or keys will be evicted, otherwise "".
 
-    Raises PermanentError if the instance lacks a database that has keys, or if it would certainly reject writes.
+    Raises PermanentError if the instance lacks a database that has keys, or if it evicts no keys and the data
+    exceeds `max_ratio` times its `maxmemory`.
     """
     highest = max(dataset.databases, default=0)
     if capacity.databases is not None and highest >= capacity.databases:
         raise missing_database(highest, f"it has {pluralize(capacity.databases, 'database')}")
     limit = capacity.shards * capacity.maxmemory
     if not limit or dataset.memory_bytes <= TIGHT_RATIO * limit:
-        return ""
+        return _encoding_warning(dataset, capacity)
     usage = f"it needs {format_bytes(dataset.memory_bytes)}, and `maxmemory` allows {format_bytes(limit)} in total"
     if capacity.policy != "noeviction":
         return f"the data may not fit, and `{capacity.policy}` would evict keys: {usage}"
-    if dataset.memory_bytes > overfull_ratio * limit:
+    if dataset.memory_bytes > max_ratio * limit:
         raise PermanentError("the data does not fit into the instance", cause=usage, remedy=MORE_MEMORY)
     return f"the data may not fit: {usage}"
+
+
+def _encoding_warning(dataset: Dataset, capacity: Capacity) -> str:
+    differing = (f"{name}: {value}" for name, value in dataset.encoding.items() if capacity.encoding.get(name) != value)
+    settings = ", ".join(differing)
+    return settings and (
+        f"the data may need several times more memory than in the backup, unless `config` also has `{{{settings}}}`"
+    )
+
+
+def encoding_settings(config: Mapping[str, str]) -> dict[str, str]:
+    """Return the directives that decide how much memory the same keys need."""
+    return {name: value for name, value in config.items() if _ENCODING_DIRECTIVE.fullmatch(name)}
 
 
 def missing_database(database: int, cause: str) -> PermanentError:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -51,6 +52,11 @@ class Job:
     def architecture(self) -> str:
         """`cluster`, `replica` or `failover`."""
         return self.required("VALKEY_ARCHITECTURE")
+
+    @property
+    def encoding(self) -> Mapping[str, str]:
+        """The instance's `encoding_settings`. No Job may run `CONFIG GET`, which returns the replication password."""
+        return json.loads(self.variables.get("VALKEY_ENCODING", "{}"))
 
     @property
     def scratch(self) -> Path:

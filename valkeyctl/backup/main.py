@@ -104,7 +104,7 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
     with _warning_on_error(report):
         delete_abandoned(storage, paths, timeout_s=args.timeout, now=datetime.now(UTC), report=report)
     servers = Servers(guard.endpoints, job.credentials)
-    backup = BackupRun(servers, storage, report, job.creator(), job.architecture)
+    backup = BackupRun(servers, storage, report, job.creator(), job.architecture, job.encoding)
     if args.before_restore:
         backup.name += SAFETY_SUFFIX
         return backup.run().summary()

@@ -106,6 +106,8 @@ class Manifest:
     shards: tuple[ShardFile, ...]
     shrunk_from: tuple[str, ...] = ()
     held: bool = False
+    #: The `encoding_settings` in the instance's `config`, on which `memory_bytes` depends.
+    encoding: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
 
     def __post_init__(self) -> None:
         if not self.shards:

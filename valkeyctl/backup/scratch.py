@@ -1,7 +1,7 @@
-"""The scratch server: a valkey-server in the Job's Pod that loads one RDB file at a time.
+"""The scratch server: a valkey-server in the Job's Pod that loads an RDB file, or a part of one.
 
-It runs the instance's image and modules, so it reads exactly the files that the instance could read, and this project
-needs no RDB parser. It listens only on a Unix socket, in a directory that it shares with the Job's container.
+It runs the instance's image and modules, so it decodes exactly the values that the instance could read. It listens only
+on a Unix socket, in a directory that it shares with the Job's container.
 """
 
 from __future__ import annotations
@@ -10,10 +10,14 @@ import os
 import socket
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import dataclass
 from pathlib import Path
+from typing import Any, BinaryIO
 
 from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
+from valkeyctl.backup.dataset import encoding_settings
 from valkeyctl.backup.report import PROGRESS_INTERVAL_S, PermanentError, Reporter, Throttle
+from valkeyctl.backup.storage import CHUNK_BYTES
 from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.wait import Poll
@@ -21,13 +25,15 @@ from valkeyctl.dataplane.wait import Poll
 DIRECTORY = "/scratch"
 """The directory that the scratch server shares with the Job's container."""
 START_TIMEOUT_S = 60.0
+REWRITE_TIMEOUT_S = 3600.0
 
-_SOCKET, _LOG, _RDB = "server.sock", "server.log", "dump.rdb"
+_SOCKET, _LOG, _RDB, _DOWNLOAD = "server.sock", "server.log", "dump.rdb", "download.rdb"
 _NAME = "the scratch server"
 _MEMORY_REMEDY = (
     "Give the scratch server enough memory for the largest file. It has the instance's `resources`, which "
     "`bootstrap.scratchResources` overrides for a restore."
 )
+_DISK_REMEDY = "Give the Job's Pod ephemeral storage for the largest file and twice the largest key."
 _MIN_DATABASES = 1024
 """More databases than a source is likely to have, so that a missing one is reported for the instance instead."""
 _MAX_LOG_LINES = 4
@@ -42,13 +48,14 @@ def server_arguments(
     """Return the arguments of valkey-server.
 
     Args:
-        config: The instance's directives. Only those that decide which files can be loaded are used.
+        config: The instance's directives. Only those that decide which files can be loaded, and their size, are used.
         modules: The path and the arguments of each of the instance's modules.
     """
     databases = max(_MIN_DATABASES, *(int(config.get(name, 0)) for name in ("databases", "cluster-databases")))
     directives = {
         # The names of module directives contain a dot.
         **{name: value for name, value in config.items() if name == "rdb-version-check" or "." in name},
+        **encoding_settings(config),
         "port": "0",
         "unixsocket": f"{directory}/{_SOCKET}",
         # The Job's container may run as another user. Only the Pod can access the directory.
@@ -63,6 +70,9 @@ def server_arguments(
         "rdbcompression": "no",
         # `DEBUG RELOAD` is the only command that loads an RDB file.
         "enable-debug-command": "local",
+        # `BGREWRITEAOF` then writes commands, and the server notices its end within 10 ms.
+        "aof-use-rdb-preamble": "no",
+        "hz": "100",
     }
     arguments = [word for name, value in directives.items() for word in (f"--{name}", value)]
     return arguments + [word for module in modules for word in ("--loadmodule", *module)]
@@ -76,27 +86,31 @@ class Scratch:
         self._report = report
 
     @contextmanager
-    def loaded(self, name: str, download: Download) -> Generator[Connection]:
-        """Replace the server's dataset with that of an RDB file, and yield a connection to the server.
+    def downloaded(self, name: str, download: Download, encoding: Mapping[str, str]) -> Generator[ScratchFile]:
+        """Download an RDB file, and yield it. It is deleted afterward.
 
         Args:
             name: How messages refer to the file.
             download: Provides the file.
+            encoding: The `encoding_settings` of the server that wrote the file, as far as they are known.
 
         Raises:
-            PermanentError: The server does not start, cannot read the file, or does not have enough memory.
+            PermanentError: The server does not start.
             UnavailableError: The server stopped before it got the file.
         """
-        file = self._directory / _RDB
-        with self._connect() as connection:
-            # Wait for a reply first: a server that is still starting would load the incomplete file by itself.
-            connection.info()
+        file = self._directory / _DOWNLOAD
+        with self._connect() as server, self._connect() as monitor:
+            # Wait for a reply first: a server that is still starting would load an incomplete file by itself.
+            server.info()
+            # Filtered again, because a manifest must not be able to set other directives.
+            for directive, value in encoding_settings(encoding).items():
+                server.call(("CONFIG", "SET", directive, value))
             try:
                 download(file, self._download_progress(name))
-                self._load(connection, name)
+                yield ScratchFile(name, file, server, monitor, self._report)
             finally:
                 file.unlink(missing_ok=True)
-            yield connection
+                file.with_name(_RDB).unlink(missing_ok=True)
 
     def _download_progress(self, name: str) -> Callable[[int], None]:
         throttle = Throttle()
@@ -120,23 +134,83 @@ class Scratch:
                 return Connection(_NAME, unix, remedy=_MEMORY_REMEDY)
         raise PermanentError(
             f"{_NAME} did not start",
-            cause=self._log_since(0) or str(failure),
+            cause=_log_since(self._directory / _LOG, 0) or str(failure),
             remedy="Check the instance's image and modules, and the log of the container `scratch`.",
         ) from failure
 
-    def _load(self, connection: Connection, name: str) -> None:
-        log_start = (self._directory / _LOG).stat().st_size
+
+@dataclass
+class ScratchFile:
+    """A downloaded RDB file, and the scratch server that reads it.
+
+    All methods raise PermanentError if the server cannot read the file, or lacks memory or disk space.
+    """
+
+    name: str
+    path: Path
+    server: Connection
+    _monitor: Connection
+    _report: Reporter
+    _log_start: int = 0
+
+    def load(self, excerpt: Iterable[bytes] | None = None) -> None:
+        """Replace the server's dataset with that of the file, or of an RDB file that was made from a part of it."""
+        self.start_load(excerpt)
+        self.finish_load()
+
+    def start_load(self, excerpt: Iterable[bytes] | None, *, then: bytes = b"") -> None:
+        """Begin `load`, followed by the encoded commands `then`. The next call must be `finish_load`."""
+        loaded = self.path.with_name(_RDB)
+        loaded.unlink(missing_ok=True)
         try:
-            with self._connect() as monitor:
-                connection.send(encode(("DEBUG", "RELOAD", "NOSAVE")))
-                while not connection.has_reply(PROGRESS_INTERVAL_S):
-                    if percent := monitor.info().get("loading_loaded_perc"):
-                        self._report.progress(f"loading {name}: {float(percent):.0f}%")
-            connection.read()
+            if excerpt is None:
+                loaded.symlink_to(self.path.name)
+            else:
+                with loaded.open("wb", CHUNK_BYTES) as file:
+                    file.writelines(excerpt)
+        except OSError as error:
+            raise PermanentError(f"cannot write {loaded}", cause=error.strerror or "", remedy=_DISK_REMEDY) from error
+        self._log_start = self.path.with_name(_LOG).stat().st_size
+        self.server.send(encode(("DEBUG", "RELOAD", "NOSAVE")) + then)
+
+    def finish_load(self, commands: int = 0) -> list[Any]:
+        """Wait for the end of `start_load`, and return the replies to its further commands."""
+        with self._explaining_failure():
+            while not self.server.has_reply(PROGRESS_INTERVAL_S):
+                if percent := self._monitor.info().get("loading_loaded_perc"):
+                    self._report.progress(f"loading {self.name}: {float(percent):.0f}%")
+            return self.server.read_many(1 + commands)[1:]
+
+    @contextmanager
+    def as_commands(self) -> Generator[BinaryIO]:
+        """Yield an AOF of the server's dataset. A child process writes it to disk, which needs no further memory."""
+        self.path.with_name(_RDB).unlink()
+        status, throttle = "", Throttle()
+        with self._explaining_failure():
+            self.server.call(("BGREWRITEAOF",))
+            for _ in Poll("the AOF rewrite", REWRITE_TIMEOUT_S, 0.01):
+                if (info := self.server.info())["aof_rewrite_in_progress"] == "0":
+                    status = info["aof_last_bgrewrite_status"]
+                    break
+                if throttle.is_due():
+                    self._report.progress(f"dividing a large key: {info['aof_current_rewrite_time_sec']}s")
+        if status != "ok":
+            cause = _log_since(self.path.with_name(_LOG), self._log_start) or "BGREWRITEAOF did not finish"
+            raise PermanentError(f"{_NAME} cannot divide a large key", cause=cause, remedy=_DISK_REMEDY)
+        directory = self.path.with_name("appendonlydir")
+        # The manifest begins with `file <name>`. The next rewrite deletes that file.
+        with (directory / (directory / "appendonly.aof.manifest").read_text().split()[1]).open("rb") as aof:
+            yield aof
+
+    @contextmanager
+    def _explaining_failure(self) -> Generator[None]:
+        name = self.name
+        try:
+            yield
         except (RejectedError, UnavailableError) as error:
             # Depending on the damage, the server returns an error or exits. Only its log has the reason.
-            reason = self._log_since(log_start)
-            if _is_truncated(self._directory / _RDB):
+            reason = _log_since(self.path.with_name(_LOG), self._log_start)
+            if _is_truncated(self.path):
                 raise PermanentError(
                     f"{name} is truncated", cause=reason, remedy="Upload the file again, or use another copy."
                 ) from error
@@ -154,14 +228,15 @@ class Scratch:
                 remedy=_MEMORY_REMEDY,
             ) from error
 
-    def _log_since(self, offset: int) -> str:
-        """Return the first warnings that the server has logged after the byte `offset`."""
-        try:
-            text = (self._directory / _LOG).read_bytes()[offset:].decode(errors="replace")
-        except FileNotFoundError:
-            return ""
-        warnings = [line.partition(" # ")[2] for line in text.splitlines() if " # " in line]
-        return "; ".join(warning.rstrip(".") for warning in warnings[:_MAX_LOG_LINES])
+
+def _log_since(log: Path, offset: int) -> str:
+    """Return the first warnings that the server has logged after the byte `offset`."""
+    try:
+        text = log.read_bytes()[offset:].decode(errors="replace")
+    except FileNotFoundError:
+        return ""
+    warnings = [line.partition(" # ")[2] for line in text.splitlines() if " # " in line]
+    return "; ".join(warning.rstrip(".") for warning in warnings[:_MAX_LOG_LINES])
 
 
 def _is_truncated(file: Path) -> bool:

@@ -3,15 +3,14 @@
 from __future__ import annotations
 
 import secrets
-from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from functools import partial
 
 from valkeyctl.backup.connection import Connection
 from valkeyctl.backup.dataset import format_keys
 from valkeyctl.backup.manifest import Manifest, ShardFile, download
 from valkeyctl.backup.report import PermanentError, Reporter
-from valkeyctl.backup.scratch import Scratch
+from valkeyctl.backup.scratch import Scratch, ScratchFile
 from valkeyctl.backup.storage import CHUNK_BYTES, Storage, StorageDeniedError, StorageError
 
 #: The environment variable that makes a Job record a successful verification in the instance's status.
@@ -43,7 +42,7 @@ def verify_destination(storage: Storage, report: Reporter) -> None:
 
 
 def verify_backup(storage: Storage, manifest: Manifest, scratch: Scratch, report: Reporter) -> dict[str, object]:
-    """Load each file of a backup, and return the Job's result. Changes nothing. Raises like `loaded_shard`.
+    """Load each file of a backup, and return the Job's result. Changes nothing. Raises ValkeyctlError.
 
     For each shard, the result has the `keys` that a restore would copy now, those that have `expired` since the backup,
     and the count that the manifest `expected` for both together.
@@ -51,34 +50,35 @@ def verify_backup(storage: Storage, manifest: Manifest, scratch: Scratch, report
     shards: list[dict[str, object]] = []
     total = 0
     for shard in manifest.shards:
-        with loaded_shard(storage, manifest, shard, scratch) as server:
-            keys, expired = _load_counts(server)
+        with downloaded_shard(storage, manifest, shard, scratch) as file:
+            file.load()
+            keys, expired = load_counts(file.server)
+        require_key_count(file.name, shard, keys + expired)
         report.progress(f"verified {manifest.path_of(shard)}: {format_keys(keys)}")
         shards.append({"file": shard.file, "keys": keys, "expired": expired, "expected": shard.keys})
         total += keys
     return {"backup": manifest.name, "keys": total, "shards": shards}
 
 
-@contextmanager
-def loaded_shard(storage: Storage, manifest: Manifest, shard: ShardFile, scratch: Scratch) -> Generator[Connection]:
-    """Load the file of a shard into the scratch server, and yield a connection to that server.
-
-    Raises PermanentError if the file does not match the manifest or cannot be loaded, StorageError, and
-    UnavailableError.
-    """
+def downloaded_shard(
+    storage: Storage, manifest: Manifest, shard: ShardFile, scratch: Scratch
+) -> AbstractContextManager[ScratchFile]:
+    """Provide the file of a shard. Raises PermanentError if it is damaged, StorageError, and UnavailableError."""
     name = f"{storage.location}/{manifest.path_of(shard)}"
-    with scratch.loaded(name, partial(download, storage, manifest, shard)) as server:
-        found = sum(_load_counts(server))
-        if shard.keys_exact and not shard.keys - shard.volatile_hashes <= found <= shard.keys:
-            raise PermanentError(
-                f"{name} does not match its manifest",
-                cause=f"it has {format_keys(found)}, and the manifest records {shard.keys:,}",
-                remedy="Use another backup.",
-            )
-        yield server
+    return scratch.downloaded(name, partial(download, storage, manifest, shard), manifest.encoding)
 
 
-def _load_counts(server: Connection) -> tuple[int, int]:
+def require_key_count(name: str, shard: ShardFile, found: int) -> None:
+    """Raise PermanentError if the manifest rules out that the file `name` has `found` keys, including expired ones."""
+    if shard.keys_exact and not shard.keys - shard.volatile_hashes <= found <= shard.keys:
+        raise PermanentError(
+            f"{name} does not match its manifest",
+            cause=f"it has {format_keys(found)}, and the manifest records {shard.keys:,}",
+            remedy="Use another backup.",
+        )
+
+
+def load_counts(server: Connection) -> tuple[int, int]:
     """Return how many keys of its RDB file a server has loaded, and how many it has skipped as expired.
 
     Neither count includes a hash whose fields have all expired.

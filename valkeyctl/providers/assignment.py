@@ -16,12 +16,17 @@ from typing import TYPE_CHECKING, Any, ClassVar
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, describe_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.records.compatibility import refuse_newer
 from valkeyctl.operations.output import preview
-from valkeyctl.operations.preflight.immutable import ROLLOUT_KEYS, planned_inputs, refuse_invalid_primary
+from valkeyctl.operations.preflight.immutable import (
+    ROLLOUT_KEYS,
+    current_layout,
+    planned_inputs,
+    refuse_invalid_primary,
+)
 from valkeyctl.operations.props import (
     CONNECTION_KEYS,
     changed,
@@ -43,6 +48,8 @@ if TYPE_CHECKING:
 _FORMED = "formed"
 #: Output of a formed cluster that holds the planned layout, because the output `layout` holds the observed one.
 _PLANNED_LAYOUT = "planned_layout"
+#: Input of a new cluster whose planned layout is provisional, because it takes that of its backup.
+_LAYOUT_FROM_BACKUP = "layout_from_backup"
 #: Outputs that keep their previous value if an update does not report one.
 _RETAINED_OUTPUTS = ("server_version", "primary", "bootstrapped", "restore_tokens")
 #: The result of `read` by URN. A refresh calls `diff` right afterward, which need not query every server again.
@@ -209,11 +216,15 @@ class SlotAssignmentProvider(AssignmentProvider):
 
         live = None
         ref = instance_ref_of(news)
-        if not olds.get("layout") and not is_unknown([ref.namespace, ref.context, ref.kubeconfig]):
+        is_provisional = bool(olds.get(_LAYOUT_FROM_BACKUP))
+        if (is_provisional or not olds.get("layout")) and not is_unknown([ref.namespace, ref.context, ref.kubeconfig]):
             # Preflight reports an unreachable API server, so that the error appears only once.
             with contextlib.suppress(ValkeyctlError):
                 live = read_status(kube_client(ref), ref.namespace, ref.instance)
-        inputs = planned_inputs(olds, news, live)
+        known = {} if is_provisional else olds
+        inputs = planned_inputs(known, news, live)
+        if current_layout(known, live) is None and (is_provisional or _may_take_layout_of_backup(news)):
+            inputs[_LAYOUT_FROM_BACKUP] = True
         _preview_bootstrap(olds, inputs)
         return inputs
 
@@ -247,8 +258,21 @@ class SlotAssignmentProvider(AssignmentProvider):
 
     def on_update(self, olds: Props, news: Props) -> Props:
         """Reconcile the cluster, and keep its planned layout. A cluster that was created paused has none yet."""
+        if news.get(_LAYOUT_FROM_BACKUP) and olds.get(_PLANNED_LAYOUT):
+            # `check` found no status. The layout that the cluster took is also in its outputs.
+            news = planned_inputs(_as_planned(olds), news, None)
+        elif news.get(_LAYOUT_FROM_BACKUP) and _may_take_layout_of_backup(news) and not news.get("paused"):
+            from valkeyctl.operations.bootstrap.layout import layout_of_backup
+
+            news = {**news, "layout": describe_layout(layout_of_backup(parse_inputs(news), engine()))}
         outputs = super().on_update(olds, news)
         return {**outputs, _PLANNED_LAYOUT: news["layout"]} if _is_formed(outputs) else outputs
+
+
+def _may_take_layout_of_backup(props: Props) -> bool:
+    bootstrap = props.get("bootstrap")
+    from_backup = bootstrap and (is_unknown(bootstrap) or bootstrap.get("backup"))
+    return bool(from_backup) and not props.get("slots") and props.get("shards") != 1
 
 
 def _as_planned(props: Props) -> Props:

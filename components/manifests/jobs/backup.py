@@ -5,12 +5,14 @@ The Pods meet the `restricted` Pod Security Standard, with read-only root file s
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Any, cast
 
 from valkeyctl.backup import scratch
+from valkeyctl.backup.dataset import encoding_settings
 from valkeyctl.backup.report import EXIT_PERMANENT
 from valkeyctl.backup.retention import SHRINK_VARIABLE
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, S3_SCHEME, URL_VARIABLE, s3_server_variables
@@ -35,6 +37,7 @@ from valkeyctl.operations.bootstrap.spec import NAMESPACE_REFERENCE
 from ...args.backup import S3, Backup, Destination, JobSettings, Pvc
 from ...args.instance import InstanceSettings
 from ...args.pod import PodCustomization, inherited_value
+from ...config.render import Settings, settings_input
 from ...names import Names
 from ..metadata import Identity
 from ..network import tls
@@ -257,11 +260,13 @@ def _secret_volume(name: str, secret: str, key: str, file: str) -> Object:
 
 
 def _base_part(pod: JobPod) -> _Part:
+    encoding = encoding_settings(settings_input(cast("Settings", pod.spec))["live"])
     identity = {
         "INSTANCE": pod.identity.instance,
         "INSTANCE_OWNER": pod.identity.owner,
         "VALKEY_ARCHITECTURE": pod.identity.architecture,
         "VALKEY_WORKLOAD": pod.spec.workload_type,
+        "VALKEY_ENCODING": json.dumps(encoding) if encoding else None,
     }
     return _Part(
         env=[from_field("POD_NAMESPACE", "metadata.namespace"), *_variables(identity)],

@@ -227,11 +227,13 @@ def endpoints_of(members: Sequence[Server], port: int = PORT) -> dict[Member, En
     }
 
 
-def store_backup(servers: Servers, directory: Path, name: str = BACKUP) -> Manifest:
+def store_backup(servers: Servers, directory: Path, name: str = BACKUP, **encoding: str) -> Manifest:
     """Back up the primaries as the product does, and rename the backup to `name`."""
     access = sources.Servers(lambda: endpoints_of(servers.primaries), lambda: Credentials(password=PASSWORD))
     storage = DirectoryStorage(directory)
-    manifest = BackupRun(access, storage, Reporter(io.StringIO()), Creator("test", "sessions"), "cluster").run()
+    manifest = BackupRun(
+        access, storage, Reporter(io.StringIO()), Creator("test", "sessions"), "cluster", encoding
+    ).run()
     (directory / manifest.name).rename(directory / name)
     return read_manifest(storage, name)
 

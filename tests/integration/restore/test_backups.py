@@ -59,13 +59,12 @@ def test_backup_of_a_cluster_is_restored_into_more_shards_and_into_a_replication
 def test_named_backup_is_restored_instead_of_the_latest(
     pod: JobPod, scratch: ScratchServer, origin: Servers, target: Servers
 ) -> None:
-    store_backup(origin, pod.storage)
-    origin.on_all(("FLUSHALL",))
+    store_backup(target, pod.storage)
     newer = store_backup(origin, pod.storage, "20261201-030000-0000")
     latest = pod.run("restore", "--backup", "latest", into=target, scratch=scratch).result
-    assert (latest["backup"], latest["warnings"]) == (newer.name, ["the origin has no keys"])
-    named = pod.run("restore", "--backup", BACKUP, "--existing", "overwrite", into=target, scratch=scratch).result
-    assert named["copiedKeys"] == FILLED
+    assert (latest["backup"], latest["copiedKeys"]) == (newer.name, FILLED)
+    named = pod.run("restore", "--backup", BACKUP, "--existing", "discard", into=target, scratch=scratch).result
+    assert (named["warnings"], target.contents()) == (["the origin has no keys"], {})
 
 
 def test_databases_and_field_expiration_times_arrive_in_a_cluster_that_supports_them(
@@ -95,7 +94,7 @@ def test_nothing_is_written_if_the_instance_lacks_a_database(
         assert target.contents() == {}
 
 
-def test_verify_counts_keys_that_expired_after_the_backup(
+def test_verify_and_restore_count_keys_that_expired_after_the_backup(
     pod: JobPod, scratch: ScratchServer, origin: Servers, target: Servers
 ) -> None:
     origin.on_all(("DEBUG", "SET-ACTIVE-EXPIRE", 0))
@@ -108,7 +107,9 @@ def test_verify_counts_keys_that_expired_after_the_backup(
         "shards": [{"file": "shard-0.rdb", "keys": FILLED, "expired": 1, "expected": FILLED + 2}],
     }
     assert list(scratch.directory.glob("*.rdb")) == []
-    assert pod.run("restore", "--backup", BACKUP, into=target, scratch=scratch).result["copiedKeys"] == FILLED
+    result = pod.run("restore", "--backup", BACKUP, into=target, scratch=scratch).result
+    assert (result["copiedKeys"], result["expiredKeys"]) == (FILLED, 2)
+    assert result["warnings"] == ["omitted 2 of the origin's 3,012 keys, which had expired"]
 
 
 def test_verify_compares_the_key_count_only_if_it_is_exact(
@@ -216,10 +217,10 @@ def test_scratch_server_loads_the_modules_and_has_no_port(tmp_path: Path, origin
     module = (str(example_module.compile_module(tmp_path)), "two words")
     with (
         scratch_server(modules=[module]) as server,
-        Scratch(server.directory, Reporter()).loaded("file", lambda path, _: save(origin.first, path)) as connection,
+        Scratch(server.directory, Reporter()).downloaded("file", lambda path, _: save(origin.first, path), {}) as file,
     ):
-        assert connection.call((example_module.COMMAND,)) == b"two words"
-        assert connection.info()["tcp_port"] == "0"
+        assert file.server.call((example_module.COMMAND,)) == b"two words"
+        assert file.server.info()["tcp_port"] == "0"
 
 
 def test_scratch_server_that_is_killed_while_loading_suggests_more_memory(
@@ -227,15 +228,10 @@ def test_scratch_server_that_is_killed_while_loading_suggests_more_memory(
 ) -> None:
     monkeypatch.setattr(scratch_module, "PROGRESS_INTERVAL_S", 0.01)
     monkeypatch.setattr(Reporter, "progress", lambda _, message: "loading" in message and scratch.process.kill())
-    save(origin.first, file := origin.first.directory / "saved.rdb")
-    loader = Scratch(scratch.directory, Reporter())
-    with loader.loaded("file", lambda path, _: path.write_bytes(file.read_bytes())) as connection:
-        connection.call(("CONFIG", "SET", "key-load-delay", 10_000, "loading-process-events-interval-bytes", 1024))
-    with (
-        pytest.raises(ValkeyctlError, match=r"stopped while it loaded file.*memory"),
-        loader.loaded("file", lambda path, _: path.write_bytes(file.read_bytes())),
-    ):
-        pass
+    with Scratch(scratch.directory, Reporter()).downloaded("file", lambda to, _: save(origin.first, to), {}) as file:
+        file.server.call(("CONFIG", "SET", "key-load-delay", 10_000, "loading-process-events-interval-bytes", 1024))
+        with pytest.raises(ValkeyctlError, match=r"stopped while it loaded file.*memory"):
+            file.load()
 
 
 def test_scratch_server_that_cannot_start_is_reported_with_its_log(

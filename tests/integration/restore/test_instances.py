@@ -43,7 +43,7 @@ def test_killed_restore_is_resumed(
     assert job.exitcode == -signal.SIGKILL
     assert 0 < len(target.contents()) < FILLED
     assert restore().error.what == "the instance already has data"
-    assert restore("--existing", "overwrite").result["copiedKeys"] == FILLED
+    assert restore("--existing", "discard").result["copiedKeys"] == FILLED
     assert target.contents() == origin.contents()
 
 
@@ -60,11 +60,12 @@ def test_instance_with_data_is_refused(
     assert target.contents() == before
 
 
-def test_foreign_keys_are_reported_and_deleted_only_on_request(pod: JobPod, origin: Servers, target: Servers) -> None:
-    target.on_all(
-        ("SET", "of a client", 1), ("FUNCTION", "LOAD", LIBRARY.replace("greetings", "x").replace("hello", "y"))
-    )
-    error = pod.run("restore", *source(origin), "--existing", "overwrite", into=target).error
+def test_foreign_keys_are_reported_and_deleted_only_on_request(
+    pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
+) -> None:
+    library = LIBRARY.replace("greetings", "x").replace("hello", "y")
+    during_copy(lambda: target.on_all(("SET", "of a client", 1), ("FUNCTION", "LOAD", library)))
+    error = pod.run("restore", *source(origin), into=target).error
     assert "1 key that the origin does not have" in error.what
     assert target.on_all(("GET", "of a client")) == [b"1"]
     assert pod.run("restore", *source(origin), "--existing", "discard", into=target).result["functions"] == 1
@@ -131,11 +132,7 @@ def test_instance_that_fills_up_is_reported(pod: JobPod, target: Servers) -> Non
     with running(NEWEST, maxmemory="8mb") as small:
         populate(target, 10)
         outcome = pod.run("restore", *source(target), into=small)
-        assert (outcome.code, outcome.error.what, outcome.error.cause[:3]) == (
-            EXIT_PERMANENT,
-            "target-0 is full",
-            "OOM",
-        )
+        assert (outcome.code, outcome.error.what) == (EXIT_PERMANENT, "target-0 is full")
         assert [record.type for record in outcome.records if "may not fit" in record.message] == [RecordType.WARNING]
 
 
@@ -164,5 +161,5 @@ def test_older_instance_needs_a_relaxed_version_check(pod: JobPod, origin: Serve
 
 
 def test_restore_user_cannot_read_or_administer(target: Servers) -> None:
-    for command in ("GET k", "DUMP k", "SCAN 0", "SET k v", "CONFIG GET *", "SYNC", "FUNCTION DUMP", "EVAL s 0"):
+    for command in ("GET k", "DUMP k", "SCAN 0", "SET k v GET", "CONFIG GET *", "SYNC", "FUNCTION DUMP", "HGETALL k"):
         assert execute(target.first, ("ACL", "DRYRUN", acl.RESTORE, *command.split())) != [b"OK"], command

@@ -65,7 +65,7 @@ def test_hashes_whose_fields_expire_may_disappear() -> None:
 
 
 def test_extra_keys_fail_unless_the_source_was_written() -> None:
-    with pytest.raises(ValkeyctlError, match=r"1 key that the origin does not have.*remove `bootstrap`"):
+    with pytest.raises(ValkeyctlError, match=r"1 key that the origin does not have.*starts over"):
         copied().verify([server(0, 0)], [server(4, 2)])
     (warning,) = copied(server(3, 2, changes=1)).verify([server(0, 0)], [server(4, 2)])
     assert "the source was written" in warning

@@ -59,7 +59,7 @@ def origin_of(job: Job, args: Namespace) -> Origin:
 
 def instance_of(job: Job) -> Instance:
     """Return the Job's instance as the target of a restore."""
-    return Instance(lambda: job.endpoints().values(), job.credentials)
+    return Instance(lambda: job.endpoints().values(), job.credentials, job.encoding)
 
 
 def _inspect(job: Job, args: Namespace) -> dict[str, object]:

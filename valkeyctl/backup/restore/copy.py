@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from enum import StrEnum
 from typing import TypeVar
 
-from valkeyctl.backup.connection import Connection, UnavailableError
-from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, format_keys
-from valkeyctl.backup.report import PermanentError, Reporter, Throttle
-from valkeyctl.backup.restore.counts import Info, Keyspace, Tally
-from valkeyctl.backup.restore.origin import Contents, Origin
-from valkeyctl.backup.restore.reader import Entry, Expiry, read_database
-from valkeyctl.backup.restore.target import Instance, Target
-from valkeyctl.dataplane.info import key_count, minor_version_tuple
+from valkeyctl.backup.connection import UnavailableError
+from valkeyctl.backup.dataset import OVERDRAFT_RATIO, OVERFULL_RATIO, Capacity, Dataset, check_fit, format_keys
+from valkeyctl.backup.report import PermanentError, Reporter
+from valkeyctl.backup.restore.counts import Info, Tally, library_count
+from valkeyctl.backup.restore.origin import Origin, OriginFile
+from valkeyctl.backup.restore.target import Instance, Primary
+from valkeyctl.backup.restore.transfer import Transfer, check_file
+from valkeyctl.dataplane.info import key_count
 
 RETRY_DELAYS_S: Sequence[float] = (1, 4, 10, 15, 15)
 """The seconds before each further attempt. Together they outlast a failover."""
@@ -27,8 +27,6 @@ class Existing(StrEnum):
     """The behavior of a restore if the instance has data."""
 
     REFUSE = "refuse"
-    OVERWRITE = "overwrite"
-    """Replace keys of the same name, and delete nothing. This resumes an interrupted restore of the same origin."""
     DISCARD = "discard"
     """Delete all keys and functions first."""
 
@@ -48,29 +46,26 @@ def inspect(origin: Origin, report: Reporter) -> dict[str, object]:
 
     def attempt() -> dict[str, object]:
         with origin.open() as contents:
-            return {"origin": str(origin), **contents.dataset.to_json()}
+            return {"origin": str(origin), **contents.dataset.to_json(), "slots": contents.dataset.slots}
 
     # A preview waits for this, so only the NetworkPolicy of a new Pod gets time to apply.
     return _retrying(attempt, RETRY_DELAYS_S[:2], report)
 
 
 def check(origin: Origin, instance: Instance, report: Reporter) -> Dataset:
-    """Read every shard of the origin, and return its dataset if the instance can hold it. Changes nothing.
+    """Check that all files of the origin can be read, and that they fit in place of the instance's data.
 
-    Raises like `restore`.
+    Changes nothing. Raises like `restore`.
     """
 
     def attempt() -> Dataset:
-        loaded: list[Info] = []
         with origin.open() as contents:
-            for connect in contents.shards:
-                with connect() as server:
-                    loaded.append(server.info())
-        measured = Dataset.from_info(loaded)
-        with instance.connect(instance.discover()) as target:
-            target.select(max(measured.databases, default=0))
-            check_fit(measured, _capacity(target.info()), overfull_ratio=1)
-        return contents.dataset
+            _check_capacity(contents.dataset, instance, report, OVERDRAFT_RATIO)
+            for open_shard in contents.shards:
+                with open_shard() as shard:
+                    if isinstance(shard, OriginFile):
+                        check_file(shard, report)
+            return contents.dataset
 
     return _retrying(attempt, RETRY_DELAYS_S, report)
 
@@ -85,7 +80,7 @@ def restore(
     """Copy all keys and functions of the origin into the instance, verify the key counts, and return the Job's result.
 
     The origin is only read. If a server becomes unavailable, the copy starts over, because a failover can lose writes
-    that were already confirmed. After a kill, call this again with `Existing.OVERWRITE`.
+    that were already confirmed. After a kill, call this again with `Existing.DISCARD`.
 
     Args:
         before_write: Called once, after the checks and before the instance is changed.
@@ -115,7 +110,6 @@ class _Restore:
     report: Reporter
     before_write: Callable[[Dataset], None]
     _has_written: bool = False
-    _throttle: Throttle = field(default_factory=Throttle)
 
     def attempt(self) -> dict[str, object]:
         # Loading a file can take longer than the servers keep an idle connection, so each step has its own.
@@ -127,76 +121,52 @@ class _Restore:
         tally = Tally(int(time.time() * 1000))
         with self.origin.open() as contents:
             dataset = contents.dataset
-            with self.instance.connect(primaries) as target:
-                target.select(max(dataset.databases, default=0))
-            if warning := check_fit(dataset, _capacity(before)):
-                self.report.warning(warning)
+            _check_capacity(dataset, self.instance, self.report)
             self.report.progress(f"restoring {self.origin}: {dataset.describe()}", backup=dataset.backup)
-            for connect in contents.shards:
-                with connect() as server, self.instance.connect(primaries) as target:
-                    self._start_writing(dataset, target)
-                    self._copy(server, target, tally, contents)
-        # Discover again: a former primary may still have all keys, while its successor does not.
+            transfer = Transfer(self.instance, primaries, tally, self.report, dataset.keys)
+            for open_shard in contents.shards:
+                with open_shard() as shard:
+                    if open_shard is contents.shards[0]:
+                        self._start_writing(dataset, primaries)
+                    if isinstance(shard, OriginFile):
+                        transfer.copy_file(shard)
+                    else:
+                        transfer.copy_server(shard)
         with self.instance.connect(self.instance.discover()) as target:
             after = target.info()
+        # The key counts would not reveal that a successor lacks the last pieces of a large key.
+        if {info["run_id"] for info in after} != {info["run_id"] for info in before}:
+            raise UnavailableError("a primary restarted or failed over", remedy="Run `pulumi up` again.")
         return {
             "origin": str(self.origin),
             **dataset.to_json(),
             "copiedKeys": tally.keys,
+            "expiredKeys": tally.expired,
             "copiedBytes": tally.size_bytes,
-            "functions": max(map(_libraries, after)),
+            "functions": max(map(library_count, after)),
             "warnings": tally.verify(before, after),
         }
 
-    def _start_writing(self, dataset: Dataset, target: Target) -> None:
+    def _start_writing(self, dataset: Dataset, primaries: Sequence[Primary]) -> None:
         if not self._has_written:
             self.before_write(dataset)
-            if self.existing is Existing.DISCARD:
+        must_discard, self._has_written = self._has_written or self.existing is Existing.DISCARD, True
+        if must_discard:
+            with self.instance.connect(primaries) as target:
                 target.discard()
-            self._has_written = True
-
-    def _copy(self, server: Connection, target: Target, tally: Tally, contents: Contents) -> None:
-        before = server.info()
-        if _libraries(before):
-            target.restore_functions(server.call(("FUNCTION", "DUMP")))
-        for database in Keyspace.of(before).databases:
-            target.select(database)
-            if database:  # A new connection is in database 0, and some managed services have no `SELECT`.
-                server.call(("SELECT", database))
-            batches = read_database(server, _expiry_method(before, database, is_live=contents.is_live))
-            target.restore_keys(self._counted(batches, database, tally, contents.dataset))
-        tally.finish_source(server.name, before, server.info())
-
-    def _counted(
-        self, batches: Iterator[list[Entry]], database: int, tally: Tally, dataset: Dataset
-    ) -> Iterator[list[Entry]]:
-        for batch in batches:
-            yield batch
-            tally.add(database, batch)
-            if self._throttle.is_due():
-                message = f"copied {tally.keys:,} of about {format_keys(dataset.keys)}"
-                self.report.progress(message, keys=tally.keys, totalKeys=dataset.keys)
-
-
-def _expiry_method(info: Info, database: int, *, is_live: bool) -> Expiry:
-    if not is_live and not Keyspace.of(info).expiring[database]:
-        return Expiry.NONE
-    # Valkey reports the Redis version that it is compatible with.
-    version = minor_version_tuple(info["redis_version"])
-    return Expiry.RELATIVE if version and version < (7, 0) else Expiry.ABSOLUTE
 
 
 def _require_empty(primaries: Sequence[Info]) -> None:
-    keys, libraries = sum(map(key_count, primaries)), max(map(_libraries, primaries))
+    keys, libraries = sum(map(key_count, primaries)), max(map(library_count, primaries))
     if keys or libraries:
         raise not_empty(f"it has {format_keys(keys)}" if keys else "it has functions")
 
 
-def _capacity(primaries: Sequence[Info]) -> Capacity:
-    first = primaries[0]
-    return Capacity(shards=len(primaries), maxmemory=int(first["maxmemory"]), policy=first["maxmemory_policy"])
-
-
-def _libraries(info: Info) -> int:
-    """Return the number of function libraries. Servers before Redis 7.0 have none."""
-    return int(info.get("number_of_libraries", 0))
+def _check_capacity(dataset: Dataset, instance: Instance, report: Reporter, max_ratio: float = OVERFULL_RATIO) -> None:
+    with instance.connect(primaries := instance.discover()) as target:
+        target.select(max(dataset.databases, default=0))
+        info = target.info()[0]
+    maxmemory, policy = int(info["maxmemory"]), info["maxmemory_policy"]
+    capacity = Capacity(shards=len(primaries), maxmemory=maxmemory, policy=policy, encoding=instance.encoding)
+    if warning := check_fit(dataset, capacity, max_ratio):
+        report.warning(warning)

@@ -60,19 +60,22 @@ class Tally:
 
     Attributes:
         keys: Their number.
-        size_bytes: The size of their `DUMP` payloads.
+        size_bytes: The size of their values in transit.
+        expired: The number of keys in the origin's files that were omitted, because they had expired.
+        volatile_hashes: How many of the keys may disappear with their last field.
         changed_sources: The names of the servers that may have been written while they were read.
     """
 
     def __init__(self, now_ms: int) -> None:
         self.keys = 0
         self.size_bytes = 0
+        self.expired = 0
         self.changed_sources: list[str] = []
         self._horizon_ms = now_ms + _HORIZON_MS
         self._persistent = Counter[int]()
         self._persistent_of_finished_sources = 0
         self._expiry_buckets = defaultdict[int, Counter[int]](Counter)
-        self._volatile_hashes = 0
+        self.volatile_hashes = 0
 
     def add(self, database: int, batch: list[Entry]) -> None:
         """Count a batch of copied keys."""
@@ -91,7 +94,7 @@ class Tally:
         copied = self._persistent.total() - self._persistent_of_finished_sources
         self._persistent_of_finished_sources += copied
         keyspace = Keyspace.of(before)
-        self._volatile_hashes += max(keyspace.volatile_hashes, Keyspace.of(after).volatile_hashes)
+        self.volatile_hashes += max(keyspace.volatile_hashes, Keyspace.of(after).volatile_hashes)
         if any(before.get(change) != after.get(change) for change in _CHANGE_FIELDS):
             self.changed_sources.append(name)
         elif copied < keyspace.persistent.total() - keyspace.volatile_hashes:
@@ -110,19 +113,18 @@ class Tally:
         now_ms = max(int(info["server_time_usec"]) for info in after) // 1000
         evicted = max(0, _evicted(after) - _evicted(before))
         missing = (self._persistent - found.persistent).total() + (self._unexpired(now_ms) - found.expiring).total()
-        if missing > evicted + self._volatile_hashes:
+        if missing > evicted + self.volatile_hashes:
             raise ValkeyctlError(
                 f"the instance lacks {missing:,} of the {format_keys(self.keys)} that were copied",
-                cause="a server restarted or failed over, or a client deleted keys",
+                cause="a server restarted or failed over, or an administrator deleted keys",
                 remedy="Run `pulumi up` again.",
             )
         extra = (found.persistent - self._persistent).total()
         if extra and not self.changed_sources:
             raise PermanentError(
                 f"the instance has {format_keys(extra)} that the origin does not have",
-                cause="a client wrote to the instance, or the origin has changed since an earlier attempt",
-                remedy="To keep all data as it is now, remove `bootstrap`. To start over, stop the clients and set "
-                "`allowDataLoss: true` for one `pulumi up`, which deletes all keys.",
+                cause="an administrator wrote to the instance, or the origin changed during the copy",
+                remedy="Run `pulumi up` again, which deletes all keys and starts over.",
             )
         warnings: list[str] = []
         if self.changed_sources:
@@ -130,7 +132,10 @@ class Tally:
                 f"{self.changed_sources[0]} was written or saved during the copy, so the instance may lack writes from "
                 "that time, including deletions"
             )
-        if not self.keys:
+        if self.expired:
+            total = format_keys(self.keys + self.expired)
+            warnings.append(f"omitted {self.expired:,} of the origin's {total}, which had expired")
+        elif not self.keys:
             warnings.append("the origin has no keys")
         if evicted:
             warnings.append(f"the instance reached `maxmemory` and evicted {format_keys(evicted)}. {MORE_MEMORY}")
@@ -144,6 +149,11 @@ class Tally:
                 for database, buckets in self._expiry_buckets.items()
             }
         )
+
+
+def library_count(info: Info) -> int:
+    """Return the number of function libraries. Servers before Redis 7.0 have none."""
+    return int(info.get("number_of_libraries", 0))
 
 
 def _evicted(servers: Sequence[Info]) -> int:

@@ -1,4 +1,4 @@
-"""The three origins of a restore. Each provides its data as a sequence of servers to read keys from."""
+"""The three origins of a restore. Each provides its data as a sequence of servers or files to read keys from."""
 
 from __future__ import annotations
 
@@ -6,18 +6,37 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import dataclass, replace
 from functools import partial
+from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from typing import Protocol
 
 from valkeyctl.backup.connection import Connection, UnavailableError
 from valkeyctl.backup.dataset import Dataset
-from valkeyctl.backup.manifest import Manifest
+from valkeyctl.backup.manifest import Manifest, ShardFile
 from valkeyctl.backup.report import PermanentError
+from valkeyctl.backup.restore.rdb import RdbFile
 from valkeyctl.backup.restore.source import Source
-from valkeyctl.backup.scratch import Scratch
+from valkeyctl.backup.scratch import Scratch, ScratchFile
 from valkeyctl.backup.storage import Storage, copy_to_file
-from valkeyctl.backup.verify import loaded_shard
+from valkeyctl.backup.verify import downloaded_shard
 from valkeyctl.dataplane.model import Address
+
+
+@dataclass(frozen=True)
+class OriginFile:
+    """An intact RDB file, of which the scratch server has loaded all but the keys. `shard` is its manifest entry."""
+
+    scratch: ScratchFile
+    rdb: RdbFile
+    shard: ShardFile | None
+
+
+@contextmanager
+def _opened(file: ScratchFile, shard: ShardFile | None = None) -> Generator[OriginFile]:
+    with file.path.open("rb") as stream, mmap(stream.fileno(), 0, access=ACCESS_READ) as data:
+        rdb = RdbFile(data)
+        file.load(rdb.excerpt([]))  # This also rejects a format that is too new, before the instance is changed.
+        yield OriginFile(file, rdb, shard)
 
 
 @dataclass(frozen=True)
@@ -25,13 +44,11 @@ class Contents:
     """An opened origin.
 
     Attributes:
-        shards: For each shard, a function that connects to a server with its keys. Only one may be in use at a time.
-        is_live: Clients may write to these servers.
+        shards: For each shard, a function that provides its server or its file. Only one may be in use at a time.
     """
 
     dataset: Dataset
-    shards: Sequence[Callable[[], AbstractContextManager[Connection]]]
-    is_live: bool = False
+    shards: Sequence[Callable[[], AbstractContextManager[Connection | OriginFile]]]
 
 
 class Origin(Protocol):
@@ -64,9 +81,13 @@ class BackupOrigin:
                     cause=f"it has {size or 0:,} bytes, and the manifest records {shard.size_bytes:,}",
                     remedy="Use another backup.",
                 )
-        load = partial(loaded_shard, self.storage, self.manifest, scratch=self.scratch)
-        shards = [partial(load, shard) for shard in self.manifest.shards]
+        shards = [partial(self._open_shard, shard) for shard in self.manifest.shards]
         return nullcontext(Contents(Dataset.from_manifest(self.manifest), shards))
+
+    @contextmanager
+    def _open_shard(self, shard: ShardFile) -> Generator[OriginFile]:
+        with downloaded_shard(self.storage, self.manifest, shard, self.scratch) as file, _opened(file, shard) as opened:
+            yield opened
 
 
 @dataclass(frozen=True)
@@ -83,9 +104,10 @@ class RdbOrigin:
 
     @contextmanager
     def open(self) -> Generator[Contents]:
-        """Load the file, which is the only way to learn what it contains. See `Origin.open`."""
-        with self.scratch.loaded(str(self), self._download) as server:
-            yield Contents(replace(Dataset.from_info([server.info()]), server=""), [lambda: nullcontext(server)])
+        """Load the file, which is the only way to learn its size and whether it is intact. See `Origin.open`."""
+        with self.scratch.downloaded(str(self), self._download, {}) as file:
+            file.load()
+            yield Contents(replace(Dataset.from_info([file.server.info()]), server=""), [partial(_opened, file)])
 
     def _download(self, target: Path, on_progress: Callable[[int], None]) -> None:
         _, checksum = copy_to_file(self.storage, self.path, target, on_progress)
@@ -112,7 +134,7 @@ class SourceOrigin:
         primaries = self.source.discover()
         dataset = Dataset.from_info([self._info(address) for address in primaries])
         # A server may close a connection that is idle while the other shards are copied, so each is opened on demand.
-        yield Contents(dataset, [partial(self.source.connect, address) for address in primaries], is_live=True)
+        yield Contents(dataset, [partial(self.source.connect, address) for address in primaries])
         if self.source.discover() != primaries:
             raise UnavailableError(
                 f"the slots of the source {self} moved during the copy, so keys may have been missed",

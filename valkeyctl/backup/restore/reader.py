@@ -10,7 +10,7 @@ from valkeyctl.backup.connection import Connection
 from valkeyctl.dataplane.connection.wire import encode
 
 Entry = tuple[bytes, int, bytes]
-"""A key, its expiration time (Unix time in milliseconds, or 0 for none), and its `DUMP` payload."""
+"""A key, its expiration time (Unix time in milliseconds, or 0 for none), and its `DUMP` payload or string value."""
 
 MAX_BATCH_KEYS = 1000
 BATCH_BYTES = 1 << 20
@@ -18,7 +18,7 @@ BATCH_BYTES = 1 << 20
 
 _END = b"0"
 _NO_EXPIRY, _NO_KEY = -1, -2
-_DUMP = b"*2\r\n$4\r\nDUMP\r\n$%d\r\n%b\r\n"
+DUMP = b"*2\r\n$4\r\nDUMP\r\n$%d\r\n%b\r\n"
 
 
 class Expiry(Enum):
@@ -27,8 +27,6 @@ class Expiry(Enum):
     ABSOLUTE = b"*2\r\n$11\r\nPEXPIRETIME\r\n$%d\r\n%b\r\n"
     RELATIVE = b"*2\r\n$4\r\nPTTL\r\n$%d\r\n%b\r\n"
     """For servers before Redis 7.0. The times depend on the local clock, and are late by the latency of the reply."""
-    NONE = b""
-    """For a database in which no key has a TTL, and that no client can write to. It halves the commands."""
 
 
 def read_database(server: Connection, expiry: Expiry) -> Iterator[list[Entry]]:
@@ -37,7 +35,7 @@ def read_database(server: Connection, expiry: Expiry) -> Iterator[list[Entry]]:
     Every key that exists throughout is included; one that is added or deleted meanwhile may or may not be. Source:
     https://valkey.io/commands/scan/, "Scan guarantees".
     """
-    template, commands_per_key = _DUMP + expiry.value, 1 if expiry is Expiry.NONE else 2
+    template = DUMP + expiry.value
     count = 1
     cursor, scanned = server.call(("SCAN", 0, "COUNT", count))
     # `COUNT` is only a hint. Further keys wait here, so that a batch of large values stays small.
@@ -48,7 +46,7 @@ def read_database(server: Connection, expiry: Expiry) -> Iterator[list[Entry]]:
         keys, waiting[:] = waiting[:count], waiting[count:]
         scans = cursor != _END and len(waiting) < count
         scan = encode(("SCAN", cursor, "COUNT", count)) if scans else b""
-        server.send(scan + b"".join([template % ((len(key), key) * commands_per_key) for key in keys]))
+        server.send(scan + b"".join([template % (len(key), key, len(key), key) for key in keys]))
         return scans, keys
 
     scans, keys = request()
@@ -72,8 +70,6 @@ def payload_bytes(entries: list[Entry]) -> int:
 
 def _read_entries(server: Connection, keys: list[bytes], expiry: Expiry) -> list[Entry]:
     """Read the payload and the expiration time of each key, omitting those that have expired or were deleted."""
-    if expiry is Expiry.NONE:
-        return [(key, 0, payload) for key, payload in zip(keys, server.read_many(len(keys)), strict=True) if payload]
     replies = server.read_many(2 * len(keys))
     epoch_ms = int(time.time() * 1000) if expiry is Expiry.RELATIVE else 0
     return [

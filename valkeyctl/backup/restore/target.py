@@ -2,34 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterable, Sequence
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 
 from valkey.crc import key_slot
 
-from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
-from valkeyctl.backup.dataset import MORE_MEMORY, missing_database
-from valkeyctl.backup.report import PermanentError
-from valkeyctl.backup.restore.reader import Entry
+from valkeyctl.backup.connection import REPLY_TIMEOUT_S, Connection, RejectedError, UnavailableError
+from valkeyctl.backup.dataset import missing_database
+from valkeyctl.backup.restore.pieces import PIECE_BYTES
+from valkeyctl.backup.restore.pipeline import Pipeline, explaining_rejections
+from valkeyctl.backup.restore.reader import BATCH_BYTES, Entry
 from valkeyctl.dataplane.auth.acl import NO_EVICT
 from valkeyctl.dataplane.cluster.parse import CLUSTER_NODES, node_table
 from valkeyctl.dataplane.cluster.slots.layout import SLOTS, SlotSet, coverage_problem
 from valkeyctl.dataplane.connection.client import Command, Credentials
-from valkeyctl.dataplane.info import listed_replicas
+from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.model import Endpoint
-
-REPLICA_LAG_BYTES = 32 << 20
-"""The bytes after which a primary's replicas may catch up. One that exceeds its output buffer would resynchronize."""
-REPLICA_WAIT_MS = 5000
+from valkeyctl.dataplane.wait import Poll
 
 _RESTORE = b"*6\r\n$7\r\nRESTORE\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$7\r\nREPLACE\r\n$6\r\nABSTTL\r\n"
+_SET = b"*3\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n"
+_SET_EXPIRING = b"*5\r\n$3\r\nSET\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$4\r\nPXAT\r\n$%d\r\n%b\r\n"
 _CHECK_STATUS = "Check the instance with `valkeyctl status`, and run `pulumi up` again."
-_VALUE_REMEDY = (
-    "If the data is from a newer server, use a newer version for the instance, or set `config.rdb-version-check: "
-    "relaxed`, which data from Redis 7.4 and later always needs. If it contains the data of a module, add that module. "
-    "If a value is very large, increase `config.proto-max-bulk-len` and `config.client-query-buffer-limit`."
-)
 
 
 @dataclass(frozen=True)
@@ -46,6 +41,7 @@ class Instance:
 
     endpoints: Callable[[], Iterable[Endpoint]]
     credentials: Callable[[], Credentials]
+    encoding: Mapping[str, str]
 
     def discover(self) -> list[Primary]:
         """Return the primaries. Raises UnavailableError unless each slot has exactly one that is reachable."""
@@ -69,9 +65,11 @@ class Instance:
 
     @contextmanager
     def connect(self, primaries: Sequence[Primary]) -> Generator[Target]:
-        """Yield connections to the primaries. Raises UnavailableError."""
+        """Yield connections to the primaries, and confirm their writes at the end. Raises like `Target`."""
         with ExitStack() as stack:
-            yield Target([(stack.enter_context(self._connect(each.endpoint)), each.slots) for each in primaries])
+            target = Target([(stack.enter_context(self._connect(each.endpoint)), each.slots) for each in primaries])
+            yield target
+            target.finish()
 
     @contextmanager
     def _connect(self, endpoint: Endpoint) -> Generator[Connection]:
@@ -103,44 +101,16 @@ def _served_slots(member: Connection) -> SlotSet:
     return node_table(member.call(CLUSTER_NODES).decode())[0].slots if info["cluster_enabled"] == "1" else SlotSet.all()
 
 
-class _Pipeline:
-    """The `RESTORE` commands for one primary. A batch is confirmed only after the next one has been sent."""
-
-    def __init__(self, connection: Connection) -> None:
-        self.connection = connection
-        self.queued: list[bytes] = []
-        self._unconfirmed = 0
-        self._unreplicated_bytes = 0
-
-    def send(self) -> None:
-        """Send the queued commands, and confirm the earlier ones."""
-        commands = b"".join(self.queued)
-        self.connection.send(commands)
-        self.connection.expect_ok(self._unconfirmed)
-        self._unconfirmed = len(self.queued)
-        self.queued.clear()
-        self._unreplicated_bytes += len(commands)
-        if self._unreplicated_bytes > REPLICA_LAG_BYTES:
-            self.finish()
-
-    def finish(self) -> None:
-        """Confirm all commands, and give the connected replicas `REPLICA_WAIT_MS` to apply them."""
-        self.connection.expect_ok(self._unconfirmed)
-        if self._unreplicated_bytes:
-            replicas = sum(replica.online for replica in listed_replicas(self.connection.info()))
-            self.connection.call(("WAIT", replicas, REPLICA_WAIT_MS))
-        self._unconfirmed = self._unreplicated_bytes = 0
-
-
 class Target:
-    """Open connections to all primaries. All methods are idempotent, and raise UnavailableError or PermanentError."""
+    """Open connections to primaries. All methods are idempotent, and raise UnavailableError or PermanentError."""
 
     def __init__(self, primaries: Sequence[tuple[Connection, SlotSet]]) -> None:
-        self._pipelines = [_Pipeline(connection) for connection, _ in primaries]
-        self._queue_of_slot: list[list[bytes]] = [[]] * SLOTS
+        self._pipelines = [Pipeline(connection) for connection, _ in primaries]
+        self._pipeline_of_slot = self._pipelines[:1] * SLOTS
         for pipeline, (_, slots) in zip(self._pipelines, primaries, strict=True):
             for first, last in slots.ranges:
-                self._queue_of_slot[first : last + 1] = [pipeline.queued] * (last + 1 - first)
+                self._pipeline_of_slot[first : last + 1] = [pipeline] * (last + 1 - first)
+        self._database = 0
 
     def info(self) -> list[dict[str, str]]:
         """Return the `INFO` fields of each primary."""
@@ -148,11 +118,18 @@ class Target:
 
     def discard(self) -> None:
         """Delete all keys and functions."""
-        self._call_on_all(("FLUSHALL", "SYNC"))
+        # A synchronous flush of a large dataset blocks the primary for long enough to cause a failover.
+        self._call_on_all(("FLUSHALL", "ASYNC"))
         self._call_on_all(("FUNCTION", "FLUSH", "SYNC"))
+        poll = Poll("the memory to be free", REPLY_TIMEOUT_S, 0.05)
+        if not poll.until(lambda: all(info["lazyfree_pending_objects"] == "0" for info in self.info())):
+            raise UnavailableError("the instance is still freeing the memory of its former keys", remedy=_CHECK_STATUS)
 
     def select(self, database: int) -> None:
         """Select the database for the following keys."""
+        if database == self._database:
+            return
+        self._database = database
         try:
             self._call_on_all(("SELECT", database))
         except RejectedError as error:
@@ -160,39 +137,58 @@ class Target:
 
     def restore_functions(self, payload: bytes) -> None:
         """Load a reply to `FUNCTION DUMP` on every primary, because a cluster does not propagate functions."""
-        with _explaining_rejections("the functions"):
+        with explaining_rejections("the functions"):
             self._call_on_all(("FUNCTION", "RESTORE", payload, "REPLACE"))
 
-    def restore_keys(self, batches: Iterable[list[Entry]]) -> None:
-        """Write the keys to the primaries of their slots, replacing existing ones, and wait for the replicas."""
-        sharded, queues = len(self._pipelines) > 1, self._queue_of_slot
-        for batch in batches:
-            for key, expires_at, payload in batch:
+    def write(self, *, strings: Iterable[Entry] = (), dumped: Iterable[Entry] = ()) -> None:
+        """Send keys with string values or `DUMP` payloads to the primaries of their slots, replacing existing ones."""
+        sharded, pipelines = len(self._pipelines) > 1, self._pipeline_of_slot
+        for key, expires_at, value in strings:
+            if expires_at:
                 expiry = b"%d" % expires_at
-                command = _RESTORE % (len(key), key, len(expiry), expiry, len(payload), payload)
-                queues[key_slot(key) if sharded else 0].append(command)
-            with _explaining_rejections("a key"):
-                for pipeline in self._pipelines:
-                    if pipeline.queued:
-                        pipeline.send()
-        with _explaining_rejections("a key"):
-            for pipeline in self._pipelines:
-                pipeline.finish()
+                command = _SET_EXPIRING % (len(key), key, len(value), value, len(expiry), expiry)
+            else:
+                command = _SET % (len(key), key, len(value), value)
+            pipelines[key_slot(key) if sharded else 0].queued.append(command)
+        for key, expires_at, payload in dumped:
+            pipeline, expiry = pipelines[key_slot(key) if sharded else 0], b"%d" % expires_at
+            if len(payload) > BATCH_BYTES:
+                pipeline.require_buffers(len(payload))
+            pipeline.queued.append(_RESTORE % (len(key), key, len(expiry), expiry, len(payload), payload))
+        for pipeline in self._pipelines:
+            if pipeline.queued:
+                pipeline.send()
+
+    def build(self, key: bytes, expires_at: int, pieces: Iterable[Command], length: tuple[str, int]) -> Iterator[int]:
+        """Replace a key by running `pieces`, and yield the number of bytes each time that some are confirmed.
+
+        `length` is a command such as `LLEN`, and its reply for the complete key.
+        """
+        pipeline, size = self._pipeline_of_slot[key_slot(key)], 0
+        server, (measure, expected) = pipeline.connection, length
+        evicted = server.info()["evicted_keys"]
+        server.call(("DEL", key))
+        for piece in map(encode, pieces):
+            pipeline.queued.append(piece)
+            size += len(piece)
+            if size >= PIECE_BYTES:
+                pipeline.send(replies_are_ok=False)
+                yield size
+                size = 0
+        if expires_at:
+            pipeline.queued.append(encode(("PEXPIREAT", key, expires_at)))
+        pipeline.send(replies_are_ok=False)
+        # If the server evicted the key halfway, the remaining pieces have created a value that never existed.
+        if server.call((measure, key)) != expected and server.info()["evicted_keys"] != evicted:
+            server.call(("DEL", key))
+        yield size
+
+    def finish(self) -> None:
+        """Confirm all writes, and wait for the replicas."""
+        for pipeline in self._pipelines:
+            pipeline.finish()
 
     def _call_on_all(self, command: Command) -> None:
+        self.finish()
         for pipeline in self._pipelines:
             pipeline.connection.call(command)
-
-
-@contextmanager
-def _explaining_rejections(what: str) -> Generator[None]:
-    try:
-        yield
-    except RejectedError as error:
-        if error.code == "OOM":
-            raise PermanentError(f"{error.server} is full", cause=error.cause, remedy=MORE_MEMORY) from error
-        if error.code == "MISCONF":
-            raise PermanentError(
-                f"{error.server} cannot write to its volume", cause=error.cause, remedy="Increase `persistence.size`."
-            ) from error
-        raise PermanentError(f"{error.server} rejected {what}", cause=error.cause, remedy=_VALUE_REMEDY) from error

@@ -152,15 +152,27 @@ AGENT_COMMANDS = (
 RESTORE_COMMANDS = (
     "client|no-evict",
     "cluster|nodes",
+    "del",
+    "eval",
     "flushall",
     "function|flush",
     "function|restore",
     "info",
+    "pexpireat",
     "restore",
     "select",
     "wait",
 )
-"""The commands of `RESTORE`."""
+"""The commands of `RESTORE`, besides those that build keys."""
+_KEY_BUILDING_RULES = (
+    # `%W~*` does not match the key with the empty name.
+    *("%W~*", "%W~"),
+    *_allow("set", "setrange", "rpush", "sadd", "zadd", "xadd", "xsetid", "xgroup", "xclaim"),
+    *_allow("strlen", "llen", "scard", "zcard", "xlen"),
+    # It includes the commands for the TTLs of fields, whose names Valkey 8 would reject.
+    "+@hash",
+)
+"""The rules with which `RESTORE` writes strings, and large keys in pieces. `%W` denies `SET … GET` and `HGET`."""
 SOURCE_COMMANDS = ("cluster|slots", "dump", "function|dump", "info", "pexpiretime", "pttl", "scan", "select")
 """The commands that a restore runs on a running source, as a user that the spec names. None of them writes."""
 
@@ -286,8 +298,7 @@ def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
         REPLICATION: (*_SLOT_IMPORT_RULES, *_REPLICA_RULES) if cluster else _REPLICA_RULES,
         EXPORTER: EXPORTER_RULES,
         BACKUP: _allow(*BACKUP_COMMANDS, *(BACKUP_COMMANDS_IN_CLUSTER if cluster else ())),
-        # `%W~*` would not match the key with the empty name. None of the commands reads a key.
-        RESTORE: ("~*", *_allow(*RESTORE_COMMANDS)),
+        RESTORE: (*_KEY_BUILDING_RULES, *_allow(*RESTORE_COMMANDS)),
         ADMIN: UNRESTRICTED,
     }
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, format_keys
+from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, encoding_settings, format_keys
 from valkeyctl.backup.manifest import NewerBackupError
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.copy import not_empty
@@ -130,6 +130,7 @@ def _capacity(desired: AssignmentInputs) -> Capacity:
         maxmemory=int(settings.get("maxmemory", 0)),
         policy=settings.get("maxmemory-policy", "noeviction"),
         databases=int(databases),
+        encoding=encoding_settings(settings),
     )
 
 

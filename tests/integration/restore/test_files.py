@@ -1,0 +1,184 @@
+"""The division of RDB files: all encodings, large keys, and instances that are nearly full."""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from tests import example_module
+from tests.dataplane.servers import NEWEST, PORT, REDIS, Server
+from tests.integration.restore.harness import (
+    FAR_FUTURE_MS,
+    FILLED,
+    PASSWORD,
+    Command,
+    JobPod,
+    ScratchServer,
+    Servers,
+    execute,
+    fill,
+    info,
+    running,
+    save,
+    scratch_server,
+    source,
+    store_backup,
+)
+from tests.timeouts import TIMEOUT_S
+from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
+from valkeyctl.backup.report import EXIT_PERMANENT, Reporter
+from valkeyctl.backup.restore import rdb
+from valkeyctl.backup.scratch import Scratch
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
+
+RESTORE = ("restore", "--backup", "latest")
+
+
+def digest(server: Server) -> bytes:
+    return execute(server, ("DEBUG", "DIGEST"))[0]
+
+
+def limit_memory(servers: Servers, limit: int) -> None:
+    """Apply the directives that the product derives from a memory limit."""
+    for server in (*servers.primaries, *servers.replicas):
+        execute(server, *(("CONFIG", "SET", *each) for each in MemoryBudget(limit).directives().items()))
+
+
+def collections(elements: list[bytes], prefix: str = "") -> Iterator[Command]:
+    """Yield the commands for a key of each type. Without a prefix, the name of the list is empty."""
+    for number, element in enumerate(elements, start=1):
+        yield "APPEND", f"{prefix}string", element
+        yield "RPUSH", prefix, element
+        yield "SADD", f"{prefix}set", element
+        yield "ZADD", f"{prefix}zset", str(number / 8), element
+        yield "HSET", f"{prefix}hash", number, element
+        yield "XADD", f"{prefix}stream", f"{FAR_FUTURE_MS}-{number}", "field", element
+    yield "XGROUP", "CREATE", f"{prefix}stream", "workers", 0
+    yield "XREADGROUP", "GROUP", "workers", "consumer", "COUNT", 3, "STREAMS", f"{prefix}stream", ">"
+    yield "PEXPIREAT", prefix, FAR_FUTURE_MS
+
+
+@pytest.mark.core
+@pytest.mark.parametrize(("version", "shards"), [(NEWEST, 0), ("8.1", 2)])
+def test_large_keys_of_all_types_arrive_in_small_commands(pod: JobPod, version: str, shards: int) -> None:
+    limits = {"maxmemory": "64mb", "client-query-buffer-limit": "1mb"}
+    with running(version) as origin, running(version, shards, **limits) as target, scratch_server(version) as scratch:
+        fill(origin)
+        origin.on_all(("FLUSHALL",))  # The functions remain, and are part of every AOF.
+        database = 0 if shards else 3
+        origin.write(*collections([os.urandom(50_000) for _ in range(70)]), database=database)
+        if has_field_ttls := info(origin.first)["valkey_version"] >= "9":
+            origin.write(("HPEXPIREAT", "hash", FAR_FUTURE_MS, "FIELDS", 1, 5), database=database)
+        store_backup(origin, pod.storage)
+        assert pod.run(*RESTORE, into=target, scratch=scratch).result["copiedKeys"] == 6
+        assert target.contents() == origin.contents()
+        if has_field_ttls and not shards:
+            assert execute(target.first, ("HPEXPIRETIME", "hash", "FIELDS", 1, 5), database=3) == [[FAR_FUTURE_MS]]
+
+
+@pytest.mark.parametrize(
+    ("version", "policy"),
+    [(REDIS, "noeviction"), ("8.1", "allkeys-lru"), pytest.param(NEWEST, "allkeys-lfu", marks=pytest.mark.core)],
+)
+def test_every_encoding_is_divided_correctly(
+    pod: JobPod, scratch: ScratchServer, target: Servers, version: str, policy: str
+) -> None:
+    random = Random(0)  # noqa: S311 - test data
+    texts = [b"%d" % (sign * 2**bits) for bits in (0, 7, 8, 15, 16, 31, 32) for sign in (1, -1)]
+    texts += [random.randbytes(size) for size in (63, 64, 16383, 16384)]
+    texts += [b"".join(random.choices([b"a" * 300, b"bc", random.randbytes(40)], k=size)) for size in range(1, 200)]
+    with running(version, **{"maxmemory-policy": policy}) as origin:
+        origin.write(*(("SET", text, text) for text in texts), database=9)
+        origin.write(*collections(texts, "many "), *collections(texts[:9], "numbers "), *collections([b"a"], "one "))
+        file = rdb.RdbFile(save(origin.first, pod.storage / "dump.rdb").read_bytes())
+        assert list(file.batches(MIB))
+        assert (file.keys, file.rest) == (len(origin.contents()), [])
+        assert pod.run("restore", "--rdb", "dump.rdb", into=target, scratch=scratch).result["warnings"] == []
+        assert target.contents() == origin.contents()
+
+
+def test_keys_and_auxiliary_data_of_a_module_are_divided_correctly(pod: JobPod, tmp_path: Path) -> None:
+    module = (str(example_module.compile_module(tmp_path)), example_module.WITH_TYPE)
+    options = {"enable-module-command": "yes"}
+    with running(NEWEST, **options) as origin, running(NEWEST, **options) as target:
+        Servers([origin.first, target.first]).on_all(("MODULE", "LOAD", *module))
+        fill(origin)
+        origin.write((example_module.CREATE, "of a module"))
+        store_backup(origin, pod.storage)
+        with scratch_server() as scratch:
+            assert "example-t" in pod.run(*RESTORE, into=target, scratch=scratch).error.cause
+        with scratch_server(modules=[module]) as scratch:
+            assert pod.run(*RESTORE, into=target, scratch=scratch).result["copiedKeys"] == FILLED + 1
+        assert digest(target.first) == digest(origin.first)
+
+
+def test_scratch_server_reads_the_file_from_an_unknown_type_on(
+    pod: JobPod, scratch: ScratchServer, origin: Servers, target: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.delitem(rdb._VALUES, 18)  # The list, which has a TTL.
+    origin.on_all(("SWAPDB", 0, 2), ("SET", "before", 1), ("SELECT", 4), ("SET", "after", 1))
+    store_backup(origin, pod.storage)
+    result = pod.run(*RESTORE, into=target, scratch=scratch).result
+    assert (result["copiedKeys"], result["expiredKeys"]) == (FILLED + 2, 0)
+    assert target.contents() == origin.contents()
+
+
+@pytest.mark.parametrize(("shards", "keys"), [(0, 1), (0, 100_000), (1, 1), (1, 100_000)])
+def test_instance_that_rejected_writes_fits_into_the_same_limits(
+    pod: JobPod, scratch: ScratchServer, shards: int, keys: int
+) -> None:
+    limit, replicas = 64 * MIB, 1 - shards
+    with running(NEWEST, shards, replicas) as origin, running(NEWEST, shards, replicas, appendonly="yes") as target:
+        limit_memory(origin, limit)
+        limit_memory(target, limit)
+        with ServerConnection(origin.first.address, PORT, TIMEOUT_S) as client:
+            client.authenticate(PASSWORD.encode())
+            replies = (client.execute(("RPUSH", number % keys, os.urandom(20_000)))[0] for number in range(5000))
+            assert any(isinstance(reply, RawErrorReply) for reply in replies)
+        store_backup(origin, pod.storage)
+        assert pod.run(*RESTORE, into=target, scratch=scratch).result["warnings"] == []
+        for server in (target.first, *target.replicas):
+            assert digest(server) == digest(origin.first)
+            assert int(info(server)["used_memory_peak"]) < MemoryBudget(limit).throttle_at
+        assert int(info(target.first)["sync_full"]) == replicas
+
+
+def push(servers: Servers, megabytes: int) -> None:
+    servers.write(*(("RPUSH", "list", os.urandom(100_000)) for _ in range(10 * megabytes)))
+
+
+def test_large_key_that_is_evicted_halfway_leaves_no_part(pod: JobPod, scratch: ScratchServer) -> None:
+    options = {"maxmemory": "8mb", "maxmemory-policy": "allkeys-lru", "lazyfree-lazy-eviction": "no"}
+    with running(NEWEST) as origin, running(NEWEST, **options) as cache:
+        push(origin, 10)
+        store_backup(origin, pod.storage)
+        (warning,) = pod.run(*RESTORE, into=cache, scratch=scratch).result["warnings"]
+        assert "evicted 1 key" in warning
+        assert cache.on_all(("LLEN", "list")) == [0]
+
+
+def test_key_of_a_running_source_that_would_kill_the_server_is_refused_at_once(pod: JobPod, target: Servers) -> None:
+    with running(NEWEST) as origin:
+        push(origin, 20)
+        limit_memory(target, 64 * MIB)
+        outcome = pod.run("restore", *source(origin), into=target)
+    assert (outcome.code, "bootstrap.rdb" in outcome.error.remedy) == (EXIT_PERMANENT, True)
+
+
+@pytest.mark.core
+def test_size_estimate_holds_with_the_listpack_settings_of_the_backup(pod: JobPod, scratch: ScratchServer) -> None:
+    raised = {"zset-max-listpack-entries": "200"}
+    with running(NEWEST, **raised) as origin, running(NEWEST, **raised) as same, running(NEWEST) as default:
+        origin.write(("ZADD", "first", *range(400)), *(("COPY", "first", number) for number in range(2000)))
+        manifest = store_backup(origin, pod.storage, **raised, requirepass="ignored")
+        assert pod.run("verify", scratch=scratch).result["keys"] == 2001
+        with Scratch(scratch.directory, Reporter()).downloaded("nothing", lambda *_: None, {}) as file:
+            assert int(file.server.info()["used_memory_dataset"]) < 2 * manifest.memory_bytes
+        assert "zset-max-listpack-entries: 200" in pod.run(*RESTORE, into=default, scratch=scratch).log
+        pod.variables["VALKEY_ENCODING"] = json.dumps(manifest.encoding)
+        assert "listpack-entries: 200" not in pod.run(*RESTORE, into=same, scratch=scratch).log

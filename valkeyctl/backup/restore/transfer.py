@@ -1,0 +1,134 @@
+"""The copy of the keys and functions of one shard of the origin, from a server or from an RDB file (ADR 29)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import chain
+
+from valkey.crc import key_slot
+
+from valkeyctl.backup.connection import Connection
+from valkeyctl.backup.dataset import format_keys
+from valkeyctl.backup.report import Reporter, Throttle
+from valkeyctl.backup.restore.counts import Keyspace, Tally, library_count
+from valkeyctl.backup.restore.origin import OriginFile
+from valkeyctl.backup.restore.pieces import LENGTH_COMMANDS, read_pieces
+from valkeyctl.backup.restore.pipeline import large_key_bytes
+from valkeyctl.backup.restore.rdb import Batch, RdbFile, Record, Span
+from valkeyctl.backup.restore.reader import BATCH_BYTES, DUMP, Entry, Expiry, read_database
+from valkeyctl.backup.restore.target import Instance, Primary
+from valkeyctl.backup.scratch import ScratchFile
+from valkeyctl.backup.verify import load_counts, require_key_count
+from valkeyctl.dataplane.info import minor_version_tuple
+from valkeyctl.dataplane.reconcile.progress import format_bytes
+
+
+@dataclass
+class Transfer:
+    """The writes of one attempt. Its methods are idempotent, and raise UnavailableError or PermanentError.
+
+    The scratch server can take longer than the primaries keep an idle connection, so each step has its own.
+    """
+
+    instance: Instance
+    primaries: Sequence[Primary]
+    tally: Tally
+    report: Reporter
+    expected_keys: int
+    _throttle: Throttle = field(default_factory=Throttle)
+
+    def copy_server(self, server: Connection) -> None:
+        """Copy what a server has, with commands that only read."""
+        before = server.info()
+        # Valkey reports the Redis version that it is compatible with.
+        version = minor_version_tuple(before["redis_version"])
+        expiry = Expiry.RELATIVE if version and version < (7, 0) else Expiry.ABSOLUTE
+        with self.instance.connect(self.primaries) as target:
+            if library_count(before):
+                target.restore_functions(server.call(("FUNCTION", "DUMP")))
+            for database in Keyspace.of(before).databases:
+                target.select(database)
+                if database:  # A new connection is in database 0, and some managed services have no `SELECT`.
+                    server.call(("SELECT", database))
+                for batch in read_database(server, expiry):
+                    target.write(dumped=batch)
+                    self._count(database, batch)
+        self.tally.finish_source(server.name, before, server.info())
+
+    def copy_file(self, file: OriginFile) -> None:
+        """Copy what a file has. The scratch server holds one batch or one large key at a time."""
+        scratch, rdb, copied_before = file.scratch, file.rdb, self.tally.keys
+        self.copy_server(scratch.server)  # It has the functions, and no key.
+        with self.instance.connect(self.primaries) as target:
+            for batch, dumped in _decoded(scratch, rdb, min(map(large_key_bytes, target.info()))):
+                target.select(batch.database)
+                target.write(strings=batch.strings, dumped=dumped)
+                self._count(batch.database, batch.strings + dumped)
+        for database, record in rdb.large:
+            self._copy_large_key(file, database, record)
+        found = _load_rest(file)
+        if rdb.rest:
+            self.copy_server(scratch.server)
+        self.tally.volatile_hashes += rdb.volatile_hashes
+        self.tally.expired += found - (self.tally.keys - copied_before)
+
+    def _copy_large_key(self, file: OriginFile, database: int, record: Record) -> None:
+        (key, expires_at, span), server = record, file.scratch.server
+        file.scratch.load(file.rdb.excerpt([span]))
+        if (measure := LENGTH_COMMANDS.get(server.call(("TYPE", key)))) is None:
+            return  # It is a hash whose fields have all expired.
+        length = server.call((measure, key))
+        owner = [primary for primary in self.primaries if key_slot(key) in primary.slots]
+        with file.scratch.as_commands() as aof, self.instance.connect(owner) as target:
+            target.select(database)
+            for size in target.build(key, expires_at, read_pieces(aof), (measure, length)):
+                self.tally.size_bytes += size
+                self._count(database, [])
+        self._count(database, [(key, expires_at, b"")])
+
+    def _count(self, database: int, batch: list[Entry]) -> None:
+        tally = self.tally
+        tally.add(database, batch)
+        if self._throttle.is_due():
+            size = format_bytes(tally.size_bytes)
+            message = f"copied {tally.keys:,} of about {format_keys(self.expected_keys)} ({size})"
+            self.report.progress(message, keys=tally.keys, totalKeys=self.expected_keys)
+
+
+def check_file(file: OriginFile, report: Reporter) -> None:
+    """Load every key of a file as `Transfer.copy_file` does, and write none. Raises PermanentError."""
+    rdb, throttle = file.rdb, Throttle()
+
+    def parts() -> Iterator[list[Span]]:
+        yield from ([span for _, _, span in batch.encoded] for batch in rdb.batches(BATCH_BYTES))
+        yield from ([span] for _, (_, _, span) in rdb.large)
+
+    for number, spans in enumerate(parts(), start=1):
+        file.scratch.load(rdb.excerpt(spans))
+        if throttle.is_due():
+            report.progress(f"checking {file.scratch.name}: {format_keys(rdb.keys)} in {number:,} batches")
+    _load_rest(file)
+
+
+def _load_rest(file: OriginFile) -> int:
+    """Load any part of the file that could not be divided, and return the file's verified number of keys."""
+    file.scratch.load(file.rdb.excerpt(file.rdb.rest))
+    found = file.rdb.keys + sum(load_counts(file.scratch.server))
+    if file.shard is not None:
+        require_key_count(file.scratch.name, file.shard, found)
+    return found
+
+
+def _decoded(scratch: ScratchFile, rdb: RdbFile, large_bytes: int) -> Iterator[tuple[Batch, list[Entry]]]:
+    """Yield each batch with the `DUMP` payloads of its encoded keys, while the scratch server decodes the next one."""
+    previous = Batch(0)
+    for batch in chain(rdb.batches(large_bytes), [Batch(0)]):
+        payloads = scratch.finish_load(len(previous.encoded)) if previous.encoded else []
+        if batch.encoded:
+            dumps = b"".join([DUMP % (len(key), key) for key, _, _ in batch.encoded])
+            scratch.start_load(rdb.excerpt([span for _, _, span in batch.encoded]), then=dumps)
+        pairs = zip(previous.encoded, payloads, strict=True)
+        # A hash whose fields have all expired has no payload.
+        yield previous, [(key, expires_at, payload) for (key, expires_at, _), payload in pairs if payload]
+        previous = batch
