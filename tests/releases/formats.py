@@ -199,9 +199,9 @@ def frozen_names(configs: Mapping[str, Any]) -> dict[str, list[str]]:
 
 def _status_keys() -> list[str]:
     """Return the keys that `parse_status` reads."""
-    data = mock.MagicMock(**{"get.return_value": "", "__getitem__.side_effect": KeyError})
+    data = mock.MagicMock(wraps={"phase": ""}, **{"__getitem__.side_effect": KeyError})
     status.parse_status({"data": data})
-    return [call.args[0] for call in data.mock_calls if call.args]
+    return [*(call.args[0] for call in data.mock_calls if call.args), *status.ORIGINAL_STATUS]
 
 
 def _enum_values(value: Any, name: str = "") -> Iterator[str]:
