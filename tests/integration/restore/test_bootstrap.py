@@ -367,3 +367,18 @@ def test_preview_shows_size_and_fit(
         assert all(fact in preview(backup=bucket) for fact in (BACKUP, "3,010 keys", "it fits"))
         assert f"the newest backups are {BACKUP}" in preview(backup={"name": NEWER_BACKUP, **bucket})
         assert "from a server that used" in preview(rdb={"file": f"valkey/sessions/{BACKUP}/shard-0.rdb", **bucket})
+
+
+def test_lost_instance_is_restored_again(stage: Stage, origin: Servers) -> None:
+    stage.declare(source=source_of(origin))
+    stage.env.create()
+    stage.execute("FLUSHALL")
+    stage.execute("FUNCTION", "FLUSH")
+    stage.env.fake.objects[STATUS]["data"] = {"original": "true"}
+    stage.env.fake.objects[STATUS.replace("-status", "-declared")]["data"] = {}
+
+    spec = stage.env.more.pop("bootstrap")
+    with pytest.raises(ValkeyctlError, match="would start empty"):
+        stage.env.update()
+    assert stage.env.update(bootstrap=spec)["phase"] == "Ready"
+    assert (stage.keys, len(stage.jobs)) == (FILLED, 2)
