@@ -272,7 +272,7 @@ class Stack:
             capture_output=True,
             text=True,
             check=False,
-            timeout=60,
+            timeout=UP_TIMEOUT_S,
         )
         if result.returncode:
             raise PulumiError(f"valkeyctl {' '.join(arguments)} exited with {result.returncode}: {result.stderr}")
