@@ -11,6 +11,7 @@ from pulumi.runtime import rpc
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
+from valkeyctl.backup.dataset import Dataset
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.errors import ApiUnreachableError, OwnershipError
@@ -563,6 +564,25 @@ def test_slot_assignment_plans_layout_in_check(fake: FakeApi) -> None:
     assert fewer.failures == []
     layout = fewer.inputs["layout"]
     assert {shard: slots.split(",")[0] for shard, slots in layout.items()} == {"s0": "0-5460", "s1": "5461-10921"}
+
+
+def test_new_cluster_takes_and_keeps_the_layout_of_its_backup(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    scaled = describe_layout(planned_layout(3, planned_layout(2)))
+    result = {**Dataset(server="", shards=3, databases={}, memory_bytes=0).to_json(), "slots": list(scaled.values())}
+    job = {"metadata": {"labels": {}}, "spec": {"template": {"spec": {"containers": [{"name": "job"}]}}}}
+    template = {"metadata": {"name": "t", "namespace": "valkey", "uid": "1"}, "spec": {"jobTemplate": job}}
+    monkeypatch.setattr("valkeyctl.operations.bootstrap.layout.read_template", lambda *_: template)
+    monkeypatch.setattr("valkeyctl.operations.bootstrap.layout.run_job", lambda *_, **__: result)
+    monkeypatch.setattr("valkeyctl.operations.update.update", lambda *_, **__: {"formed": True})
+    provider, news = SlotAssignmentProvider(), props(fake, **INPUTS, bootstrap={"origin": "o", "backup": "latest"})
+    inputs = provider.on_check({}, news)
+    outputs = provider.on_update({}, inputs)
+    assert inputs["layout"] != outputs["planned_layout"] == scaled
+    result.clear()  # The backup is read only once, even if the status is lost.
+    assert provider.on_update(outputs, provider.on_check(inputs, news))["planned_layout"] == scaled
+    status = render_status(InstanceStatus("Ready", formed=True, layout=scaled))
+    fake.put(STATUS, {**owned(OWNER), "data": {key: value for key, value in status.items() if value is not None}})
+    assert provider.on_check(inputs, news) == {**news, "layout": scaled}
 
 
 def test_slot_assignment_read_reports_unreachable_and_keeps_id(fake: FakeApi) -> None:
