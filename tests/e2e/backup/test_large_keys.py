@@ -33,7 +33,7 @@ def checksum(server: direct.Session, key: str) -> str:
 
 def test_large_lists_are_restored_into_all_topologies(sandbox: Sandbox, kube: Kube) -> None:
     assert [key_slot(key.encode()) // 4096 for key in KEYS] == [0, 1]
-    namespace, cluster = sandbox.namespace, small(shards=2, replicas=0, **COMMON)
+    namespace, cluster = sandbox.namespace, small(shards=2, allowFewShards=True, replicas=0, **COMMON)
     stack = sandbox.stack(config={**cluster, "slots": SLOTS, "backup": {"destination": STORAGE}})
     kube.create_namespace(namespace)
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
