@@ -265,12 +265,19 @@ _RCLONE_SETTINGS = {
 RESPONSE_RETRY_S = 10.0
 #: With the settings for transfers, rclone retries for minutes before it reports a cause.
 _PROBE_SETTINGS = {"RCLONE_LOW_LEVEL_RETRIES": "1", "RCLONE_CONTIMEOUT": "8s", "RCLONE_TIMEOUT": "8s"}
-#: The remedy for each mistake in the settings, by its text in Go's or the server's error. rclone has no codes for them.
-_ENDPOINT_MISTAKES = {
-    "HTTP response to HTTPS client|not look like a TLS handshake": "The server has no TLS. Use http:// in `endpoint`.",
-    "x509: ": "Set `caSecret` to the CA of the server, and use a name from its certificate in `endpoint`.",
-    "PermanentRedirect|AuthorizationHeaderMalformed": "Set `region` to the region of the bucket.",
+#: Mistakes in the settings, by their text in Go's or the server's error, because rclone has no codes for them.
+_MISTAKES: Mapping[str, tuple[type[StorageError], str]] = {
+    "HTTP response to HTTPS client": (EndpointError, "The server has no TLS. Use http:// in `endpoint`."),
+    "x509: ": (EndpointError, "Set `caSecret` to the server's CA, and use a name from its certificate in `endpoint`."),
+    "StatusCode: 301|AuthorizationHeaderMalformed": (EndpointError, "Set `region` to the region of the bucket."),
+    "api error BadRequest": (StorageError, "Use https:// in `endpoint` if the server has TLS, and check `region`."),
+    "get credentials": (StorageError, "Set `credentialsSecret`, or check the workload identity of the Jobs."),
 }
+#: The parts of rclone's messages that only hide the cause.
+_NOISE = re.compile(
+    r"^.*?operation error S3: |exceeded maximum number of attempts, \d+, |https response error StatusCode: 0, "
+    r"|(RequestID|HostID): , "
+)
 _NOT_FOUND_EXIT_CODES = (3, 4)
 #: The HTTP status of a failed request, as the AWS SDK formats it. rclone has no exit code for a denied request.
 _HTTP_STATUS = re.compile(r"StatusCode: (\d{3})")
@@ -415,9 +422,9 @@ class _Rclone:
         elif any(status in _DENIED_STATUSES for status in statuses):
             kind = StorageDeniedError
             remedy = "Check `credentialsSecret` or the workload identity, and its permissions on the bucket."
-        elif remedies := [fix for pattern, fix in _ENDPOINT_MISTAKES.items() if re.search(pattern, cause)]:
-            kind, remedy = EndpointError, remedies[0]
-        return kind(self._what, cause=cause[:_MAX_CAUSE_LENGTH], remedy=remedy)
+        else:
+            kind, remedy = next((known for text, known in _MISTAKES.items() if re.search(text, cause)), (kind, remedy))
+        return kind(self._what, cause=_NOISE.sub("", cause)[:_MAX_CAUSE_LENGTH], remedy=remedy)
 
     def _last_message(self) -> str:
         self._log.seek(0)

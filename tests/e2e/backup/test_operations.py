@@ -109,7 +109,7 @@ def test_killed_upgrade_resumes_with_the_same_backup(instance: Instance) -> None
 def test_verify_rejects_only_the_damaged_backup(instance: Instance) -> None:
     (first,) = instance.s3.shell(f"ls {PATH}").split()
     second = json.loads(instance.backup("create", "--json"))["name"]
-    rows = [line.split() for line in instance.backup("list").splitlines()[2:]]
+    rows = [line.split() for line in instance.backup("list").splitlines() if line[:8].isdigit()]
     assert [(row[0], row[3][:3]) for row in rows] == [(first, "8.1"), (second, "9.1")]
 
     instance.s3.shell(f"echo damage >>{PATH}/{second}/shard-0.rdb")
@@ -122,7 +122,7 @@ def test_last_backup_before_a_flush_is_held_until_it_is_released(instance: Insta
     stack, held = instance.stack, instance.s3.shell(f"ls {PATH}").split()[-1]
     probe.command(instance.kube, stack.namespace, stack.outputs()[INSTANCE]["primary"], "FLUSHALL")
     empty = [json.loads(instance.backup("create", "--json"))["name"] for _ in range(2)]
-    rows = [line.split() for line in instance.backup("list").splitlines()[2:]]
+    rows = [line.split() for line in instance.backup("list").splitlines() if line[:8].isdigit()]
     assert {row[0]: row[-1] for row in rows} == {held: "HELD", **dict.fromkeys(empty, "SHRUNK")}
     status = commands.status(stack, INSTANCE)["backup"]
     assert (status["held"], status["shrunkFrom"]) == ([held], [held])
