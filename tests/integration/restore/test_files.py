@@ -128,6 +128,22 @@ def test_scratch_server_reads_the_file_from_an_unknown_type_on(
     assert target.contents() == origin.contents()
 
 
+def fill_memory(origin: Servers, keys: int) -> None:
+    with ServerConnection(origin.first.address, PORT, TIMEOUT_S) as client:
+        client.authenticate(PASSWORD.encode())
+        replies = (client.execute(("RPUSH", number % keys, os.urandom(20_000)))[0] for number in range(5000))
+        assert any(isinstance(reply, RawErrorReply) for reply in replies)
+
+
+def test_full_server_fits_in_place_although_its_backup_gave_it_a_backlog(pod: JobPod, scratch: ScratchServer) -> None:
+    with running(NEWEST) as servers:
+        limit_memory(servers, 128 * MIB)
+        fill_memory(servers, 100_000)
+        keys = store_backup(servers, pod.storage).keys
+        assert pod.run(*RESTORE, "--existing=discard", into=servers, scratch=scratch).result["copiedKeys"] == keys
+        assert int(info(servers.first)["used_memory_peak"]) < MemoryBudget(128 * MIB).throttle_at
+
+
 @pytest.mark.parametrize(("shards", "keys"), [(0, 1), (0, 100_000), (1, 1), (1, 100_000)])
 def test_instance_that_rejected_writes_fits_into_the_same_limits(
     pod: JobPod, scratch: ScratchServer, shards: int, keys: int
@@ -136,10 +152,7 @@ def test_instance_that_rejected_writes_fits_into_the_same_limits(
     with running(NEWEST, shards, replicas) as origin, running(NEWEST, shards, replicas, appendonly="yes") as target:
         limit_memory(origin, limit)
         limit_memory(target, limit)
-        with ServerConnection(origin.first.address, PORT, TIMEOUT_S) as client:
-            client.authenticate(PASSWORD.encode())
-            replies = (client.execute(("RPUSH", number % keys, os.urandom(20_000)))[0] for number in range(5000))
-            assert any(isinstance(reply, RawErrorReply) for reply in replies)
+        fill_memory(origin, keys)
         store_backup(origin, pod.storage)
         assert pod.run(*RESTORE, into=target, scratch=scratch).result["warnings"] == []
         for server in (target.first, *target.replicas):

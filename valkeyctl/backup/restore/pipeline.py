@@ -24,6 +24,7 @@ _COPIES = 4
 #: The first three words of a command that runs the remaining words even above `maxmemory`. ACL rules still apply.
 _ALLOW_OOM = encode(("EVAL", "#!lua flags=allow-oom\nreturn redis.call(unpack(ARGV))", 0)).partition(b"\r\n")[2]
 _MAX_LUA_ARGUMENTS = 7000
+_DEFAULT_BACKLOG_BYTES = 10 * MIB
 _VALUE_REMEDY = (
     "If the data is from a newer server, use a newer version for the instance, or set `config.rdb-version-check: "
     "relaxed`, which data from Redis 7.4 and later always needs. If it contains the data of a module, add that module. "
@@ -97,7 +98,9 @@ class Pipeline:
 
     def _require_overdraft(self) -> None:
         maxmemory = int(self._info["maxmemory"])
-        if maxmemory - self._free_bytes > OVERDRAFT_RATIO * maxmemory:
+        # The copy fills the replication backlog, which may have been empty when the data fitted.
+        backlog = min(int(self._info["mem_replication_backlog"]), _DEFAULT_BACKLOG_BYTES, maxmemory // 10)
+        if maxmemory - self._free_bytes - backlog > OVERDRAFT_RATIO * maxmemory:
             raise _full(self.connection.name, f"the data exceeds its `maxmemory` of {format_bytes(maxmemory)}")
 
 
