@@ -84,6 +84,7 @@ def _bootstrap(job: Job, args: Namespace) -> dict[str, object]:
 def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, object]:
     def record_start(dataset: Dataset) -> None:
         nonlocal record
+        # A Pod that was force-deleted from a frozen Kubernetes node can continue after its successor has finished.
         if not read_lockout(job.api(), job.namespace, job.instance):
             raise PermanentError("the restore cannot start", cause="clients are not locked out", remedy=_RUN_UP)
         record = replace(record, state=BootstrapState.STARTED, backup=dataset.backup or "")

@@ -145,7 +145,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         if topology.desired.backup_location:
             record_kubernetes_cluster(context.api, session.ref.namespace, session.ref.instance)
         updater.prepare()
-        bootstrap.prepare()
+        bootstrap.prepare(updater)
         if reporter.status.desired != spec:
             reporter.write(replace(reporter.status, desired=spec))
         _record_new_warnings(reporter.recorder, previous_spec, spec)

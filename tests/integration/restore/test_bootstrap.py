@@ -40,6 +40,7 @@ from tests.integration.restore.harness import (
 from tests.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, S3Server
 from tests.unit.kube.fake_api import FakeApi, Object
 from valkeyctl.backup import main
+from valkeyctl.backup.connection import UnavailableError
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.report import Reporter
 from valkeyctl.backup.storage import StorageError
@@ -152,6 +153,7 @@ def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, pod: JobPod, scratch: 
         created = Stage(env, pod, scratch)
         monkeypatch.setattr(lifecycle, "run_job", created.run_job)
         monkeypatch.setattr(lockout, "_disconnect_clients", lambda _: None)
+        fake.put(DECLARED, {"data": {}})  # As `Preflight` does.
         put_secret(fake, "source", password=PASSWORD)
         yield created
 
@@ -232,6 +234,33 @@ def test_interrupted_restore_resumes_with_the_same_backup(
     assert f"resume the interrupted bootstrap from backup {BACKUP}" in stage.preview(capsys)
     assert stage.env.create()["phase"] == "Ready"
     assert stage.keys == FILLED
+
+
+def test_pods_that_predate_the_request_are_locked_before_they_become_writable(
+    stage: Stage, origin: Servers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """An update that refuses to recreate a lost instance as empty leaves such Pods."""
+    roles: list[object] = []
+    monkeypatch.setattr(lockout, "_disconnect_clients", lambda client: roles.append(client.execute([("ROLE",)])[0][0]))
+    stage.declare(source=source_of(origin))
+    stage.env.create()
+    assert (roles[0], stage.keys, stage.is_locked) == (b"slave", FILLED, False)
+
+
+def test_job_that_wakes_up_after_its_successor_deletes_nothing(
+    stage: Stage, origin: Servers, during_copy: DuringCopy
+) -> None:
+    """Its Kubernetes node was frozen, and its Pod was force-deleted to get on with the restore."""
+
+    def freeze() -> None:
+        stage.env.create()
+        stage.execute("SET", "precious", "value")
+        raise UnavailableError("the connection was closed")
+
+    fail_halfway(stage, origin, during_copy)
+    during_copy(freeze)
+    stage.run(*stage.jobs[0])
+    assert (stage.keys, stage.state) == (FILLED + 1, "Complete")
 
 
 @pytest.fixture

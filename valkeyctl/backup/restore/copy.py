@@ -83,7 +83,7 @@ def restore(
     that were already confirmed. After a kill, call this again with `Existing.DISCARD`.
 
     Args:
-        before_write: Called once, after the checks and before the instance is changed.
+        before_write: Called in each attempt, after the checks and before the instance is changed.
 
     Raises:
         PermanentError: The origin is damaged or denies access, or the instance has data or cannot hold the origin's.
@@ -148,8 +148,7 @@ class _Restore:
         }
 
     def _start_writing(self, dataset: Dataset, primaries: Sequence[Primary]) -> None:
-        if not self._has_written:
-            self.before_write(dataset)
+        self.before_write(dataset)
         must_discard, self._has_written = self._has_written or self.existing is Existing.DISCARD, True
         if must_discard:
             with self.instance.connect(primaries) as target:

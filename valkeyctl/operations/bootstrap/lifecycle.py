@@ -12,6 +12,7 @@ The record in the status ConfigMap lets the next update resume after any step (A
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from valkeyctl.backup.dataset import format_keys
@@ -24,7 +25,7 @@ from valkeyctl.operations.backup.commands import describe_contents, require_temp
 from valkeyctl.operations.backup.diagnosis import JobError
 from valkeyctl.operations.backup.jobs import delete_job, job_from, main_container, read_template
 from valkeyctl.operations.backup.runner import run_job, stop_job
-from valkeyctl.operations.bootstrap.lockout import Lockout
+from valkeyctl.operations.bootstrap.lockout import Lockout, UnconfirmedError
 from valkeyctl.operations.bootstrap.plan import canceled, plan_bootstrap, recovery_options, require_consent
 from valkeyctl.operations.output.progress import format_duration
 from valkeyctl.operations.props import AssignmentInputs
@@ -62,8 +63,8 @@ class BootstrapPhase:
         origin = {"bootstrapped": record.origin} if record.state is BootstrapState.COMPLETE else {}
         return {**origin, "restore_tokens": list(record.used_tokens)}
 
-    def prepare(self) -> None:
-        """Update the record to match the spec, and end a lockout that is not needed. Raises ChangeRefusedError."""
+    def prepare(self, updater: AnyUpdater) -> None:
+        """Update the record and the lockout to match the spec. Raises ChangeRefusedError."""
         planned = plan_bootstrap(self.desired, self.context.previous)
         require_consent(self.desired, planned)
         if self.is_due and planned != self._record:
@@ -79,6 +80,11 @@ class BootstrapPhase:
         if self.is_locked and not stays_active:
             write_lockout(*self._scope, locked=False)
             self.is_locked = False
+        elif stays_active and not (self.is_locked or self.context.formed):
+            # The Pods predate the request, so they started unlocked, and the reconcile is about to make them writable.
+            with suppress(UnconfirmedError):  # It may have to repair a Pod first. `run` confirms the lockout again.
+                Lockout(updater.session, self.context).begin()
+            self.is_locked = True
 
     def run(self, updater: AnyUpdater) -> None:
         """Run or resume the bootstrap, and return when clients can use the verified data.

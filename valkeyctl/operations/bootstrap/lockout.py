@@ -28,9 +28,13 @@ _POLL_S = 0.25
 T = TypeVar("T")
 
 
+class UnconfirmedError(ValkeyctlError):
+    """A member did not confirm a step within `CONFIRM_TIMEOUT_S`."""
+
+
 @dataclass(frozen=True)
 class Lockout:
-    """The lockout of one instance. The methods are idempotent, and raise ValkeyctlError unless all members confirm."""
+    """The lockout of one instance. The methods are idempotent, and raise UnconfirmedError or KubeError."""
 
     session: AnySession
     operation: Operation
@@ -77,7 +81,7 @@ class Lockout:
                 ]
                 if not problems:
                     return cast("dict[Member, T]", results)
-        raise ValkeyctlError(
+        raise UnconfirmedError(
             f"the servers did not {action} within {CONFIRM_TIMEOUT_S:.0f} s",
             cause=problems[0],
             remedy="Check that Pod with `valkeyctl status` and `valkeyctl logs`, and run `pulumi up` again.",
