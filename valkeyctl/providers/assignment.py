@@ -110,7 +110,7 @@ class AssignmentProvider(Provider):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         if observed.problem:
             engine().progress(observed.problem)  # Only as progress: Preflight reports it where it matters.
-        if loss := observed.describe_data_loss(allowed=allow_data_loss):
+        if loss := observed.describe_data_loss(allowed=allow_data_loss, has_backups=bool(news.get("backup_location"))):
             engine().log_planned(loss, warn=True)
         # The observed repair steps are irrelevant if the spec is about to change.
         self.log_plan(olds, news, observed, (*(() if spec_changed else observed.steps), *observed.rollout))

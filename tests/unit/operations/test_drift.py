@@ -36,3 +36,5 @@ def test_preview_reports_data_loss_once() -> None:
     assert observation.steps == (DATA_LOSS.reason, "other")
     assert DATA_LOSS.reason in observation.describe_data_loss(allowed=True)
     assert DATA_LOSS.remedy in observation.describe_data_loss(allowed=False)
+    for allowed in (False, True):
+        assert "inPlace" in observation.describe_data_loss(allowed=allowed, has_backups=True)

@@ -90,13 +90,16 @@ class Observation:
     migration: MigrationEstimate = field(default_factory=MigrationEstimate)
     outputs: Mapping[str, Any] = field(default_factory=dict[str, Any])
 
-    def describe_data_loss(self, *, allowed: bool) -> str:
+    def describe_data_loss(self, *, allowed: bool, has_backups: bool = False) -> str:
         """Return the preview line about lost data, or "" if none is lost. `allowed` is the value of `allowDataLoss`."""
         if self.data_loss is None:
             return ""
         if allowed:
-            return f"accept DATA LOSS because `allowDataLoss` is set: {self.data_loss.reason}"
-        return f"stop to prevent data loss: {self.data_loss.reason}. {self.data_loss.remedy}"
+            line = f"accept DATA LOSS because `allowDataLoss` is set: {self.data_loss.reason}"
+        else:
+            line = f"stop to prevent data loss: {self.data_loss.reason}. {self.data_loss.remedy}"
+        restore = "`valkeyctl backup list` shows the backups, and `bootstrap.inPlace` replaces all data with one."
+        return f"{line.rstrip('. ')}. {restore}" if has_backups else line
 
     @property
     def steps(self) -> tuple[str, ...]:
