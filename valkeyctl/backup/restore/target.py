@@ -159,7 +159,9 @@ class Target:
             if pipeline.queued:
                 pipeline.send()
 
-    def build(self, key: bytes, expires_at: int, pieces: Iterable[Command], length: tuple[str, int]) -> Iterator[int]:
+    def build(
+        self, key: bytes, expires_at: int, pieces: Iterable[list[bytes]], length: tuple[str, int]
+    ) -> Iterator[int]:
         """Replace a key by running `pieces`, and yield the number of bytes each time that some are confirmed.
 
         `length` is a command such as `LLEN`, and its reply for the complete key.
