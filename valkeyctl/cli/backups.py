@@ -71,8 +71,9 @@ class BackupOverview:
         yield from filter(None, (_with_remedy(self.problem, self.remedy), self.verify_problem))
         for name in self.held:
             yield (
-                f"backup {name} is held, because the next one was far smaller. Restore it if data is missing. "
-                f"When it is no longer needed, run `valkeyctl backup release {instance} {name} -n {namespace}`."
+                f"backup {name} is held, because the next one was far smaller. "
+                "If data is missing, restore it and take a new backup. "
+                f"To end the hold, run `valkeyctl backup release {instance} {name} -n {namespace}`."
             )
 
 
