@@ -78,7 +78,6 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
     deadline = Deadline.after(desired.timeout_s)
     engine.check_interrupted()
     api = kube_client(ref, retry_s=API_RETRY_S)
-    release_node_ports(desired, api)
     # Wait before taking the Lease, so that the agents keep repairing the instance meanwhile.
     topology = await_external_addresses(topology, api, engine, deadline)
     discovery = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
@@ -103,6 +102,8 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
             egress=cleanup.enter_context(EgressWatch(discovery, desired.members, formed=formed_before)),
         )
         outputs = _pause(topology, context, discovery) if desired.paused else _reconcile(topology, context)
+    # Only now have the members stopped redirecting clients to these ports.
+    release_node_ports(desired, api)
     for family in (agent_name(ref.instance), backup_name(ref.instance)):
         CodeStore(api, ref.namespace, family, [ref.owner]).delete_unused(engine)
     return outputs

@@ -11,6 +11,7 @@ import pytest
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.kube.records.desired_state import KEY, parse_desired_state, render_desired_state
+from valkeyctl.operations import update
 from valkeyctl.operations.output.preview import describe_access_changes
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError, refuse_access_change
@@ -59,6 +60,15 @@ def test_update_waits_for_all_load_balancers_and_publishes_their_addresses(monke
         "s0-0": {"host": "2001:db8::1", "port": 6379, "uri": "valkey://[2001:db8::1]:6379"},
         "s0-1": {"host": "lb.example.com", "port": 6379, "uri": "valkey://lb.example.com:6379"},
     }
+
+
+def test_node_ports_keep_serving_if_no_load_balancer_arrives(monkeypatch: pytest.MonkeyPatch) -> None:
+    api = Mock(items=Mock(return_value=[service(member) for member in MEMBERS]))
+    monkeypatch.setattr(update, "kube_client", Mock(return_value=api))
+    desired = parse_inputs({**inputs(allocate=False), "timeout_s": 0.01})
+    with pytest.raises(UpdateFailedError, match="no external address"):
+        update.update(ReplicationTopology(desired), Mock())
+    api.merge.assert_not_called()
 
 
 def test_node_port_has_a_host_only_with_a_domain() -> None:
