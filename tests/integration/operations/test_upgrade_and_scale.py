@@ -11,12 +11,14 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.writer import Writer
 from tests.integration.operations.test_rollout import GOOD, STATUS, RolloutEnv, preflight_inputs, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import SETS
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import View
+from valkeyctl.kube.labels import CODE_ANNOTATION
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
@@ -30,10 +32,10 @@ def older(fake: FakeApi) -> Iterator[RolloutEnv]:
     yield from rollout_envs(fake, 2, 1, "8.1")
 
 
-def declare_newer(env: RolloutEnv, shards: int) -> Spec:
-    """Apply 9.1 Pod templates and start the new shards, as Pulumi does before `SlotAssignment` runs."""
+def declare_newer(env: RolloutEnv, shards: int, version: str = "9.1") -> Spec:
+    """Apply new Pod templates and start the new shards, as Pulumi does before `SlotAssignment` runs."""
     fleet = env.fleet
-    fleet.version = "9.1"
+    fleet.version = version
     spec = Spec("sessions", shards, 1, planned_layout(shards, fleet.spec.layout), formed=True)
     new = [member for member in spec.members if member not in fleet.servers]
     if new:
@@ -59,7 +61,21 @@ def test_upgrade_finishes_before_slots_migrate_to_new_shard(older: RolloutEnv) -
     assert outs["phase"] == "Ready"
     assert lines(older) == {"9.1."}
     assert writer.lost() == []
-    done = older.applied_steps()
+    assert_pods_were_replaced_first(older)
+
+
+def test_new_code_is_rolled_out_before_slots_migrate_to_new_shard(older: RolloutEnv) -> None:
+    """All Pods of a new shard have the new code, so a broken release would restart every copy of its keys."""
+    declare_newer(older, 3, "8.1")
+    for shard in range(3):
+        template = older.fake.objects[f"{SETS}/sessions-s{shard}"]["spec"]["template"]
+        template["metadata"]["annotations"][CODE_ANNOTATION] = "new"
+    older.update(workload_revision=NEW, version="8.1.8")
+    assert_pods_were_replaced_first(older)
+
+
+def assert_pods_were_replaced_first(env: RolloutEnv) -> None:
+    done = env.applied_steps()
     last_replaced = max(i for i, line in enumerate(done) if "replaced Pod" in line)
     first_moved = min(i for i, line in enumerate(done) if "migrate slots" in line)
     assert last_replaced < first_moved, done

@@ -214,8 +214,10 @@ class ClusterRollout(Rollout[Spec, View, Action]):
         ones. Raises BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
         """
         self._replacer.wait_for_controller()
+        # Every Pod of an added shard has the new code, which could restart them all. A scale-in fills only old shards.
+        has_untried_code = not self._session.spec.leaving_shards and self._replacer.changes_code()
         try:
-            view = self._roll_out(pods_first=postpone_migration)
+            view = self._roll_out(pods_first=postpone_migration or has_untried_code)
         except MigrationRefusedError:
             if self._migration_postponed or not self._replacer.outdated:
                 raise
