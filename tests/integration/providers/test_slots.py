@@ -35,7 +35,6 @@ from valkeyctl.operations.scale_in.shards import ShardStillNeededError
 from valkeyctl.operations.topology import cluster as topology
 from valkeyctl.providers import base, pulumi_compat
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
-from valkeyctl.providers.pulumi_compat import PulumiEngine
 from valkeyctl.providers.replace_guard import KnownUrns
 
 OWNER, PASSWORD = "acme/valkey/prod/sessions", "very-secret-password"
@@ -165,13 +164,13 @@ def test_create_waits_until_a_pod_is_ready(env: ClusterEnv, monkeypatch: pytest.
     """The readiness probes pass only after the slots are assigned. Until then, the Service has no endpoint."""
     polls: list[str] = []
 
-    def pass_probes_on_third_poll(_engine: PulumiEngine, message: str) -> None:
+    def pass_probes_on_third_poll(_context: update.UpdateContext, message: str) -> None:
         if "readiness probe" in message:
             polls.append(message)
             if len(polls) == 3:
                 env.publish()
 
-    monkeypatch.setattr(PulumiEngine, "keep_waiting", pass_probes_on_third_poll)
+    monkeypatch.setattr(update.UpdateContext, "keep_waiting", pass_probes_on_third_poll)
     env.publish(conditions=UNREADY)
     assert env.create()["phase"] == "Ready"
     assert len(polls) == 3
