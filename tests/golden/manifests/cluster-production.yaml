@@ -606,6 +606,10 @@ spec:
             - 'no'
             - --enable-debug-command
             - local
+            - --aof-use-rdb-preamble
+            - 'no'
+            - --hz
+            - '100'
             - --loadmodule
             - /opt/modules/libjson.so
             image: registry.example.com/docker-hub/valkey/valkey:9.1.2

@@ -263,6 +263,10 @@ spec:
             - 'no'
             - --enable-debug-command
             - local
+            - --aof-use-rdb-preamble
+            - 'no'
+            - --hz
+            - '100'
             image: valkey/valkey:9.1.2
             imagePullPolicy: IfNotPresent
             name: scratch

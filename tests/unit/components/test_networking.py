@@ -111,7 +111,7 @@ def test_cluster_domain_qualifies_every_host_name(architecture: str) -> None:
         [
             resource.inputs
             for resource in declare(architecture, clusterDomain="k8s.example")
-            if "data" not in resource.inputs
+            if not resource.inputs.keys() & {"data", "texts"}  # The scripts add the domain at run time.
         ]
     )
     assert inputs.count(".svc") == inputs.count(".svc.k8s.example") > 0
