@@ -9,7 +9,7 @@ from typing import Annotated, ClassVar, Self
 
 from pydantic import AfterValidator, Field, model_validator
 
-from valkeyctl.backup.manifest import LATEST
+from valkeyctl.backup.names import LATEST
 from valkeyctl.dataplane.connection.tls import CERT_FILE, KEY_FILE
 from valkeyctl.dataplane.model import CLIENT_PORT
 

@@ -15,7 +15,8 @@ from typing import NoReturn
 from valkeyctl.backup import bootstrap
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.job import Job
-from valkeyctl.backup.manifest import LATEST, SAFETY_SUFFIX, Manifest, find_backup, hold_path, list_backups
+from valkeyctl.backup.manifest import Manifest, find_backup, hold_path, list_backups
+from valkeyctl.backup.names import LATEST, SAFETY_SUFFIX
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter, timestamp
 from valkeyctl.backup.restore import command as restore_command
 from valkeyctl.backup.retention import (

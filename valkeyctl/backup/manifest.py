@@ -21,6 +21,7 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime
 from pathlib import Path
 
+from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import CHUNK_BYTES, NotFoundError, Storage, copy_to_file
@@ -30,11 +31,6 @@ from valkeyctl.kube.records.serialization import decode, encode
 
 MANIFEST_FILE = "manifest.json"
 HOLD_FILE = "hold"
-#: The name that selects the newest backup.
-LATEST = "latest"
-#: Ends the name of the backup that precedes a restore in place. Such a backup is never `LATEST`, and never expires.
-SAFETY_SUFFIX = "-before-restore"
-NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
 SHARD_FILE_PATTERN = r"shard-\d+\.rdb"
 _TIME_FORMAT = "%Y%m%d-%H%M%S"
 _MAX_LISTED_NAMES = 5

@@ -21,7 +21,7 @@ import typer
 from rich.console import Console
 from rich.text import Text
 
-from valkeyctl.backup.manifest import LATEST, NAME_PATTERN, SAFETY_SUFFIX
+from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.version import VERSION

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from valkeyctl.backup.manifest import LATEST
+from valkeyctl.backup.names import LATEST
 from valkeyctl.backup.storage import S3_SCHEME, URL_VARIABLE
 from valkeyctl.dataplane.auth.acl import RESTORE
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE

@@ -11,7 +11,7 @@ from tests.e2e.harness import dataset, direct, replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
-from valkeyctl.backup.manifest import NAME_PATTERN
+from valkeyctl.backup.names import NAME_PATTERN
 
 #: Balanced but not contiguous, as after scaling. A new cluster would have both `KEYS` in its first shard.
 SLOTS = {"0": "0-4095,8192-12287", "1": "4096-8191,12288-16383"}

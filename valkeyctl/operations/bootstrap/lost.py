@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from valkeyctl.backup.manifest import LATEST
+from valkeyctl.backup.names import LATEST
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.backup.commands import Backups, describe_contents
