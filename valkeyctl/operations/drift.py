@@ -17,8 +17,8 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import DesiredStateError
 from valkeyctl.kube.pods.diagnosis import paused_condition
 from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
-from valkeyctl.kube.records.bootstrap import read_lockout
-from valkeyctl.kube.records.desired_state import read_desired_state
+from valkeyctl.kube.records.bootstrap import parse_lockout
+from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.bootstrap.plan import describe_withdrawal
 from valkeyctl.operations.props import endpoint_outputs
@@ -66,13 +66,13 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
         status = read_status(api, ref.namespace, ref.instance)
         formed = query.formed and not (status and status.original)
         query = replace(query, formed=formed or bool(status and status.formed))
-        published = False
+        published, config_map = False, api.find(desired_state_path(ref.namespace, ref.instance))
         with suppress(DesiredStateError):
-            current = read_desired_state(api, ref.namespace, ref.instance)
+            current = None if config_map is None else parse_desired_state(config_map, ref.instance)
             release = release_after_update(current.release if current else "", paused=topology.desired.paused)
             published = current == replace(topology.desired.published(formed=query.formed), release=release)
         # An update may have been killed after it canceled a bootstrap, and before it admitted the clients.
-        published &= topology.desired.paused or not read_lockout(api, ref.namespace, ref.instance)
+        published &= topology.desired.paused or not parse_lockout(config_map)
         observation = _compare_paused(topology, api) if topology.desired.paused else topology.compare(status, query)
     except ValkeyctlError as error:
         # All other outputs keep their last known values.

@@ -7,17 +7,15 @@ can repair a stuck rollout. The functions that use the API raise KubeError.
 from __future__ import annotations
 
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.objects import path_of
-from valkeyctl.kube.labels import desired_state_name
 from valkeyctl.kube.records.compatibility import UPGRADES_FROM, IncompatibleReleaseError, is_newer, refuse_newer
-from valkeyctl.kube.records.desired_state import published_release
+from valkeyctl.kube.records.desired_state import desired_state_path, published_release
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.version import VERSION
 
 
 def read_release(api: Api, ref: InstanceRef) -> str:
     """Return the instance's release, or "" if it has none, even if the rest of its desired state is unreadable."""
-    return published_release(api.find(path_of("v1", "configmaps", ref.namespace, desired_state_name(ref.instance))))
+    return published_release(api.find(desired_state_path(ref.namespace, ref.instance)))
 
 
 def check_release(api: Api, ref: InstanceRef) -> None:

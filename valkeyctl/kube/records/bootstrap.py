@@ -10,8 +10,9 @@ from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.view import Condition, Status
-from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.labels import LOCKOUT_KEY, desired_state_name
+from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.labels import LOCKOUT_KEY
+from valkeyctl.kube.records.desired_state import desired_state_path
 from valkeyctl.kube.records.serialization import JSON_KEY
 
 if TYPE_CHECKING:
@@ -92,13 +93,9 @@ def parse_lockout(config_map: Object | None) -> bool | None:
 
 def read_lockout(api: Api, namespace: str, instance: str) -> bool:
     """Return whether the agents are instructed to lock clients out. Raises KubeError."""
-    return bool(parse_lockout(api.find(_path(namespace, instance))))
+    return bool(parse_lockout(api.find(desired_state_path(namespace, instance))))
 
 
 def write_lockout(api: Api, namespace: str, instance: str, *, locked: bool) -> None:
     """Instruct the agents to lock clients out, or to admit them. Idempotent. Raises KubeError."""
-    api.merge(_path(namespace, instance), {"data": {LOCKOUT_KEY: "true" if locked else "false"}})
-
-
-def _path(namespace: str, instance: str) -> str:
-    return path_of("v1", "configmaps", namespace, desired_state_name(instance))
+    api.merge(desired_state_path(namespace, instance), {"data": {LOCKOUT_KEY: "true" if locked else "false"}})

@@ -441,9 +441,14 @@ def _invalid(instance: str, cause: str) -> DesiredStateError:
     )
 
 
+def desired_state_path(namespace: str, instance: str) -> str:
+    """Return the API path of the desired-state ConfigMap."""
+    return _path(namespace, desired_state_name(instance))
+
+
 def read_desired_state(api: Api, namespace: str, instance: str) -> DesiredState | None:
     """Read the desired state. Returns None if the ConfigMap is missing or empty. Raises DesiredStateError."""
-    config_map = api.find(_path(namespace, desired_state_name(instance)))
+    config_map = api.find(desired_state_path(namespace, instance))
     return None if config_map is None else parse_desired_state(config_map, instance)
 
 
@@ -461,7 +466,7 @@ def ensure_desired_state(api: Api, namespace: str, instance: str, owner: str, *,
 
 def delete_desired_state(api: Api, namespace: str, instance: str, owner: str) -> None:
     """Delete the ConfigMap, so that agents do not heal an instance during teardown. No-op if it has another owner."""
-    path = _path(namespace, desired_state_name(instance))
+    path = desired_state_path(namespace, instance)
     config_map = api.find(path)
     if config_map is not None and owner_of(config_map) in ("", owner):
         api.delete(path, uid=str(config_map["metadata"]["uid"]))

@@ -30,7 +30,13 @@ from valkeyctl.kube.labels import (
     status_name,
 )
 from valkeyctl.kube.records.bootstrap import BootstrapRecord
-from valkeyctl.kube.records.desired_state import DesiredState, delete_desired_state, published_formed, upsert_config_map
+from valkeyctl.kube.records.desired_state import (
+    DesiredState,
+    delete_desired_state,
+    desired_state_path,
+    published_formed,
+    upsert_config_map,
+)
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 
 _MAX_STEPS_KEPT = 100
@@ -183,7 +189,7 @@ def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | Non
     status = None if config_map is None else parse_status(config_map)
     if status is not None and (status.formed or status.destroying):
         return status
-    desired = api.find(path_of("v1", "configmaps", namespace, desired_state_name(instance)))
+    desired = api.find(desired_state_path(namespace, instance))
     return replace(status or InstanceStatus(phase=""), formed=True) if published_formed(desired) else status
 
 

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, KubeError, SecretMissingError
-from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.api.objects import Object, terminating
 from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
@@ -30,7 +30,7 @@ from valkeyctl.kube.labels import (
 from valkeyctl.kube.ownership import ObjectRef, check_ownership, find_objects
 from valkeyctl.kube.pods.discovery import SentinelDiscovery, cluster_domain_of
 from valkeyctl.kube.pods.workloads import kind_of
-from valkeyctl.kube.records.desired_state import published_architecture
+from valkeyctl.kube.records.desired_state import desired_state_path, published_architecture
 from valkeyctl.kube.records.status import InstanceStatus, parse_status, read_status
 from valkeyctl.kube.secrets import (
     is_pod_running,
@@ -298,7 +298,7 @@ def refuse_topology_change(
     api = kube_client(ref)
     status = read_status(api, ref.namespace, ref.instance)
     if status is not None and not status.destroying:
-        config_map = api.find(path_of("v1", "configmaps", ref.namespace, desired_state_name(ref.instance)))
+        config_map = api.find(desired_state_path(ref.namespace, ref.instance))
         before = published_architecture(config_map) if _owner(config_map) in owners else ""
         if _is_incompatible(before, architecture):
             raise ChangeRefusedError(
