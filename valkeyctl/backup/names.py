@@ -1,4 +1,4 @@
-"""The names of backups. The command line and the program validate them without loading the storage code."""
+"""The names of backups. The command line validates them without loading the storage code."""
 
 #: The name that selects the newest backup.
 LATEST = "latest"

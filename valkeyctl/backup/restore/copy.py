@@ -31,14 +31,10 @@ class Existing(StrEnum):
     """Delete all keys and functions first."""
 
 
-class NotEmptyError(PermanentError):
-    """The instance has keys or functions, and the restore may not change them."""
-
-
-def not_empty(cause: str) -> NotEmptyError:
+def not_empty(cause: str) -> PermanentError:
     """Return the error for an instance that has data."""
     remedy = "Remove `bootstrap`, or set `bootstrap.inPlace` to replace the data."
-    return NotEmptyError("the instance already has data", cause=cause, remedy=remedy)
+    return PermanentError("the instance already has data", cause=cause, remedy=remedy)
 
 
 def inspect(origin: Origin, report: Reporter) -> dict[str, object]:

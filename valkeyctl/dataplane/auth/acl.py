@@ -163,7 +163,7 @@ RESTORE_COMMANDS = (
     "select",
     "wait",
 )
-"""The commands of `RESTORE`, besides those that build keys."""
+"""The commands of the user `_restore`, besides those that build keys."""
 _KEY_BUILDING_RULES = (
     # `%W~*` does not match the key with the empty name.
     *("%W~*", "%W~"),
@@ -172,7 +172,7 @@ _KEY_BUILDING_RULES = (
     # It includes the commands for the TTLs of fields, whose names Valkey 8 would reject.
     "+@hash",
 )
-"""The rules with which `RESTORE` writes strings, and large keys in pieces. `%W` denies `SET … GET` and `HGET`."""
+"""The rules with which `_restore` writes strings, and large keys in pieces. `%W` denies `SET … GET` and `HGET`."""
 SOURCE_COMMANDS = ("cluster|slots", "dump", "function|dump", "info", "pexpiretime", "pttl", "scan", "select")
 """The commands that a restore runs on a running source, as a user that the spec names. None of them writes."""
 

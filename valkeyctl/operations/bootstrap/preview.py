@@ -35,7 +35,7 @@ _CHECKED_LATER = "`pulumi up` checks the origin and its size before it writes a 
 
 
 def preview_bootstrap(desired: AssignmentInputs, log: Engine) -> None:
-    """Log what the next update does about the `bootstrap` key. Raises NotEmptyError or ChangeRefusedError."""
+    """Log what the next update does about the `bootstrap` key. Raises PermanentError or ChangeRefusedError."""
     spec, status = desired.bootstrap, None
     if spec is None or desired.paused:
         return
