@@ -10,7 +10,14 @@ from typing import cast
 
 from valkeyctl.dataplane.cluster.parse import CLUSTER_NODES, node_table
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, coverage_problem
-from valkeyctl.dataplane.connection.client import Client, Command, Credentials, DirectDialer, translating_errors
+from valkeyctl.dataplane.connection.client import (
+    Client,
+    Command,
+    Credentials,
+    DirectDialer,
+    raise_errors,
+    translating_errors,
+)
 from valkeyctl.dataplane.errors import LoadingError, ValkeyctlError
 from valkeyctl.dataplane.info import is_loading, minor_version_tuple, parse_info, parse_subfields, server_version
 from valkeyctl.dataplane.model import Endpoint, EndpointSource
@@ -108,9 +115,7 @@ class Servers:
 
 
 def _execute(client: Client, command: Command) -> bytes:
-    (reply,) = client.execute([command])
-    if isinstance(reply, ValkeyctlError):
-        raise reply
+    (reply,) = raise_errors(client.execute([command]))
     return cast("bytes", reply)
 
 

@@ -34,7 +34,7 @@ from valkeyctl.dataplane.auth.system_secret import (
     next_key,
     previous_key,
 )
-from valkeyctl.dataplane.connection.client import Client, Command
+from valkeyctl.dataplane.connection.client import Client, Command, raise_errors
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import join_names
@@ -247,8 +247,4 @@ def _use_staged(passwords: SystemSecret, session: Client) -> None:
 
 def _execute(session: Client, commands: Sequence[Command]) -> Sequence[object]:
     """Run the commands and return their replies. Raises the first error reply."""
-    replies = session.execute(commands)
-    for reply in replies:
-        if isinstance(reply, ValkeyctlError):
-            raise reply
-    return replies
+    return raise_errors(session.execute(commands))

@@ -11,7 +11,7 @@ from typing import TypeVar, cast
 
 from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX
-from valkeyctl.dataplane.connection.client import Client, Command
+from valkeyctl.dataplane.connection.client import Client, Command, raise_errors
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import parse_info
@@ -111,7 +111,5 @@ def _offset(client: Client) -> int:
 
 
 def _call(client: Client, command: Command) -> object:
-    (reply,) = client.execute([command])
-    if isinstance(reply, ValkeyctlError):
-        raise reply
+    (reply,) = raise_errors(client.execute([command]))
     return reply

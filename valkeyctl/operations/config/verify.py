@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any, cast
 
-from valkeyctl.dataplane.connection.client import Client
+from valkeyctl.dataplane.connection.client import Client, raise_errors
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -89,9 +89,7 @@ def _setting_differences(session: AnySession, pool: ConnectionPool) -> list[Diff
     limits = read_limits(session.discovery)
 
     def config_get(connection: Client) -> Mapping[str, str]:
-        reply = connection.execute([("CONFIG", "GET", *{*session.desired.live_settings, *DIRECTIVES})])[0]
-        if isinstance(reply, ValkeyctlError):
-            raise reply
+        (reply,) = raise_errors(connection.execute([("CONFIG", "GET", *{*session.desired.live_settings, *DIRECTIVES})]))
         return parse_config_get(reply) if isinstance(reply, list) else {}
 
     replies = pool.each(_endpoints(session), config_get)
@@ -131,9 +129,7 @@ def verify_modules(session: AnySession, paths: Sequence[str]) -> None:
         return
 
     def loaded_paths(connection: Client) -> set[str]:
-        reply = connection.execute([("MODULE", "LIST")])[0]
-        if isinstance(reply, ValkeyctlError):
-            raise reply
+        (reply,) = raise_errors(connection.execute([("MODULE", "LIST")]))
         modules = (dict(zip(entry[::2], entry[1::2], strict=True)) for entry in cast("list[list[Any]]", reply))
         return {module[b"path"].decode(errors="replace") for module in modules}
 

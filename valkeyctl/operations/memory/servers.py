@@ -5,9 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from valkeyctl.dataplane.connection.client import Client
+from valkeyctl.dataplane.connection.client import Client, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool
-from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import Memory, parse_info, parse_memory
 from valkeyctl.dataplane.model import Endpoint, Member
 
@@ -37,9 +36,7 @@ def read_servers(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint]) -> 
 
 
 def _query(client: Client) -> ServerMemory | None:
-    (reply,) = client.execute([("INFO", "memory", "keyspace", "persistence", "replication")])
-    if isinstance(reply, ValkeyctlError):
-        raise reply
+    (reply,) = raise_errors(client.execute([("INFO", "memory", "keyspace", "persistence", "replication")]))
     info = parse_info(reply)
     memory = parse_memory(info)
     if memory is None or info["loading"] == "1" or info.get("master_link_status") == "down":
