@@ -50,8 +50,8 @@ class S3Server:
             *(["setpriv", "--pdeathsig", "KILL"] if shutil.which("setpriv") else []),
             *(str(rclone.ensure()), "serve", "s3", str(self.bucket.parent), f"--addr=127.0.0.1:{self._port}"),
             f"--auth-key={ACCESS_KEY_ID},{SECRET_ACCESS_KEY}",
-            # Tests also change the files directly.
-            "--dir-cache-time=0",
+            # Tests also change the files directly. With 0, the server uses a whole core and stalls requests.
+            "--dir-cache-time=10ms",
             # Otherwise each listing reads all files.
             "--etag-hash=",
             f"--config={os.devnull}",

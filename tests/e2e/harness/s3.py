@@ -90,7 +90,7 @@ def _pod() -> Object:
     arguments = [
         *("serve", "s3", "/buckets", f"--addr=:{PORT}", f"--auth-key={ACCESS_KEY_ID},{SECRET_ACCESS_KEY}"),
         # Tests also change the files directly, and a listing must not read all of them.
-        *("--dir-cache-time=0", "--etag-hash=", "--cert=/tls/tls.crt", "--key=/tls/tls.key"),
+        *("--dir-cache-time=10ms", "--etag-hash=", "--cert=/tls/tls.crt", "--key=/tls/tls.key"),
     ]
     container = {
         "name": _NAME,
