@@ -3,6 +3,8 @@
 Like `probe`, which checks clusters, it shares no code with the product.
 """
 
+import re
+import time
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
@@ -17,6 +19,8 @@ _SERVER_QUERIES = ("INFO replication", "INFO server")
 _SENTINEL_QUERIES = ("MYID", "MASTER NAME", "REPLICAS NAME", "SENTINELS NAME", "CKQUORUM NAME")
 #: Prefix of the faults of the `rw` and `ro` EndpointSlices. The benchmark baseline has no agents and ignores them.
 ENDPOINTS_FAULT = "endpoints of"
+_RECONNECTING = re.compile(r" as (master|slave|sentinel),disconnected$")
+_RECONNECT_ATTEMPTS = 4
 _BAD_FLAGS = frozenset({"s_down", "o_down", "disconnected", "failover_in_progress", "none"})
 
 
@@ -123,9 +127,17 @@ def faults(state: GroupState, instance: str, replicas: int, sentinels: int = 0) 
 
 
 def assert_ready(kube: Kube, namespace: str, instance: str, replicas: int, sentinels: int = 0) -> GroupState:
-    """Assert that the instance is Ready without waiting, as it must be after `pulumi up`. Return its state."""
-    observed = observe(kube, namespace, instance, monitored=sentinels > 0)
-    problems = faults(observed, instance, replicas, sentinels)
+    """Assert that the instance is Ready without waiting, as it must be after `pulumi up`. Return its state.
+
+    Only a Sentinel's reconnection to a peer that it does not flag as down is waited for. A Sentinel reopens an idle or
+    slow link at any time, at most once per second (`sentinelCheckSubjectivelyDown` in Valkey's `src/sentinel.c`).
+    """
+    for _ in range(_RECONNECT_ATTEMPTS):
+        observed = observe(kube, namespace, instance, monitored=sentinels > 0)
+        problems = faults(observed, instance, replicas, sentinels)
+        if not problems or not all(_RECONNECTING.search(problem) for problem in problems):
+            break
+        time.sleep(1)
     assert not problems, "\n".join([f"{instance} is not Ready:", *problems])
     return observed
 
