@@ -267,8 +267,8 @@ class InstanceSettings(PodSettings):
     )
     image_registry: Registry | None = Field(
         default=None,
-        description="Mirror of Docker Hub, as a host with an optional path. It is the prefix of every image that names "
-        "no registry, in the Pods of the servers, Sentinels and Jobs. `python` becomes `<prefix>/library/python`.",
+        description="Mirror of Docker Hub, as a host with an optional path. It is the prefix of every image from "
+        "Docker Hub, in the Pods of the servers, Sentinels and Jobs. `python` becomes `<prefix>/library/python`.",
         examples=["registry.example.com/docker-hub"],
     )
     config: Annotated[Mapping[str, ConfigValue], PlainValidator(_config)] = Field(

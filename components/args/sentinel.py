@@ -202,7 +202,7 @@ class SentinelArgs(SentinelSettings, Location):
         description="Minor version or release, as an alternative to `image`. If both are omitted, defaults to "
         f'`"{DEFAULT_VERSION}"`.',
     )
-    image_registry: Registry | None = Field(default=None, description="Prefix of every image that names no registry.")
+    image_registry: Registry | None = Field(default=None, description="Prefix of every image from Docker Hub.")
     networking: Networking = Field(
         default=Networking(),
         description="Network settings. The Sentinels and all instances that they monitor must use the same CA.",

@@ -89,13 +89,14 @@ def image_of(version: str) -> str:
 
 
 def in_registry(image: str, registry: str | None) -> str:
-    """Return `image` below the prefix `registry`, unless it names a registry itself. Idempotent.
+    """Return `image` below the prefix `registry`, unless it names a registry other than Docker Hub. Idempotent.
 
     An official image such as `python` gets its full path, `library/python`, under which pull-through caches serve it.
     """
-    if registry is None or _REGISTRY_HOST.match(image):
+    path = image.removeprefix("docker.io/")
+    if registry is None or _REGISTRY_HOST.match(path) or image.startswith(f"{registry}/"):
         return image
-    return f"{registry}/{image}" if "/" in image else f"{registry}/library/{image}"
+    return f"{registry}/{path}" if "/" in path else f"{registry}/library/{path}"
 
 
 def registry_problem(registry: str) -> str:

@@ -173,8 +173,9 @@ def test_patch_cannot_redirect_the_backups() -> None:
         declare(backup=bucket() | {"containers": [{"name": "job", "env": [{"name": "STORAGE_URL", "value": "/"}]}]})
 
 
-def test_registry_is_the_prefix_of_all_images_without_one() -> None:
+def test_registry_is_the_prefix_of_all_images_from_docker_hub() -> None:
     sidecars = [{"name": "a", "image": "busybox:1.37"}, {"name": "b", "image": "quay.io/b:1"}]
+    sidecars += [{"name": "c", "image": "docker.io/busybox:1"}, {"name": "d", "image": "docker.io/library/busybox:1"}]
     program = declare("failover", imageRegistry="mirror:5000/hub/", backup=bucket(), containers=sidecars)
     pods = [one.inputs["spec"]["template"]["spec"] for one in program.of("StatefulSet")]
     pods += [pod_of(program, one.name) for one in program.of("CronJob")]

@@ -111,8 +111,8 @@ def warn_of_mirrored_images(olds: Props, news: Props, existing: Iterable[ObjectR
     )
     found = set(_images(template_of(workload or {}))) - before - after
     for image, actual in product(sorted(before & after), sorted(found)):
-        if actual.endswith(f"/{image}"):
-            registry = actual.removesuffix(f"/{image}").removesuffix("/library")
+        if actual.endswith(path := f"/{image.removeprefix('docker.io/')}"):
+            registry = actual.removesuffix(path).removesuffix("/library")
             engine.warn(
                 f"drift: {first.kind} {first.name} has image {actual} instead of {image}. If a webhook rewrites "
                 f"images, every preview shows this until you set `imageRegistry: {registry}`"
