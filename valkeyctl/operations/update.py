@@ -102,8 +102,8 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
             egress=cleanup.enter_context(EgressWatch(discovery, desired.members, formed=formed_before)),
         )
         outputs = _pause(topology, context, discovery) if desired.paused else _reconcile(topology, context)
-    # Only now have the members stopped redirecting clients to these ports.
-    release_node_ports(desired, api)
+        # Only now have the members stopped redirecting clients to these ports.
+        release_node_ports(desired, api)
     for family in (agent_name(ref.instance), backup_name(ref.instance)):
         CodeStore(api, ref.namespace, family, [ref.owner]).delete_unused(engine)
     return outputs
