@@ -76,6 +76,7 @@ from valkeyctl.kube.replication import ReplicationObservation, observe_replicati
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
 from valkeyctl.kube.sentinels import sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.memory.limits import PodLimits, read_limits
+from valkeyctl.operations.pods.code import code_conditions
 
 _MAX_PARALLEL = 4
 
@@ -236,7 +237,9 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
 
         result = replace(result, source=source_overview(source.address, request_report(discovery, transport)))
     secret = (found.desired.credentials or {}).get("tls")
-    return replace(result, conditions=(*result.conditions, *certificate_conditions(api, found.namespace, secret)))
+    certificate = certificate_conditions(api, found.namespace, secret)
+    code = code_conditions(api, found.namespace, found.instance)
+    return replace(result, conditions=(*result.conditions, *certificate, *code))
 
 
 def overviews(api: Api, found: Sequence[FoundInstance], transport: str) -> list[Overview]:

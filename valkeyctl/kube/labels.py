@@ -63,6 +63,8 @@ LOCKOUT_KEY = "lockout"
 SOURCE_SECRETS_DIR = "/source"
 #: The volume that mounts the system Secret in a server Pod.
 SYSTEM_VOLUME = "system"
+#: The volume that mounts the immutable ConfigMap with a Pod's code.
+CODE_VOLUME = "code-source"
 #: The volume that mounts the certificate Secret, if TLS is enabled.
 TLS_VOLUME = "tls"
 #: The container that runs a Sentinel.

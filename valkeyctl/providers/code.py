@@ -53,7 +53,9 @@ class PodCodeProvider(Provider):
         replaces = changed(olds, news, ("namespace", "family"))
         if replaces or changed(olds, news, ("digest", "owner", "labels", *CONNECTION_KEYS)):
             return dynamic.DiffResult(changes=True, replaces=replaces)
-        return dynamic.DiffResult(changes=_has_drifted(olds | news), replaces=[])
+        if drifted := _has_drifted(olds | news):
+            engine().log_planned(f"restore ConfigMap {news['config_map']}, which was deleted or changed")
+        return dynamic.DiffResult(changes=drifted, replaces=[])
 
     def on_create(self, props: Props) -> dynamic.CreateResult:
         """Write the ConfigMap, adopting an existing one that has the same owner."""

@@ -13,6 +13,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from valkeyctl.kube.labels import CODE_VOLUME
 from valkeyctl.providers.bundle.archive import BUNDLE_FILE, JOB_BUNDLE_FILE, code_files, digest_of
 
 from ...names import Names, SentinelNames
@@ -26,9 +27,9 @@ PYTHON = ("python", "-u", "-I", "-S")
 SOURCE_DIR, INSTALL_DIR = "/opt/valkey-source", "/opt/valkey-code"
 #: The path of the copy in a server or Sentinel container, which cannot write it.
 SCRIPT_DIR = "/etc/valkey"
-_SOURCE_VOLUME, _COPY_VOLUME = "code-source", "code"
+_COPY_VOLUME = "code"
 INSTALLER_MOUNTS: tuple[VolumeMountArgsDict, ...] = (
-    {"name": _SOURCE_VOLUME, "mount_path": SOURCE_DIR, "read_only": True},
+    {"name": CODE_VOLUME, "mount_path": SOURCE_DIR, "read_only": True},
     {"name": _COPY_VOLUME, "mount_path": INSTALL_DIR},
 )
 SCRIPT_MOUNT: VolumeMountArgsDict = {"name": _COPY_VOLUME, "mount_path": SCRIPT_DIR, "read_only": True}
@@ -115,7 +116,7 @@ class Code:
     def volumes(self) -> list[VolumeArgsDict]:
         """The volumes of the ConfigMap and of the copy."""
         return [
-            {"name": _SOURCE_VOLUME, "config_map": {"name": self.config_map}},
+            {"name": CODE_VOLUME, "config_map": {"name": self.config_map}},
             # In memory, so that a power loss cannot leave a partial copy that is marked as verified.
             {"name": _COPY_VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "2Mi"}},
         ]

@@ -100,6 +100,16 @@ def test_status_shows_members_problems_and_last_failure(api: Api, fake: FakeApi,
         assert text in result.output, result.output
 
 
+def test_deleted_code_config_map_is_reported(api: Api, fake: FakeApi, tmp_path: Path) -> None:
+    create_failed_instance(api, fake)
+    manifest, arguments = fake.objects[f"{SETS}/sessions-s0"], ("-n", "valkey", "--transport", "direct")
+    volumes = [{"name": "code-source", "configMap": {"name": "v1"}}, {"name": "own", "configMap": {"name": "own"}}]
+    manifest["spec"]["template"]["spec"] = {"volumes": volumes}
+    assert "ConfigMap v1 is missing" in run(fake, tmp_path, *arguments).output
+    fake.put("/api/v1/namespaces/valkey/configmaps/v1", {"metadata": {"labels": manifest["metadata"]["labels"]}})
+    assert "CodePresent" not in run(fake, tmp_path, *arguments).output
+
+
 def test_outdated_pods_are_listed_as_pending_work(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     write_status(
         api,

@@ -16,7 +16,7 @@ from valkeyctl.providers.code import PodCodeProvider
 
 CONFIG_MAPS = "/api/v1/namespaces/valkey/configmaps/"
 FIRST, LABELS = f"{CONFIG_MAPS}v1", instance_labels("sessions")
-POD = {"spec": {"volumes": [{"emptyDir": {}}, {"configMap": {"name": "v1"}}]}}
+POD = {"spec": {"volumes": [{"name": "code", "emptyDir": {}}, {"name": "code-source", "configMap": {"name": "v1"}}]}}
 WORKLOAD = {"spec": {"template": POD}}
 PROVIDER = PodCodeProvider()
 
@@ -49,13 +49,17 @@ def test_create_writes_the_bundle_and_keeps_it_out_of_the_state(fake: FakeApi) -
 
 
 @pytest.mark.parametrize("change", [None, {"binaryData": {"probe.sh": "eA=="}}, {"immutable": False}])
-def test_a_deleted_or_recreated_config_map_is_repaired(fake: FakeApi, change: dict[str, Any] | None) -> None:
+def test_a_deleted_or_recreated_config_map_is_repaired(
+    fake: FakeApi, change: dict[str, Any] | None, capsys: pytest.CaptureFixture[str]
+) -> None:
     state = write(fake)
     original = fake.objects.pop(FIRST)
     if change:
         fake.put(FIRST, original | change)
     assert PROVIDER.read("id", state).outs == state | {"drifted": True}
+    PROVIDER.check(state, inputs(fake))
     assert PROVIDER.diff("id", state, inputs(fake)).changes
+    assert "to do: restore ConfigMap v1" in capsys.readouterr().err
     assert PROVIDER.update("id", state, inputs(fake)).outs == state
     assert not PROVIDER.diff("id", state, inputs(fake)).changes
 

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from base64 import b64decode, b64encode
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from http import HTTPStatus
 
+from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError, OwnershipError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of
-from valkeyctl.kube.labels import INSTANCE_LABEL, OWNER_ANNOTATION
+from valkeyctl.kube.labels import CODE_VOLUME, INSTANCE_LABEL, OWNER_ANNOTATION
 from valkeyctl.operations.output.engine import Engine
 
 #: On a ConfigMap with code: the name that all its versions share.
@@ -65,7 +67,7 @@ class CodeStore:
             if len(versions) <= 1:
                 return
             instance = versions[0]["metadata"]["labels"].get(INSTANCE_LABEL)
-            used = {name for item in self._pods_and_workloads(instance) for name in _mounted_config_maps(item)}
+            used = {name for item in self._pods_and_workloads(instance) for name in _mounted_code(item)}
             for version in versions:
                 if version["metadata"]["name"] not in {*used, keep}:
                     self._delete(version)
@@ -103,14 +105,33 @@ class CodeStore:
         return path_of("v1", "configmaps", self.namespace, name)
 
 
+def code_conditions(api: Api, namespace: str, instance: str) -> list[Condition]:
+    """Return a false CodePresent condition for each missing ConfigMap that a Pod template of the instance needs.
+
+    Objects that cannot be listed are skipped.
+    """
+    query, needed = {"labelSelector": f"{INSTANCE_LABEL}={instance}"}, set[str]()
+    for api_version, resource in (("apps/v1", "statefulsets"), ("apps/v1", "deployments"), ("batch/v1", "cronjobs")):
+        with suppress(KubeError):
+            for workload in api.items(path_of(api_version, resource, namespace), query):
+                needed.update(_mounted_code(workload))
+    try:
+        found = api.items(path_of("v1", "configmaps", namespace), query, metadata_only=True)
+    except KubeError:
+        return []
+    problem = "is missing, so new Pods cannot start. Run `pulumi up` to restore it"
+    missing = sorted(needed - {item["metadata"]["name"] for item in found})
+    return [Condition("CodePresent", Status.FALSE, "Deleted", f"ConfigMap {name} {problem}") for name in missing]
+
+
 def _files_of(config_map: Object) -> dict[str, bytes]:
     data: Mapping[str, str] = config_map.get("binaryData") or {}
     return {name: b64decode(content) for name, content in data.items()} if config_map.get("immutable") else {}
 
 
-def _mounted_config_maps(item: Object) -> list[str]:
-    """Return the names of the ConfigMap volumes of a Pod, or of a workload's Pod template."""
-    spec = item["spec"]
+def _mounted_code(item: Object) -> list[str]:
+    """Return the names of the ConfigMaps with code that a Pod, or a workload's Pod template, mounts."""
+    spec: Object = item.get("spec") or {}
     if template := spec.get("jobTemplate") or spec.get("template"):
-        return _mounted_config_maps(template)
-    return [volume["configMap"]["name"] for volume in spec.get("volumes") or () if "configMap" in volume]
+        return _mounted_code(template)
+    return [volume["configMap"]["name"] for volume in spec.get("volumes") or () if volume["name"] == CODE_VOLUME]
