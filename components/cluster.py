@@ -122,6 +122,7 @@ class ClusterServers(Servers[ClusterArgs]):
         return {
             **super().desired_state(),
             "shards": args.shards,
+            "code_version": self.code.version,
             "slots": derive(self._slots),
             "node_timeout_ms": derive(lambda: node_timeout_ms(args)),
             "takeover_after_s": derive(lambda: args.takeover.after_s if args.takeover else None),

@@ -131,6 +131,7 @@ class AssignmentInputs(DesiredState):
         modules: The paths of the modules that every server must have loaded.
         users: All ACL users except the system users. The agents read them from the ConfigMap with the settings.
         workload_revision: Any string that changes when the Pod templates do.
+        code_version: The value of `CODE_ANNOTATION` in a cluster's Pod templates.
         version: The Valkey version according to the image, or "" if it is unknown.
         migration: A cluster's slot migration settings.
         primaries: The ordinal of a cluster's desired primary, by shard.
@@ -161,6 +162,7 @@ class AssignmentInputs(DesiredState):
     modules: Sequence[str] = ()
     users: tuple[UserSpec, ...] = ()
     workload_revision: str = ""
+    code_version: str = ""
     version: str = ""
     migration: Migration = field(default_factory=Migration)
     primaries: Mapping[int, int] = field(default_factory=dict[int, int], metadata={JSON_KEY: "primary_ordinals"})

@@ -11,14 +11,12 @@ from tests.dataplane import cluster_helpers
 from tests.dataplane.writer import Writer
 from tests.integration.operations.test_rollout import GOOD, STATUS, RolloutEnv, preflight_inputs, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import SETS
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import View
-from valkeyctl.kube.labels import CODE_ANNOTATION
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
@@ -67,10 +65,7 @@ def test_upgrade_finishes_before_slots_migrate_to_new_shard(older: RolloutEnv) -
 def test_new_code_is_rolled_out_before_slots_migrate_to_new_shard(older: RolloutEnv) -> None:
     """All Pods of a new shard have the new code, so a broken release would restart every copy of its keys."""
     declare_newer(older, 3, "8.1")
-    for shard in range(3):
-        template = older.fake.objects[f"{SETS}/sessions-s{shard}"]["spec"]["template"]
-        template["metadata"]["annotations"][CODE_ANNOTATION] = "new"
-    older.update(workload_revision=NEW, version="8.1.8")
+    older.update(workload_revision=NEW, version="8.1.8", code_version="new")
     assert_pods_were_replaced_first(older)
 
 
@@ -84,11 +79,13 @@ def assert_pods_were_replaced_first(env: RolloutEnv) -> None:
 def test_preview_orders_rollout_and_migration_like_update(
     older: RolloutEnv, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    for version, first in (("9.1.2", "replace Pods"), ("8.1.8", "scale out ")):
+    for change, first in (
+        ({"version": "9.1.2"}, "replace Pods"),
+        ({"code_version": "new"}, "replace Pods"),
+        ({"version": "8.1.8"}, "scale out "),
+    ):
         capsys.readouterr()
-        SlotAssignmentProvider().diff(
-            "id", older.outs, older.inputs(shards=3.0, workload_revision=NEW, version=version)
-        )
+        SlotAssignmentProvider().diff("id", older.outs, older.inputs(shards=3.0, workload_revision=NEW, **change))
         planned = [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do: ")]
         assert planned[0].startswith(f"to do: {first}"), planned
         assert sum("migrate 5," in line for line in planned) == 1, planned

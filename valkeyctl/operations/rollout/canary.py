@@ -17,6 +17,7 @@ from valkeyctl.kube.labels import CORE_CONTAINERS
 from valkeyctl.kube.pods.discovery import PodDiscovery
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.rollout.model import Replace, RolloutStep, SwitchPrimaries
+from valkeyctl.operations.session import ClusterSession
 
 #: Seconds for the last liveness probe to time out, for the container to stop, and for the kubelet to report that.
 _MARGIN_S = 15
@@ -64,6 +65,15 @@ class Canary:
                     remedy=f"Find the cause with `{kubectl} describe pod {name}` and `{kubectl} logs {name} -c "
                     f"{container} --previous`. To revert, run `pulumi up` with the previous release.",
                 )
+
+
+def migration_waits_for_code(session: ClusterSession, pods: Sequence[PodState]) -> bool:
+    """Return whether slots migrate only after the rollout, because it changes the agent or the scripts. Pure.
+
+    Every Pod of an added shard has the new code, which could restart them all. A scale-in fills only old shards.
+    """
+    changes_code = any(pod.uid and pod.code != session.desired.code_version for pod in pods)
+    return changes_code and not session.spec.leaving_shards
 
 
 def _disrupts_ready_pod(step: RolloutStep, pods: Sequence[PodState]) -> bool:

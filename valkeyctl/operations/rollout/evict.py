@@ -15,11 +15,11 @@ from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.view import join_truncated
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.objects import Object, annotation_of, path_of, terminating
-from valkeyctl.kube.labels import CODE_ANNOTATION, SERVER_CONTAINER, WorkloadKind, config_name
+from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.labels import SERVER_CONTAINER, WorkloadKind, config_name
 from valkeyctl.kube.pods.eviction import delete_pod, evict
 from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_state_of, read_pod_states
-from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_paused, sync_paused, template_of
+from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
 from valkeyctl.operations.pods.watch import PodStartDeadline, has_failing_sidecar
 from valkeyctl.operations.rollout.model import Replace
@@ -166,12 +166,6 @@ class PodReplacer:
     def progress_prefix(self) -> str:
         """Return a prefix for progress lines that counts the replaced Pods, or "" if there is no rollout."""
         return f"{self._total - len(self.outdated)} of {pluralize(self._total, 'Pod')} updated; " if self._total else ""
-
-    def changes_code(self) -> bool:
-        """Return whether an outdated Pod gets another agent or other scripts. Read-only. Raises KubeError."""
-        running = {pod.code for pod in self.outdated}
-        workloads = self.discovery.workloads() if running else ()
-        return any(running != {annotation_of(template_of(item), CODE_ANNOTATION)} for item in workloads)
 
     def refresh(self, *, if_older_than_s: float = 0.0) -> None:
         """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old.

@@ -28,7 +28,7 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.operations.pods.watch import SidecarWatch
 from valkeyctl.operations.primary.placement import with_placed_primaries
 from valkeyctl.operations.primary.switchover import GroupLoop
-from valkeyctl.operations.rollout.canary import Canary
+from valkeyctl.operations.rollout.canary import Canary, migration_waits_for_code
 from valkeyctl.operations.rollout.evict import EVICTION_RETRY_S, PodReplacer
 from valkeyctl.operations.rollout.model import (
     Await,
@@ -214,8 +214,7 @@ class ClusterRollout(Rollout[Spec, View, Action]):
         ones. Raises BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
         """
         self._replacer.wait_for_controller()
-        # Every Pod of an added shard has the new code, which could restart them all. A scale-in fills only old shards.
-        has_untried_code = not self._session.spec.leaving_shards and self._replacer.changes_code()
+        has_untried_code = migration_waits_for_code(self._session, self._replacer.pods)
         try:
             view = self._roll_out(pods_first=postpone_migration or has_untried_code)
         except MigrationRefusedError:

@@ -44,6 +44,7 @@ from valkeyctl.operations.pods.repair import drained_workloads, scale_down_drain
 from valkeyctl.operations.pods.watch import check_overloaded
 from valkeyctl.operations.primary.placement import with_placed_primaries
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef, endpoint_outputs
+from valkeyctl.operations.rollout.canary import migration_waits_for_code
 from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout
 from valkeyctl.operations.rollout.model import ObservedCluster, RolloutOptions, default_parallel_shards, rollout_pods
 from valkeyctl.operations.rollout.plan import migration_waits_for_rollout, preview_rollout, restart_warning
@@ -136,7 +137,9 @@ class ClusterTopology:
             data_loss=data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view)),
             migration=replace(
                 migration,
-                after_rollout=awaits_memory or migration_waits_for_rollout(spec, view, pods, self.desired.version),
+                after_rollout=awaits_memory
+                or migration_waits_for_code(session, pod_states)
+                or migration_waits_for_rollout(spec, view, pods, self.desired.version),
             ),
             # A misplaced primary is pending work, but does not make the cluster unhealthy.
             outputs=self.outputs(report(replace(spec, primaries={}), view), pod_states),
