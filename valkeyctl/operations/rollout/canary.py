@@ -21,6 +21,8 @@ from valkeyctl.operations.session import ClusterSession
 
 #: Seconds for the last liveness probe to time out, for the container to stop, and for the kubelet to report that.
 _MARGIN_S = 15
+#: The wait takes over a minute, so it polls less often than the rest of a rollout.
+CANARY_POLL_S = 1.0
 
 
 @dataclass

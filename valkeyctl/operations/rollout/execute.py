@@ -28,9 +28,10 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.operations.pods.watch import SidecarWatch
 from valkeyctl.operations.primary.placement import with_placed_primaries
 from valkeyctl.operations.primary.switchover import GroupLoop
-from valkeyctl.operations.rollout.canary import Canary, migration_waits_for_code
+from valkeyctl.operations.rollout.canary import CANARY_POLL_S, Canary, migration_waits_for_code
 from valkeyctl.operations.rollout.evict import EVICTION_RETRY_S, PodReplacer
 from valkeyctl.operations.rollout.model import (
+    POLL_S,
     Await,
     Finished,
     ObservedCluster,
@@ -46,8 +47,6 @@ from valkeyctl.operations.rollout.model import (
 )
 from valkeyctl.operations.rollout.plan import plan_rollout
 from valkeyctl.operations.session import ClusterSession
-
-_POLL_S, _MAX_POLL_S = 0.1, 1.0
 
 SpecT = TypeVar("SpecT")
 ViewT = TypeVar("ViewT", View, ReplicationView)
@@ -74,7 +73,7 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
         """Reconcile and execute rollout steps until no Pod is outdated. Return the final observed state."""
         replacer = self._replacer
         step: RolloutStep | None = None
-        poll = Poll("the rollout", float("inf"), _POLL_S)
+        poll = Poll("the rollout", float("inf"), POLL_S)
         for _ in poll:
             replacer.operation.check_interrupted()
             view = self._reconcile(self.plan_pass)
@@ -88,17 +87,22 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
             self._execute(step, view)
             if replacer.outdated and replacer.reporter.deadline.has_passed:
                 break
-            backoff_s = min(max(poll.interval_s * 1.2, _POLL_S), _MAX_POLL_S)
-            poll.interval_s = backoff_s if isinstance(step, Await | Finished) else 0.0
+            if isinstance(step, Await):
+                poll.interval_s = step.interval_s
+            else:
+                poll.interval_s = POLL_S if isinstance(step, Finished) else 0.0
         raise replacer.timeout_error(step.reason if isinstance(step, Await) else "")
 
     def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
         replacer = self._replacer
         step = plan_rollout(self._observed(spec, view), rollout_pods(replacer.pods), self._options)
         disrupts = isinstance(step, SwitchPrimaries) or (isinstance(step, Replace) and not step.not_running)
-        if disrupts and (reason := self._sidecars.pending(replacer.pods) or self._canary.pending(step, replacer.pods)):
+        if disrupts and (reason := self._sidecars.pending(replacer.pods)):
             replacer.operation.progress(reason)
             return Await(reason)
+        if disrupts and (reason := self._canary.pending(step, replacer.pods)):
+            replacer.operation.progress(reason)
+            return Await(reason, CANARY_POLL_S)
         return step
 
     def _execute(self, step: RolloutStep, view: ViewT) -> None:

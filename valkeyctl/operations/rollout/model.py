@@ -23,6 +23,8 @@ from valkeyctl.dataplane.view import NodeView, View
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.pods.workloads import ChangedImage
 
+POLL_S = 0.1
+
 
 @dataclass(frozen=True)
 class Finished:
@@ -55,6 +57,8 @@ class Await:
     """A step that waits because no Pod can be replaced safely yet. `reason` is shown to the user."""
 
     reason: str
+    #: Seconds before the next plan.
+    interval_s: float = POLL_S
 
 
 @dataclass(frozen=True)
