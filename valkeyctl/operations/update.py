@@ -49,6 +49,7 @@ from valkeyctl.operations.pods.repair import restore_replica_counts, restore_sel
 from valkeyctl.operations.pods.watch import wait_for_sidecars
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.release import read_release, release_after_update
+from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.session import hold_update_lease, kube_client
 from valkeyctl.operations.topology.base import AnyUpdater, Topology, UpdateContext, health_outputs
 from valkeyctl.operations.topology.external import await_external_addresses, release_node_ports
@@ -150,7 +151,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         if reporter.status.desired != spec:
             reporter.write(replace(reporter.status, desired=spec))
         _record_new_warnings(reporter.recorder, previous_spec, spec)
-        _publish(topology.desired, context.api, formed=context.formed)
+        release = _publish(topology.desired, context.api, formed=context.formed)
         prune_stale_managed_fields(context.api, session.ref.namespace, session.discovery.workloads())
         reporter.record_steps(restore_replica_counts(session.discovery, session.spec.members))
         reporter.record_steps(
@@ -163,6 +164,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         verify_modules(session, topology.desired.modules)
         wait_for_sidecars(updater.watch, session.members, reporter.deadline, context)
         _await_ready_pod(updater, context)
+        _try_new_release(release, updater, context)
         context.check_interrupted()
         release = _publish(topology.desired, context.api, formed=context.formed, rolled_out=True)
         if bootstrap.is_due:
@@ -198,6 +200,17 @@ def _await_ready_pod(updater: AnyUpdater, context: UpdateContext) -> None:
         f"Service {ref.instance} has no endpoints: no Pod became Ready within {READY_POD_TIMEOUT_S:.0f} s. "
         f"Find the cause with `kubectl -n {ref.namespace} describe pod {pods[0].pod}`."
     )
+
+
+def _try_new_release(recorded: str, updater: AnyUpdater, context: UpdateContext) -> None:
+    """Wait until a Pod has stayed Ready, if the update is about to replace the `recorded` release (ADR 31).
+
+    A rollout has done so already, unless no Pod kept the old code: with a single Pod, or after a pause.
+    """
+    if not recorded or recorded == release_after_update(recorded, paused=False):
+        return
+    if Canary(updater.session.discovery, context.reporter.deadline).wait(updater.session.members, context):
+        updater.reconcile()  # The Lease has kept the agents from repairing the instance meanwhile.
 
 
 def _report_failure(error: ValkeyctlError, updater: AnyUpdater, reporter: ProgressReporter) -> ValkeyctlError:

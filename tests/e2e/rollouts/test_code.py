@@ -55,12 +55,18 @@ def release(stack: Stack, line: str, *paths: str) -> Generator[None]:
         file.write_text(text)
 
 
-def deploy_editable(sandbox: Sandbox) -> Deployment[Instance]:
-    """Deploy all topologies and both kinds of workloads, from a private copy of the sources."""
+def editable_stack(sandbox: Sandbox) -> Stack:
+    """Return a stack with a private copy of the sources."""
     stack = sandbox.stack()
     for package in ("components", "valkeyctl"):
         (stack.project / package).unlink()
         shutil.copytree(sources() / package, stack.project / package)
+    return stack
+
+
+def deploy_editable(sandbox: Sandbox) -> Deployment[Instance]:
+    """Deploy all topologies and both kinds of workloads to an `editable_stack`."""
+    stack = editable_stack(sandbox)
     groups = {"cache": REPLICA, "orders": FAILOVER}
     specs = {name: small(architecture, replicas=1) for name, architecture in groups.items()}
     stack.configure({**specs, "sessions": tiny(workloadType="Deployment")})
@@ -117,7 +123,8 @@ def test_a_recreated_config_map_runs_no_code_and_restarts_no_server(sandbox: San
         assert kube.execute(namespace, name, probe, container=container["name"]).code == 0
 
     kube.delete("configmaps", namespace, next(name for name in originals if name.startswith("cache-agent")))
-    stack.up()
+    assert "CodePresent" in stack.valkeyctl("status", "cache", "-n", namespace)
+    assert "restore ConfigMap cache-agent" in stack.up().output
     repaired = code_maps(sandbox)
     assert [name for name in originals if repaired[name]["binaryData"] != originals[name]["binaryData"]] == []
     kube.kubectl(namespace, "create", "job", "repaired", "--from=cronjob/cache-backup")
@@ -145,6 +152,29 @@ def test_a_broken_release_costs_one_pod_and_reverting_repairs_it(sandbox: Sandbo
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     assert disturbed(sandbox, before) == one_of_each
     assert {name for name in code_maps(sandbox) if not name.startswith("sessions")} < originals
+    deployment.assert_nothing_lost()
+
+
+def test_a_broken_release_is_reverted_although_no_pod_has_the_old_code(sandbox: Sandbox) -> None:
+    """`cache` has a single Pod, and `sessions` resumes from a pause."""
+    stack, persistence = editable_stack(sandbox), {"size": "256Mi"}
+    stack.configure(
+        {"cache": small(REPLICA, replicas=0, persistence=persistence), "sessions": tiny(persistence=persistence)}
+    )
+    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    cache = wrap_deployed(sandbox, stack, REPLICA, 0, name="cache")
+    deployment = Deployment[Instance](stack, (cache, Cluster(sandbox.kube, stack, sandbox.client(stack))))
+    deployment.write(100)
+    stack.merge("sessions", paused=True)
+    stack.up()
+
+    stack.merge("sessions", paused=False)
+    with release(stack, "exit 1", PROBE), release(stack, 'VERSION = "99.0.0"', "valkeyctl/version.py"):
+        failed = stack.up("--continue-on-error", expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
+    for instance in deployment.instances:
+        assert f"stopped at Pod {instance.name}-s0" in failed.output
+
+    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     deployment.assert_nothing_lost()
 
 

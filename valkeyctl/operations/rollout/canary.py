@@ -1,4 +1,4 @@
-"""The wait after the first Pod of a rollout that changes the agent or the scripts (ADR 0017).
+"""The wait for one Pod with new code, before a rollout continues or an instance records a release (ADR 0017).
 
 A server with broken code can start and synchronize within seconds, and fail only later: a liveness probe takes a minute
 to restart it, and the agent starts some threads late. By then, a rollout would have replaced every copy of the data.
@@ -6,16 +6,19 @@ to restart it, and the agent starts some threads late. By then, a rollout would 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
 from valkeyctl.dataplane.deadline import Deadline, Milestone
-from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.objects import Object, age_s
 from valkeyctl.kube.labels import CORE_CONTAINERS
 from valkeyctl.kube.pods.discovery import PodDiscovery
-from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.pods.state import PodState, read_pod_states
 from valkeyctl.operations.rollout.model import Replace, RolloutStep, SwitchPrimaries
 from valkeyctl.operations.session import ClusterSession
 
@@ -23,6 +26,7 @@ from valkeyctl.operations.session import ClusterSession
 _MARGIN_S = 15
 #: The wait takes over a minute, so it polls less often than the rest of a rollout.
 CANARY_POLL_S = 1.0
+_REVERT = "To revert, run `pulumi up` with the previous release."
 
 
 @dataclass
@@ -41,17 +45,35 @@ class Canary:
 
         Raises BlockedError if a container with the new code restarts during the wait, or KubeError.
         """
-        updated = {pod.uid: pod.code for pod in pods if pod.uid and not pod.outdated}
-        changes_code = any(pod.outdated and pod.code not in updated.values() for pod in pods)
+        updated = {pod.code for pod in pods if pod.uid and not pod.outdated}
+        changes_code = any(pod.outdated and pod.code not in updated for pod in pods)
         if not (updated and changes_code and _disrupts_ready_pod(step, pods)):
             return ""
+        return self._unproven(pods)
+
+    def wait(self, members: Collection[Member], operation: Operation) -> bool:
+        """Wait until the Pod of one of the `members` passes the check. Return whether that took any time. Read-only.
+
+        Raises as `pending`, DeadlineExceededError, or the errors of `operation`.
+        """
+        reason = ""
+        for attempt, _ in enumerate(Poll("a Pod with the new code", self.deadline, CANARY_POLL_S)):
+            if not (reason := self._unproven(read_pod_states(self.discovery, members))):
+                return attempt > 0
+            operation.check_interrupted()
+            operation.progress(reason)
+        raise DeadlineExceededError(f"timed out {reason}", remedy=f"Find the cause with `valkeyctl status`. {_REVERT}")
+
+    def _unproven(self, pods: Sequence[PodState]) -> str:
+        updated = {pod.uid for pod in pods if not pod.outdated}
         candidates = [pod for pod in self.discovery.pods() if pod["metadata"]["uid"] in updated]
         if (canary := max(candidates, key=_stable_s, default=None)) is None:
             return "waiting for a Pod with the new code"
         name, stable_s, required_s = canary["metadata"]["name"], _stable_s(canary), _required_s(canary)
         if stable_s >= required_s:
             return ""
-        self._refuse_restarts(canary)
+        for pod in candidates:
+            self._refuse_restarts(pod)
         self.deadline.record(name, Milestone.STAYED_READY, int(stable_s))
         return f"waiting for Pod {name} to stay Ready for {required_s} s with the new code"
 
@@ -62,10 +84,10 @@ class Canary:
             container, count = status["name"], status["restartCount"]
             if count > self._first_restart_counts.setdefault((metadata["uid"], container), count):
                 raise BlockedError(
-                    f"the rollout stopped at Pod {name}, the first with the new code",
+                    f"the rollout stopped at Pod {name}, which has the new code",
                     cause=f"its container {container} restarted",
                     remedy=f"Find the cause with `{kubectl} describe pod {name}` and `{kubectl} logs {name} -c "
-                    f"{container} --previous`. To revert, run `pulumi up` with the previous release.",
+                    f"{container} --previous`. {_REVERT}",
                 )
 
 
