@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
-from valkeyctl.backup.retention import MAX_SHRINK_PERCENT
+from valkeyctl.backup.names import MAX_SHRINK_PERCENT
 from valkeyctl.kube.labels import JOB_IMAGE_KEYS
 
 from ..config.versions import reference_problem

@@ -16,19 +16,13 @@ from valkeyctl.backup import bootstrap
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import Manifest, find_backup, hold_path, list_backups
-from valkeyctl.backup.names import LATEST, SAFETY_SUFFIX
+from valkeyctl.backup.names import LATEST, MAX_SHRINK_PERCENT, RECORD_VARIABLE, SAFETY_SUFFIX, SHRINK_VARIABLE
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter, timestamp
 from valkeyctl.backup.restore import command as restore_command
-from valkeyctl.backup.retention import (
-    MAX_SHRINK_PERCENT,
-    SHRINK_VARIABLE,
-    Retention,
-    delete_abandoned,
-    delete_expired,
-)
+from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
 from valkeyctl.backup.scratch import Scratch
 from valkeyctl.backup.sources import Servers
-from valkeyctl.backup.verify import RECORD_VARIABLE, verify_backup, verify_destination
+from valkeyctl.backup.verify import verify_backup, verify_destination
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.records.status import (
     BackupEvent,

@@ -1,7 +1,12 @@
-"""The names of backups. The command line validates them without loading the storage code."""
+"""The names of backups and of the Jobs' settings, which the program and the command line use without the Jobs' code."""
 
 #: The name that selects the newest backup.
 LATEST = "latest"
 #: Ends the name of the backup that precedes a restore in place. Such a backup is never `LATEST`, and never expires.
 SAFETY_SUFFIX = "-before-restore"
 NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
+
+#: The environment variable with the percentage by which a backup may be smaller than its predecessor, and its default.
+SHRINK_VARIABLE, MAX_SHRINK_PERCENT = "BACKUP_MAX_SHRINK_PERCENT", 50
+#: The environment variable that makes a Job record a successful verification in the instance's status.
+RECORD_VARIABLE = "BACKUP_RECORD_VERIFICATION"

@@ -25,9 +25,6 @@ from valkeyctl.backup.storage import PARTIAL_SUFFIX, Storage
 _OWN_FILE = re.compile(rf"({SHARD_FILE_PATTERN}|{re.escape(MANIFEST_FILE)})({re.escape(PARTIAL_SUFFIX)})?")
 #: Added to a Job's time limit, for its termination grace period and for clock skew between Kubernetes nodes.
 ABANDONED_MARGIN = timedelta(minutes=5)
-#: The environment variable with the percentage by which a backup may be smaller than its predecessor.
-SHRINK_VARIABLE = "BACKUP_MAX_SHRINK_PERCENT"
-MAX_SHRINK_PERCENT = 50
 #: Smaller losses are the normal fluctuation of a nearly empty instance or shard.
 _MIN_LOST_KEYS, _MIN_LOST_BYTES = 10, 64 << 10
 

@@ -13,9 +13,6 @@ from valkeyctl.backup.report import PermanentError, Reporter
 from valkeyctl.backup.scratch import Scratch, ScratchFile
 from valkeyctl.backup.storage import CHUNK_BYTES, Storage, StorageDeniedError, StorageError
 
-#: The environment variable that makes a Job record a successful verification in the instance's status.
-RECORD_VARIABLE = "BACKUP_RECORD_VERIFICATION"
-
 
 def verify_destination(storage: Storage, report: Reporter) -> None:
     """Write, list, read and delete a small file, as a backup does. Raises StorageError.

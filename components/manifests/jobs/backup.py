@@ -13,10 +13,9 @@ from typing import TYPE_CHECKING, Any, cast
 
 from valkeyctl.backup import scratch
 from valkeyctl.backup.dataset import encoding_settings
+from valkeyctl.backup.names import RECORD_VARIABLE, SHRINK_VARIABLE
 from valkeyctl.backup.report import EXIT_PERMANENT
-from valkeyctl.backup.retention import SHRINK_VARIABLE
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, S3_SCHEME, URL_VARIABLE, s3_server_variables
-from valkeyctl.backup.verify import RECORD_VARIABLE
 from valkeyctl.dataplane.auth.acl import BACKUP
 from valkeyctl.dataplane.connection.tls import CA_FILE
 from valkeyctl.kube.labels import (

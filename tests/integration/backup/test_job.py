@@ -24,10 +24,9 @@ from tests.s3 import SECRET_ACCESS_KEY, S3Server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkeyctl.backup.manifest import find_backup, list_backups
+from valkeyctl.backup.names import RECORD_VARIABLE, SHRINK_VARIABLE
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, Record, RecordType, parse_record
-from valkeyctl.backup.retention import SHRINK_VARIABLE
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, URL_VARIABLE, NotFoundError, Storage, storage_from
-from valkeyctl.backup.verify import RECORD_VARIABLE
 from valkeyctl.dataplane.auth.acl import BACKUP
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
