@@ -12,7 +12,6 @@ from pulumi.runtime import MockResourceArgs
 from components import Connection, create_instance
 from components.args.defaults import INSTANCE_MODELS, to_args
 from tests.unit.components.recording import Engine, Program, Registered, record
-from valkeyctl.providers.bundle.archive import Bundle
 
 # Fields, besides name and namespace, that make pulumi-kubernetes replace an object (see its provider/diff.go).
 # ConfigMap data is one of them unless `enableConfigMapMutable` is set.
@@ -212,7 +211,7 @@ def test_switching_between_replica_and_failover_replaces_nothing(
 @pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
 def test_new_agent_bundle_replaces_nothing(custom_provider: bool, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: FBT001
     before = base(custom_provider=custom_provider)
-    monkeypatch.setattr(Bundle, "content", property(lambda _: b"another"))
+    monkeypatch.setattr("valkeyctl.providers.bundle.archive.bundle_content", lambda _: b"another")
     after = program({}, custom_provider=custom_provider)
     assert list(replaced(before, after)) == []
     changed = {one.label for one in after if one.inputs != before[one.label].inputs}

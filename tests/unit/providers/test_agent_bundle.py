@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from hashlib import sha256
 from importlib.util import find_spec, resolve_name
 from pathlib import Path
+from unittest.mock import Mock
 
 import pulumi
 import pytest
@@ -23,6 +24,7 @@ from valkeyctl.providers.bundle.archive import (
     Bundle,
     agent_bundle,
     build,
+    bundle_content,
 )
 from valkeyctl.providers.bundle.sources import strip
 
@@ -199,3 +201,21 @@ def test_a_traceback_names_the_module_and_the_function(tmp_path: Path) -> None:
 def test_importing_a_module_that_is_not_bundled_fails_as_usual(tmp_path: Path) -> None:
     result = run_with_main("def main():\n    import valkeyctl.providers\n", tmp_path)
     assert "ModuleNotFoundError: No module named 'valkeyctl.providers'" in result.stderr
+
+
+def test_cache_is_used_only_while_it_matches_the_sources(package: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    builds = [Mock(content=content) for content in (b"first\n", b"edited", b"repaired", b"uncached")]
+    monkeypatch.setattr("valkeyctl.providers.bundle.archive.build", Mock(side_effect=builds))
+    cached = package / "__pycache__" / BUNDLE_FILE
+
+    def in_new_process() -> bytes:
+        return bundle_content.__wrapped__(BUNDLE_FILE, package)
+
+    assert in_new_process() == in_new_process() == b"first\n"
+    append(package / "agent" / "main.py", "CHANGED = True\n")
+    assert in_new_process() == b"edited"
+    cached.write_bytes(cached.read_bytes()[:-1])
+    assert in_new_process() == in_new_process() == b"repaired"
+    cached.unlink()
+    cached.mkdir()
+    assert in_new_process() == b"uncached"

@@ -12,6 +12,7 @@ import io
 import json
 import zipfile
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache, cached_property
 from hashlib import sha256
@@ -29,6 +30,7 @@ BUNDLE_FILE, JOB_BUNDLE_FILE = "agent.pyz", "backup.pyz"
 #: The libraries in the bundle and their versions. pyproject.toml pins the same versions.
 LIBRARIES = {"prometheus_client": "0.27.0", "urllib3": "2.8.0", "valkey": "6.2.0"}
 
+_PACKAGE = Path(__file__).resolve().parents[2]
 _ENTRY_MODULES = {BUNDLE_FILE: "valkeyctl.agent.main", JOB_BUNDLE_FILE: "valkeyctl.backup.main"}
 _NOTICES = "NOTICES.txt"
 _ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
@@ -64,7 +66,7 @@ class Bundle:
 def code_files(texts: Mapping[str, str], bundle: str | None) -> dict[str, bytes]:
     """Return the files of a code ConfigMap by name: `texts`, and the named bundle, if any. Raises as `build`."""
     files = {name: text.encode() for name, text in texts.items()}
-    return files | ({bundle: agent_bundle(bundle).content} if bundle else {})
+    return files | ({bundle: bundle_content(bundle)} if bundle else {})
 
 
 def digest_of(files: Mapping[str, bytes]) -> str:
@@ -74,9 +76,29 @@ def digest_of(files: Mapping[str, bytes]) -> str:
 
 
 @cache
+def bundle_content(file: str, package: Path = _PACKAGE) -> bytes:
+    """Return `build(package, file).content`, from a cache on disk if no source has changed. Raises as `build`.
+
+    The cache is in the package's `__pycache__`, whose writers can already change the code. It starts with a checksum
+    of both the sources and the content, so a stale or partly written file is rebuilt. It need not be writable.
+    """
+    path, sources = package / "__pycache__" / file, _source_hash(package)
+    with suppress(OSError):
+        checksum, _, content = path.read_bytes().partition(b"\n")
+        if checksum == _checksum(sources + content):
+            return content
+    content = build(package, file).content
+    if _source_hash(package) == sources:  # Otherwise a source was edited during the build.
+        with suppress(OSError):
+            path.parent.mkdir(exist_ok=True)
+            path.write_bytes(_checksum(sources + content) + b"\n" + content)
+    return content
+
+
+@cache
 def agent_bundle(file: str = BUNDLE_FILE) -> Bundle:
     """Return the bundle `file` of the running copy of `valkeyctl`, built once per process. Raises as `build`."""
-    return build(Path(__file__).parents[2], file)
+    return build(_PACKAGE, file)
 
 
 def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
@@ -85,11 +107,26 @@ def build(package: Path, file: str = BUNDLE_FILE) -> Bundle:
     Raises pulumi.RunError if a library is not installed in its pinned version.
     """
     entry = _ENTRY_MODULES[file]
-    modules = collect(entry, {"valkeyctl": package, **{name: _library_directory(name) for name in LIBRARIES}})
+    modules = collect(entry, _directories(package))
     modules[f"{MAIN_MODULE}.py"] = f"from {entry} import main"
     modules[_URLLIB3_VERSION_FILE] = f"__version__ = {LIBRARIES['urllib3']!r}"
     notices = Path(__file__).with_name(_NOTICES).read_text("utf-8")
     return Bundle(strip(package / "agent" / "bootstrap.py").encode(), modules, notices)
+
+
+def _source_hash(package: Path) -> bytes:
+    """Return a hash of all files that a build may read, including the code that builds."""
+    sources = (file for directory in _directories(package).values() for file in directory.rglob("*.py"))
+    files = (*filter(Path.is_file, sources), Path(__file__).with_name(_NOTICES))
+    return digest_of({str(file): file.read_bytes() for file in files}).encode()
+
+
+def _checksum(content: bytes) -> bytes:
+    return sha256(content).hexdigest().encode()
+
+
+def _directories(package: Path) -> dict[str, Path]:
+    return {"valkeyctl": package, **{name: _library_directory(name) for name in LIBRARIES}}
 
 
 def _library_directory(name: str) -> Path:

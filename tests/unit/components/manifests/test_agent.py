@@ -9,7 +9,6 @@ from components.manifests.rbac import rules
 from tests.unit.components.manifests.test_pod import server, template
 from tests.unit.components.test_cluster import default_program, program
 from valkeyctl.agent.env import read_environment
-from valkeyctl.providers.bundle.archive import Bundle
 
 CREDENTIALS = "/var/run/secrets/kubernetes.io/serviceaccount"
 
@@ -50,7 +49,7 @@ def test_agent_runs_bundle_on_stock_python_image() -> None:
 
 def test_new_bundle_changes_pod_template(monkeypatch: pytest.MonkeyPatch) -> None:
     before = template()
-    monkeypatch.setattr(Bundle, "content", property(lambda _: b"another"))
+    monkeypatch.setattr("valkeyctl.providers.bundle.archive.bundle_content", lambda _: b"another")
     assert template(ClusterArgs()) != before
 
 

@@ -26,7 +26,9 @@ class Installer:
 
 @pytest.fixture(params=["python", "sh"])
 def installer(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Installer:
-    monkeypatch.setattr("valkeyctl.providers.bundle.archive.agent_bundle", {"a.pyz": Bundle(b"print('ran')", {})}.get)
+    monkeypatch.setattr(
+        "valkeyctl.providers.bundle.archive.bundle_content", {"a.pyz": Bundle(b"print('ran')", {}).content}.get
+    )
     code = Code("cache-agent", {"start.sh": "echo ran", "probe.sh": "true"}, "a.pyz", {"a.conf": "port 1"})
     for name in ("source", "copy"):
         (tmp_path / name).mkdir()
