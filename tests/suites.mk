@@ -4,7 +4,7 @@
 SUITES := unit core journeys node-loss
 # `make test-full` runs these. Together they contain every test that is not in `make test`.
 E2E_PARTS := deployment config rollouts scaling storage kills recovery replication security customization monitoring backup memory upgrade
-EXCLUSIVE_PARTS := outages platform
+EXCLUSIVE_PARTS := chaos outages platform
 PARTS := properties integration dataplane dataplane-large agent agent-faults versions clients $(E2E_PARTS) $(EXCLUSIVE_PARTS)
 
 # Without bytecode, each worker and each process that a test starts would compile the project again.
@@ -13,7 +13,7 @@ PYTEST = PYTHONDONTWRITEBYTECODE= $(PY) -m pytest --durations=10 --junit-xml=tes
 E2E = $(PYTEST) --timeout=900
 
 .NOTPARALLEL:
-.PHONY: test test-full list-parts local-cluster $(addprefix test-,$(SUITES) $(PARTS))
+.PHONY: test test-full chaos list-parts local-cluster $(addprefix test-,$(SUITES) $(PARTS))
 $(addprefix test-,$(SUITES) $(PARTS)): venv
 
 test:  ## the tests for every change: unit, core, journeys and node-loss (about 25 minutes)
@@ -23,6 +23,10 @@ test:  ## the tests for every change: unit, core, journeys and node-loss (about 
 test-full:  ## all other tests (several hours); PART=… runs one of the parts that `make list-parts` prints
 	$(if $(filter-out $(PARTS),$(PART)),$(error There is no part "$(PART)". Set PART to one of: $(PARTS)))
 	@$(MAKE) --keep-going $(addprefix test-,$(or $(PART),$(PARTS)))
+
+SEED ?= 1
+chaos: local-cluster  ## run the fault campaign of SEED=… (about 20 minutes); STEPS=… replaces its steps
+	@PYTHONDONTWRITEBYTECODE= $(PY) -m tests.e2e.chaos $(SEED) $(STEPS)
 
 list-parts:  ## print the parts of `make test-full`
 	@printf '%s\n' $(PARTS)

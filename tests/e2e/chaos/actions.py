@@ -1,0 +1,245 @@
+"""The faults and spec changes of a campaign. Each affects all three instances at the same time."""
+
+import os
+import time
+from collections.abc import Iterable
+from contextlib import ExitStack, closing, suppress
+from functools import partial
+from http import HTTPStatus
+
+from valkey.crc import key_slot
+
+from local.cluster import faults
+from local.cluster.cluster import current
+from tests.e2e.chaos.clients import ERRORS, KEYS, Session
+from tests.e2e.chaos.history import RESUME_TIMEOUT_S, Client, History
+from tests.e2e.chaos.instances import NODES, RECOVERY_TIMEOUT_S, Instances
+from tests.e2e.chaos.plan import CLUSTER, FAILOVER, INSTANCES, NODE_FAULTS, REPLICA, Action
+from tests.e2e.harness import pod_processes, probe
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
+from tests.e2e.harness.kube import KubeError, eventually
+from tests.e2e.harness.pod_processes import AGENT, SERVER
+from tests.e2e.journeys.steps import delete_pods, kill_update
+from valkeyctl.dataplane.wait import Poll
+
+#: Longer than every failure detector of the instances.
+HOLD_S = 15
+#: Long enough for Kubernetes to mark every node NotReady.
+API_OUTAGE_S = 40
+#: The product is the memory limit of the servers.
+BALLAST_VALUES, BALLAST_BYTES = 1024, 65_536
+
+
+class Actions:
+    """The implementation of each `Action`, applied to the last step of `history`."""
+
+    def __init__(self, instances: Instances, history: History) -> None:
+        self._instances, self._history, self._outcome = instances, history, history.outcomes[-1]
+        self._kube, self._stack, self._namespace = instances.kube, instances.stack, instances.namespace
+        self._cluster, self._undo, self._token = current(), ExitStack(), str(len(history.outcomes))
+        step, primaries = self._outcome.step, instances.primaries
+        self._victims = {name: primaries[name][step.shard if name == CLUSTER else 0] for name in INSTANCES}
+        self._node = self._cluster.layout.nodes[NODES.index(instances.locate(self._victims[step.instance])[0])]
+        self._residents = [name for name, pod in instances.pods().items() if pod["spec"]["nodeName"] == self._node.name]
+
+    def perform(self) -> None:
+        """Perform the step, and remove its fault even after an error."""
+        outcome, action, primaries = self._outcome, self._outcome.step.action, self._instances.primaries
+        outcome.primaries = list(self._victims.values())
+        if action in {*NODE_FAULTS, Action.DRAIN}:
+            outcome.primaries = [pod for pods in primaries.values() for pod in pods if pod in self._residents]
+        if action in NODE_FAULTS:
+            outcome.node = self._node.name
+            # Unavoidable with four shards on three nodes. `wait_until_ready` has excluded the avoidable cases.
+            if 2 * sum(pod in self._residents for pod in primaries[CLUSTER]) >= len(primaries[CLUSTER]):
+                outcome.exposed.append(CLUSTER)
+        with self._undo:
+            try:
+                getattr(self, action.name.lower())()
+            finally:
+                outcome.healed_s = time.monotonic()
+
+    def kill_server(self) -> None:
+        """Send SIGKILL to the primaries."""
+        self._kill(SERVER)
+
+    def kill_agent(self) -> None:
+        """Send SIGKILL to the primaries' agents."""
+        self._kill(AGENT)
+
+    def freeze_server(self) -> None:
+        """Suspend the primaries."""
+        self._freeze(SERVER)
+
+    def freeze_agent(self) -> None:
+        """Suspend the primaries' agents."""
+        self._freeze(AGENT)
+
+    def delete_pod(self) -> None:
+        """Delete the primaries' Pods gracefully."""
+        delete_pods(self._kube, self._namespace, self._victims.values())
+
+    def force_delete_pod(self) -> None:
+        """Delete the primaries' Pods without a grace period."""
+        for pod in self._victims.values():
+            self._kube.delete("pods", self._namespace, pod, grace_s=0)
+        self._hold(5)
+
+    def memory_pressure(self) -> None:
+        """Fill each primary beyond `maxmemory`, fork it, and overwrite its data. The keys expire afterward."""
+        slots = probe.observe(self._kube, self._namespace, CLUSTER)[self._victims[CLUSTER]].slots
+        tag, value = next(key for key in KEYS if key_slot(key.encode()) in slots), os.urandom(BALLAST_BYTES)
+        for instance, pod in self._victims.items():
+            with closing(Session(self._instances, Client(instance, self._node.name, "ballast"))) as session:
+                for number, _ in zip(range(2 * BALLAST_VALUES), Poll("ballast", RESUME_TIMEOUT_S, 0.001), strict=False):
+                    if number == BALLAST_VALUES:
+                        probe.command(self._kube, self._namespace, pod, "BGSAVE SCHEDULE")
+                    with suppress(*ERRORS):  # The agent may pause writes during the fork.
+                        session.execute(tag, ["SET", f"{{{tag}}}{number}", value, "EX", 30])
+            stats = probe.parse_info(probe.command(self._kube, self._namespace, pod, "INFO stats"))
+            assert int(stats["evicted_keys"]), f"{pod} has restarted, or did not reach maxmemory"
+
+    def drain(self) -> None:
+        """Drain a node. Then evict the same Pods again, as a descheduler would, so that they can return to it.
+
+        Pods with volumes are only evicted, because the local cluster binds a volume to its node.
+        """
+        if "persistence" not in self._stack.spec(CLUSTER):
+            selector = f"--pod-selector=app.kubernetes.io/instance in ({','.join(INSTANCES)})"
+            try:
+                drain = ("drain", self._node.name, selector, "--delete-emptydir-data")
+                self._kube.kubectl(self._namespace, *drain, timeout_s=RECOVERY_TIMEOUT_S)
+            finally:
+                self._kube.kubectl(self._namespace, "uncordon", self._node.name)
+            self._instances.wait_until_ready()
+        remaining = set(self._residents)
+        eventually("all Pods are evicted", partial(self._evict, remaining), timeout_s=RECOVERY_TIMEOUT_S, pause_s=1)
+
+    def power_loss(self) -> None:
+        """Kill a node, without a TCP FIN or RST."""
+        self._undo.callback(faults.start, self._cluster, self._node)
+        faults.power_off(self._cluster, self._node)
+        self._hold(HOLD_S)
+
+    def freeze_node(self) -> None:
+        """Suspend every process of a node."""
+        self._undo.callback(faults.start, self._cluster, self._node)
+        faults.freeze(self._cluster, self._node)
+        self._hold(HOLD_S)
+
+    def isolate_node(self) -> None:
+        """Cut a node off from the other nodes and the control plane."""
+        self._cut(self._node.name, faults.ALL, HOLD_S)
+
+    def partition_pods(self) -> None:
+        """Cut a node off from the other nodes only. A Lease primary with one replica then keeps its role."""
+        if self._stack.spec(REPLICA)["replicas"] == 1 and self._victims[REPLICA] in self._residents:
+            self._outcome.exposed.append(REPLICA)
+        self._cut(self._node.name, faults.OTHERS, HOLD_S)
+
+    def api_outage(self) -> None:
+        """Cut every node off from the API server. No server may restart, and no replication group may fail over."""
+        before = pod_processes.find(self._namespace, SERVER)
+        self._cut(faults.API, faults.OTHERS, API_OUTAGE_S)
+        self._undo.close()
+        self._instances.wait_until_ready()
+        assert all(server.alive for server in before.values()), "a server has restarted"
+        for name in (FAILOVER, REPLICA):
+            assert self._instances.primaries[name] == [self._victims[name]], f"{name} has failed over"
+
+    def settings(self) -> None:
+        """Change a directive that needs no restart."""
+        for name in INSTANCES:
+            self._stack.merge(name, config={**self._stack.spec(name)["config"], "slowlog-max-len": int(self._token)})
+        self._up()
+        for pod in self._victims.values():
+            assert self._token in probe.command(self._kube, self._namespace, pod, "CONFIG GET slowlog-max-len").split()
+
+    def switchover(self) -> None:
+        """Move the primary roles. The cluster's is pinned for that, and then released."""
+        self._stack.merge(CLUSTER, primaries={str(self._outcome.step.shard): 1 - int(self._victims[CLUSTER][-1])})
+        for name in (FAILOVER, REPLICA):
+            self._stack.merge(name, switchover={"to": "any", "token": self._token})
+        self._up()
+        for pod in self._victims.values():
+            assert probe.command(self._kube, self._namespace, pod, "ROLE").startswith("slave"), f"{pod} kept its role"
+        self._stack.merge(CLUSTER, primaries=None)
+        self._up()
+
+    def scale(self) -> None:
+        """Go from three shards to four and from two replicas to one, or back."""
+        self._toggle_size()
+        self._up()
+
+    def killed_scale(self) -> None:
+        """Scale, kill `pulumi up` at its first report of migrated slots, and resume."""
+        self._toggle_size()
+        kill_update(self._stack, lambda mark: mark.startswith("say SlotAssignment") and "migrated" in mark)
+        self._up()
+
+    def killed_rollout(self) -> None:
+        """Replace every server Pod. Kill `pulumi up` after the first, and resume."""
+        before = set(self._server_uids())
+        for name in INSTANCES:
+            self._stack.merge(name, restart=self._token)
+        kill_update(self._stack, lambda mark: "replaced Pod" in mark)
+        self._up()
+        assert before.isdisjoint(self._server_uids()), "the rollout skipped a Pod"
+
+    def _server_uids(self) -> Iterable[str]:
+        return (pod["metadata"]["uid"] for name in INSTANCES for pod in self._instances.servers(name).values())
+
+    def _toggle_size(self) -> None:
+        shards, replicas = (4, 1) if self._stack.spec(CLUSTER)["shards"] == 3 else (3, 2)
+        self._stack.merge(CLUSTER, shards=shards)
+        for name in (FAILOVER, REPLICA):
+            self._stack.merge(name, replicas=replicas)
+
+    def _up(self) -> None:
+        self._stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+
+    def _evict(self, remaining: set[str]) -> bool:
+        """Evict and remove the Pods that their PodDisruptionBudgets allow. Return whether none remains."""
+        for pod in sorted(remaining):
+            try:
+                self._kube.evict(self._namespace, pod)
+                remaining.remove(pod)
+            except KubeError as error:
+                if error.status != HTTPStatus.TOO_MANY_REQUESTS:
+                    raise
+        return not remaining
+
+    def _kill(self, pattern: str) -> None:
+        for pod in self._victims.values():
+            pod_processes.one(self._namespace, pod, pattern).kill()
+        self._hold(5)
+
+    def _freeze(self, pattern: str) -> None:
+        for pod in self._victims.values():
+            process = pod_processes.one(self._namespace, pod, pattern)
+            self._undo.callback(process.thaw)
+            process.freeze()
+        self._hold(HOLD_S)
+
+    def _cut(self, source: str, target: str, seconds: float) -> None:
+        self._undo.callback(faults.heal_all, self._cluster)
+        faults.cut(self._cluster, source, target)
+        self._hold(seconds)
+
+    def _hold(self, seconds: float) -> None:
+        """Keep the fault for `seconds`, and then until writes resume or the write gap is a violation."""
+        time.sleep(seconds)
+        available = (name for name in INSTANCES if name not in self._outcome.exposed)
+        wait_for_writes(
+            self._history, [each for name in available for each in self._history.served(self._outcome, name)]
+        )
+
+
+def wait_for_writes(history: History, clients: Iterable[Client]) -> set[Client]:
+    """Wait until each client has another acknowledged write. Return the clients that have none at the timeout."""
+    waiting, first = set(clients), len(history.writes)
+    for _ in Poll("writes", RESUME_TIMEOUT_S + 1, 0.5):
+        waiting -= {write.client for write in history.writes[first:]}
+        if not waiting:
+            break
+    return waiting

@@ -1,0 +1,95 @@
+"""The run of a campaign: deploy once, perform each step under load, check it, and save the evidence."""
+
+import json
+import logging
+import shutil
+import time
+import traceback
+from collections.abc import Sequence
+from dataclasses import asdict
+from itertools import zip_longest
+
+from tests.e2e.chaos import timeline
+from tests.e2e.chaos.actions import Actions, wait_for_writes
+from tests.e2e.chaos.clients import Workload
+from tests.e2e.chaos.history import RESUME_TIMEOUT_S, History, Outcome
+from tests.e2e.chaos.instances import Instances
+from tests.e2e.chaos.plan import INSTANCES, NODE_FAULTS, SPEC_CHANGES, Step, specs_of
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
+from tests.e2e.harness.kube import eventually
+from tests.e2e.harness.sandbox import ARTIFACTS, Sandbox
+
+log = logging.getLogger(__name__)
+
+
+class Campaign:
+    """A stack with the specs of `seed`, which the constructor deploys. It needs the local cluster to itself."""
+
+    def __init__(self, sandbox: Sandbox, seed: int) -> None:
+        self._sandbox, self._seed, self._history = sandbox, seed, History()
+        self._folder = ARTIFACTS.with_name("chaos") / sandbox.namespace
+        self._folder.mkdir(parents=True)
+        log.info("seed %d: deploying; the results go to %s", seed, self._folder)
+        stack = sandbox.stack()
+        stack.configure(specs_of(seed))
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+        self._instances = Instances(sandbox.kube, stack)
+        self._instances.wait_until_ready(spread=True)
+        self._workload = Workload(self._instances, self._history)
+
+    def run(self, steps: Sequence[Step]) -> list[str]:
+        """Perform the steps and return the violations. Stops early only if the instances do not recover."""
+        violations: list[str] = []
+        with self._workload.running():
+            for step, following in zip_longest(steps, steps[1:]):
+                outcome = self._perform(step, following)
+                violations += self._check(outcome)
+                if outcome.error:
+                    break
+        history = self._history
+        document = {**vars(history), "outcomes": [asdict(outcome) for outcome in history.outcomes]}
+        # Add `epoch_s` to a time to find it in the containers' logs.
+        (self._folder / "history.json").write_text(json.dumps({"epoch_s": time.time() - time.monotonic(), **document}))
+        (self._folder / "timeline.svg").write_text(timeline.render(history, f"Fault campaign, seed {self._seed}"))
+        confirmed = [write.client.instance for write in history.writes if write.confirmed]
+        assert set(confirmed) == set(INSTANCES), "WAIT confirmed no write of an instance"
+        log.info("%d writes, %d confirmed by WAIT, %d violations", len(history.writes), len(confirmed), len(violations))
+        return violations
+
+    def _perform(self, step: Step, following: Step | None) -> Outcome:
+        history, instances = self._history, self._instances
+        outcome = Outcome(step, history.outcomes[-1].ended_s if history.outcomes else time.monotonic())
+        history.outcomes.append(outcome)
+        try:
+            Actions(instances, history).perform()
+            # The next `pulumi up` would conceal what the agents have left unrepaired.
+            preview = not following or (following.action in SPEC_CHANGES and step.action not in SPEC_CHANGES)
+            instances.wait_until_ready(spread=not following or following.action in NODE_FAULTS)
+            stalled = wait_for_writes(history, [client for client in history.clients if client.node])
+            assert not stalled, f"the instances are Ready, but these clients cannot write: {stalled}"
+            eventually("all keys are read", self._workload.read_back, timeout_s=RESUME_TIMEOUT_S)
+            if preview:
+                instances.stack.run("preview", "--expect-no-changes")
+                instances.wait_until_ready()
+        except Exception:  # noqa: BLE001 - reported as a violation, with the history and the logs
+            outcome.error = traceback.format_exc(limit=-2)
+            self._workload.read_back()
+        outcome.ended_s = time.monotonic()
+        return outcome
+
+    def _check(self, outcome: Outcome) -> list[str]:
+        """Log the result of a step. After a violation, save the logs before a later step replaces the Pods."""
+        history, number = self._history, len(self._history.outcomes)
+        results = (
+            f"{name}: gap {history.longest_gap_s(outcome, name):4.1f} s, "
+            f"lost {sum(write.client.instance == name for write in outcome.lost):<3}"
+            for name in INSTANCES
+        )
+        log.info("%2d %-18s %3.0f s  %s", number, outcome.step, outcome.ended_s - outcome.started_s, " ".join(results))
+        violations = [f'{outcome.step} violates "{rule}": {evidence}' for rule, evidence in history.violations(outcome)]
+        if violations:
+            steps = " ".join(str(each.step) for each in history.outcomes)
+            report = "\n".join([*violations, f"replay: make chaos SEED={self._seed} STEPS='{steps}'"])
+            log.error(report)
+            shutil.move(self._sandbox.keep(report), self._folder / f"step-{number}")
+        return violations

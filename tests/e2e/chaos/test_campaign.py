@@ -1,0 +1,16 @@
+"""One fixed seed of the fault campaign. It has no volumes, so only replication can keep the data."""
+
+import pytest
+
+from tests.e2e.chaos.campaign import Campaign
+from tests.e2e.chaos.plan import steps_of
+from tests.e2e.harness.sandbox import Sandbox
+
+SEED = 1
+
+
+@pytest.mark.exclusive
+@pytest.mark.timeout(2700)
+@pytest.mark.usefixtures("repaired")
+def test_guarantees_hold(sandbox: Sandbox) -> None:
+    assert Campaign(sandbox, SEED).run(steps_of(SEED)) == []

@@ -1,0 +1,106 @@
+"""The fault campaign's checker on good and bad histories, its plans and its picture."""
+
+from xml.etree import ElementTree
+
+import pytest
+
+from tests.e2e.chaos import timeline
+from tests.e2e.chaos.history import Client, History, Outcome, Rule, Write
+from tests.e2e.chaos.plan import CLUSTER, FAILOVER, INSTANCES, REPLICA, Action, Step, parse_step, steps_of
+
+HEALED_S, ENDED_S = 100, 200
+STORED, MISSING = 0, 1
+
+
+def steady(action: Action) -> History:
+    """Return one step in which every client writes once a second, and the primaries change after 50 s."""
+    clients = [Client(name, node, "rw") for name in INSTANCES for node in ("node1", "node2")]
+    writes = [Write(STORED, c, s, s + 0.1, term="old" if s < 50 else "new") for s in range(ENDED_S) for c in clients]
+    return History(clients, writes, [Outcome(Step(action), 0, HEALED_S, ENDED_S, node="node2")])
+
+
+def broken_rules(history: History) -> list[Rule]:
+    history.record_read({STORED}, ENDED_S)
+    return [rule for rule, _ in history.violations(history.outcomes[-1])]
+
+
+@pytest.mark.parametrize("instance", INSTANCES)
+@pytest.mark.parametrize(
+    ("action", "confirmed", "expected"),
+    [
+        (Action.POWER_LOSS, True, [Rule.CONFIRMED]),
+        (Action.POWER_LOSS, False, []),
+        (Action.DRAIN, False, [Rule.ACKNOWLEDGED]),
+        (Action.KILLED_SCALE, False, [Rule.ACKNOWLEDGED]),
+    ],
+)
+def test_lost_write(instance: str, action: Action, *, confirmed: bool, expected: list[Rule]) -> None:
+    history = steady(action)
+    history.writes.append(Write(MISSING, Client(instance, "", "direct"), 1, 2, confirmed, "old"))
+    assert broken_rules(history) == expected
+
+
+@pytest.mark.parametrize(("found_before", "expected"), [({STORED}, []), ({STORED, MISSING}, [Rule.ACKNOWLEDGED])])
+def test_loss_belongs_to_the_first_step_that_lacks_the_write(found_before: set[int], expected: list[Rule]) -> None:
+    history = steady(Action.POWER_LOSS)
+    history.writes.append(Write(MISSING, history.clients[0], 1, 2))
+    history.record_read(found_before, ENDED_S)
+    history.outcomes.append(Outcome(Step(Action.SCALE), ENDED_S, ENDED_S, ENDED_S + 1))
+    assert broken_rules(history) == expected
+
+
+def test_write_concurrent_with_the_read_is_not_lost() -> None:
+    history = steady(Action.SCALE)
+    history.writes.append(Write(MISSING, history.clients[0], ENDED_S - 1, ENDED_S + 1, confirmed=True))
+    assert broken_rules(history) == []
+
+
+@pytest.mark.parametrize(
+    ("instance", "action", "sent_s", "expected"),
+    [
+        pytest.param(REPLICA, Action.ISOLATE_NODE, 50.2, [Rule.FENCING], id="split brain"),
+        pytest.param(REPLICA, Action.ISOLATE_NODE, 49.9, [], id="delayed reply"),
+        pytest.param(FAILOVER, Action.ISOLATE_NODE, 60, [], id="Sentinel has no fencing"),
+        pytest.param(REPLICA, Action.FREEZE_SERVER, HEALED_S, [Rule.FENCING], id="running watchdog"),
+        pytest.param(REPLICA, Action.FREEZE_NODE, HEALED_S, [], id="frozen watchdog"),
+        pytest.param(REPLICA, Action.FREEZE_NODE, HEALED_S + 2, [Rule.FENCING], id="resumed watchdog"),
+    ],
+)
+def test_write_to_former_primary(instance: str, action: Action, sent_s: float, expected: list[Rule]) -> None:
+    history = steady(action)
+    history.writes.append(Write(STORED, Client(instance, "", "direct"), sent_s, sent_s + 0.5, term="old"))
+    assert broken_rules(history) == expected
+
+
+@pytest.mark.parametrize(
+    ("action", "node", "gap", "exposed", "expected"),
+    [
+        pytest.param(Action.POWER_LOSS, "node1", range(20), [], [], id="failover"),
+        pytest.param(Action.API_OUTAGE, "node1", range(20), [], [Rule.PROGRESS], id="needless interruption"),
+        pytest.param(Action.POWER_LOSS, "node1", range(HEALED_S), [], [Rule.PROGRESS], id="no failover"),
+        pytest.param(Action.POWER_LOSS, "node2", range(HEALED_S), [], [], id="client on the lost node"),
+        pytest.param(Action.POWER_LOSS, "node1", range(HEALED_S), [CLUSTER], [], id="no majority"),
+        pytest.param(Action.POWER_LOSS, "node1", range(ENDED_S), [CLUSTER], [Rule.PROGRESS], id="no write at all"),
+    ],
+)
+def test_write_gap(action: Action, node: str, gap: range, exposed: list[str], expected: list[Rule]) -> None:
+    history, stalled = steady(action), Client(CLUSTER, node, "rw")
+    history.outcomes[0].exposed = exposed
+    history.writes = [write for write in history.writes if write.client != stalled or write.sent_s not in gap]
+    assert broken_rules(history) == expected
+
+
+def test_timeline_shows_gaps_losses_and_a_failed_recovery() -> None:
+    history = steady(Action.POWER_LOSS)
+    history.writes = [*(w for w in history.writes if not 10 < w.sent_s < 22), Write(MISSING, history.clients[0], 1, 2)]
+    history.outcomes[0].error = "the preview is not empty"
+    assert broken_rules(history) == [Rule.RECOVERY]
+    picture = ElementTree.fromstring(timeline.render(history, "title"))  # noqa: S314 - generated here
+    colors = {element.text: element.get("fill") for element in picture}
+    assert (colors["power-loss"], colors["12s"], colors["1"]) == (timeline.VIOLATION, timeline.GAP, timeline.LOST)
+
+
+def test_seed_selects_every_action_in_a_replayable_order() -> None:
+    steps = steps_of(1)
+    assert sorted(step.action for step in steps) == sorted(Action)
+    assert [parse_step(str(step)) for step in steps] == steps_of(1) != steps_of(2)
