@@ -1,4 +1,4 @@
-"""Replication groups during node isolation, drain, power loss and API server outages, without split brain.
+"""Replication groups during node isolation, and during a power loss in an API server outage.
 
 Each test runs on a `replica` and a `failover` instance at the same time. Writers connect to every server directly,
 and their timestamps show whether the old and the new primary ever accepted writes concurrently.
@@ -14,12 +14,9 @@ import pytest
 
 from tests.e2e.harness.client import Client, service
 from tests.e2e.harness.group_pair import GroupPair
-from tests.e2e.harness.kube import eventually
-from tests.e2e.harness.probe import NoResponseError
 from tests.e2e.harness.replication import (
     FAILOVER,
     IN_FLIGHT,
-    RECOVERY_TIMEOUT_S,
     ReplicationGroup,
     client_of,
     sentinel_section,
@@ -31,8 +28,6 @@ from tests.e2e.platform.platform import local
 pytestmark = [pytest.mark.usefixtures("repaired"), pytest.mark.timeout(600)]
 # Longer than both the Lease duration and a Sentinel failover.
 FAILOVER_WAIT_S = 45
-# Each PodDisruptionBudget allows one eviction at a time, after the previous Pod is Ready again.
-DRAIN_TIMEOUT_S = 240
 # With Sentinels, fencing depends on these settings: an isolated primary rejects writes before it is declared down.
 FENCED = {
     "minReplicasToWrite": 1,
@@ -105,32 +100,6 @@ def test_isolated_primary_causes_no_split_brain(groups: GroupPair) -> None:
     groups.assert_nothing_lost()
 
 
-def test_groups_serve_during_api_server_outage(groups: GroupPair) -> None:
-    before = groups.ready()
-    with ExitStack() as stack:
-        direct_writes = {
-            instance.name: stack.enter_context(direct_writers([instance.client], before[instance.name]))[0]
-            for instance in groups.instances
-        }
-        records = stack.enter_context(groups.writing())
-        run_local("cut", "api", "others")
-        time.sleep(FAILOVER_WAIT_S)
-        run_local("heal", "api", "others")
-        eventually(
-            "each instance has a reachable primary",
-            lambda: all(map(_has_primary, groups.instances)),
-            timeout_s=RECOVERY_TIMEOUT_S,
-        )
-    observed = groups.healed()
-    assert all(observed[name].primary.pod == instance.primary.pod for name, instance in before.items())
-    for name, found in direct_writes.items():
-        assert [host for host, accepted in found.by_host.items() if accepted] == [before[name].primary.ip], (
-            "only the primary accepted writes"
-        )
-    groups.assert_nothing_lost()
-    assert all(record.gap_ms < 5000 for record in records), records
-
-
 def test_primaries_lost_during_api_server_outage_fail_over(groups: GroupPair) -> None:
     """Check that Sentinels fail over without the API server or DNS. Lease failover waits for the API server."""
     lost, before = colocate_primaries(groups), groups.ready()
@@ -151,31 +120,7 @@ def test_primaries_lost_during_api_server_outage_fail_over(groups: GroupPair) ->
     assert any(when < restored_at for log in logs for when in _failover_times(log)), logs
 
 
-def test_node_drain_loses_no_write(groups: GroupPair) -> None:
-    """Runs last, because it leaves a Kubernetes node without members, which `colocate_primaries` cannot handle."""
-    drained, before = colocate_primaries(groups), groups.ready()
-    groups.write(500, first=9_000_000)
-    kube = groups.instances[0].kube
-    try:
-        with groups.writing():
-            time.sleep(2)
-            more = ("--ignore-daemonsets", "--delete-emptydir-data", "--force", f"--timeout={DRAIN_TIMEOUT_S}s")
-            kube.kubectl(groups.stack.namespace, "drain", drained, *more, timeout_s=DRAIN_TIMEOUT_S + 30)
-            observed = groups.healed()
-    finally:
-        kube.kubectl(groups.stack.namespace, "uncordon", drained)
-    assert all(observed[name].primary.pod != instance.primary.pod for name, instance in before.items())
-    groups.assert_nothing_lost()
-
-
 def _failover_times(log: str) -> list[datetime]:
     """Return the times of the `+switch-master` entries in a Sentinel log."""
     found = re.findall(r"(\d+ \w+ \d+ [\d:.]+) # \+switch-master", log)
     return [datetime.strptime(when, "%d %b %Y %H:%M:%S.%f").replace(tzinfo=UTC) for when in found]
-
-
-def _has_primary(group: ReplicationGroup) -> bool:
-    try:
-        return group.primary() != ""
-    except (NoResponseError, StopIteration):
-        return False

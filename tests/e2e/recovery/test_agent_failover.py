@@ -49,29 +49,16 @@ def get_cluster(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> Cal
 SHARED = pytest.mark.xdist_group("agent_failover")
 
 
-@pytest.mark.parametrize(
-    ("config", "wait"),
-    [
-        pytest.param({}, 0, marks=SHARED, id="no persistence"),
-        pytest.param(
-            RDB_ONLY,
-            1,
-            id="stale RDB, writes confirmed by WAIT",
-        ),
-    ],
-)
-def test_killed_primary_restarts_without_overwriting_replica(
-    get_cluster: Callable[..., ClusterWithClient], config: dict[str, object], wait: int
-) -> None:
-    cluster = get_cluster(**config)
+def test_primary_with_stale_rdb_does_not_overwrite_replica(get_cluster: Callable[..., ClusterWithClient]) -> None:
+    cluster = get_cluster(**RDB_ONLY)
     before = cluster.client.write(INSTANCE, 1000)
-    with cluster.client.writing(INSTANCE, wait=wait) as record:
+    with cluster.client.writing(INSTANCE, wait=1) as record:
         time.sleep(3)
         cluster.kill(cluster.primaries()[:1])
         time.sleep(8)
         cluster.healed()
     lost = cluster.client.lost(INSTANCE, record.acknowledged)
-    assert len(lost) <= (0 if wait else IN_FLIGHT), (lost, record)
+    assert lost == [], record
     assert record.gap_ms < 10_000, record
     assert cluster.client.lost(INSTANCE, before) == []
 

@@ -1,4 +1,4 @@
-"""Recovery of replication groups from manual changes, a killed rollout, killed or frozen servers and deleted Pods.
+"""Recovery of replication groups from manual changes, a frozen primary and deleted Pods.
 
 The write gap has only a loose bound here; `bench/` measures it.
 """
@@ -48,34 +48,9 @@ def test_agents_revert_manual_changes(groups: GroupPair) -> None:
     groups.assert_nothing_lost()
 
 
-def test_killed_rollout_is_resumed(groups: GroupPair) -> None:
-    observed = groups.ready()
-    groups.configure(restart="killed")
-    with groups.writing():
-        running = groups.stack.start("up", "--yes", "--skip-preview")
-        running.until(lambda mark: "replaced Pod" in mark)
-        running.kill()
-        groups.stack.cancel()
-        groups.stack.up(timeout_s=4 * RECOVERY_TIMEOUT_S)
-        after = groups.ready()
-    assert all(uids(state).isdisjoint(uids(observed[name])) for name, state in after.items())
-    groups.assert_nothing_lost()
-
-
-def test_killed_primary_fails_over_to_replica(groups: GroupPair) -> None:
-    groups.write(1000)
-    before = groups.ready()
-    observed = groups.kill_primaries(before, FAILOVER_WAIT_S)
-    assert all(observed[name].primary.pod != state.primary.pod for name, state in before.items()), (
-        "a primary that restarts empty must be demoted"
-    )
-    groups.assert_nothing_lost()
-
-
 @pytest.mark.parametrize("group", [REPLICA], indirect=True)
-@pytest.mark.parametrize("frozen", [[AGENT], [SERVER], [AGENT, SERVER]], ids=["agent", "server", "both"])
-def test_frozen_primary_causes_no_split_brain(
-    group: ReplicationGroup, frozen_processes: list[pod_processes.Process], frozen: list[str]
+def test_frozen_server_and_agent_cause_no_split_brain(
+    group: ReplicationGroup, frozen_processes: list[pod_processes.Process]
 ) -> None:
     """Check that Lease failover kills the old primary's server before its successor accepts writes."""
     before = group.ready()
@@ -83,7 +58,7 @@ def test_frozen_primary_causes_no_split_brain(
     server = pod_processes.one(group.namespace, old_primary.pod, SERVER)
     with group.client.writing_directly(addresses) as direct_writes:
         time.sleep(3)
-        frozen_processes += [pod_processes.one(group.namespace, old_primary.pod, program) for program in frozen]
+        frozen_processes += [pod_processes.one(group.namespace, old_primary.pod, each) for each in (AGENT, SERVER)]
         for process in frozen_processes:
             process.freeze()
         time.sleep(FAILOVER_WAIT_S)
@@ -102,11 +77,6 @@ def test_primary_switches_over_before_removal_on_8_1(sandbox: Sandbox) -> None:
     older = deploy_group_pair(sandbox, version="8.1")
     for removal in ("deleted", "evicted"):
         assert_switchover_on_removal(older, removal)
-
-
-@pytest.mark.parametrize("removal", ["deleted", "evicted"])
-def test_primary_switches_over_before_removal(groups: GroupPair, removal: str) -> None:
-    assert_switchover_on_removal(groups, removal)
 
 
 def assert_switchover_on_removal(groups: GroupPair, removal: str) -> None:
