@@ -27,7 +27,7 @@ HOLD_S = 15
 #: Long enough for Kubernetes to mark every node NotReady.
 API_OUTAGE_S = 40
 #: The product is the memory limit of the servers.
-BALLAST_VALUES, BALLAST_BYTES = 1024, 65_536
+BALLAST_VALUES, BALLAST_BYTES = 256, 512 * 1024
 
 
 class Actions:
@@ -91,11 +91,13 @@ class Actions:
         tag, value = next(key for key in KEYS if key_slot(key.encode()) in slots), os.urandom(BALLAST_BYTES)
         for instance, pod in self._victims.items():
             with closing(Session(self._instances, Client(instance, self._node.name, "ballast"))) as session:
-                for number, _ in zip(range(2 * BALLAST_VALUES), Poll("ballast", RESUME_TIMEOUT_S, 0.001), strict=False):
+                for number, _ in zip(
+                    range(3 * BALLAST_VALUES // 2), Poll("ballast", RESUME_TIMEOUT_S, 0.001), strict=False
+                ):
                     if number == BALLAST_VALUES:
                         probe.command(self._kube, self._namespace, pod, "BGSAVE SCHEDULE")
                     with suppress(*ERRORS):  # The agent may pause writes during the fork.
-                        session.execute(tag, ["SET", f"{{{tag}}}{number}", value, "EX", 30])
+                        session.execute(tag, ["SET", f"{{{tag}}}{number}", value, "EX", RESUME_TIMEOUT_S])
             stats = probe.parse_info(probe.command(self._kube, self._namespace, pod, "INFO stats"))
             assert int(stats["evicted_keys"]), f"{pod} has restarted, or did not reach maxmemory"
 

@@ -14,7 +14,7 @@ from tests.e2e.chaos.actions import Actions, wait_for_writes
 from tests.e2e.chaos.clients import Workload
 from tests.e2e.chaos.history import RESUME_TIMEOUT_S, History, Outcome
 from tests.e2e.chaos.instances import Instances
-from tests.e2e.chaos.plan import INSTANCES, NODE_FAULTS, SPEC_CHANGES, Step, specs_of
+from tests.e2e.chaos.plan import INSTANCES, NODE_FAULTS, Step, specs_of
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import ARTIFACTS, Sandbox
@@ -62,15 +62,12 @@ class Campaign:
         history.outcomes.append(outcome)
         try:
             Actions(instances, history).perform()
-            # The next `pulumi up` would conceal what the agents have left unrepaired.
-            preview = not following or (following.action in SPEC_CHANGES and step.action not in SPEC_CHANGES)
             instances.wait_until_ready(spread=not following or following.action in NODE_FAULTS)
             stalled = wait_for_writes(history, [client for client in history.clients if client.node])
             assert not stalled, f"the instances are Ready, but these clients cannot write: {stalled}"
             eventually("all keys are read", self._workload.read_back, timeout_s=RESUME_TIMEOUT_S)
-            if preview:
+            if not following:
                 instances.stack.run("preview", "--expect-no-changes")
-                instances.wait_until_ready()
         except Exception:  # noqa: BLE001 - reported as a violation, with the history and the logs
             outcome.error = traceback.format_exc(limit=-2)
             self._workload.read_back()

@@ -76,6 +76,7 @@ def specs_of(seed: int) -> dict[str, dict[str, Any]]:
     """Return specs with default timeouts and scheduling. Even seeds have volumes, and multiples of 3 run Valkey 8.1."""
     common = {
         "version": "9.1" if seed % 3 else "8.1",
+        "resources": {"requests": {"cpu": "100m", "memory": "32Mi"}, "limits": {"memory": "128Mi"}},
         # Only the keys that create memory pressure have a TTL, so the history is never evicted.
         "config": {"maxmemory-policy": "volatile-lru"},
         **({} if seed % 2 else {"persistence": {"size": "1Gi", "reclaimPolicy": "Delete"}}),
