@@ -61,7 +61,9 @@ class Sample:
 def measure(sandbox: Sandbox, revision: str, keys: int) -> Iterator[Sample]:
     """Run every operation once. Raises AssertionError if a command fails, or an update loses a write."""
     timed = partial(_timed, revision)
-    stack = sandbox.stack(config=small(agent={}, shards=SHARDS, replicas=REPLICAS, resources=RESOURCES))
+    spec = small(agent={}, shards=SHARDS, replicas=REPLICAS, resources=RESOURCES)
+    del spec["automaticSwitchover"]  # Older revisions reject the key.
+    stack = sandbox.stack(config=spec)
     if '"exporter"' not in (sandbox.checkout / "docs/reference/stack-config.schema.json").read_text():
         stack.merge(INSTANCE, exporter=None)
     yield timed("create", stack.up)

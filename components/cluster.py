@@ -132,6 +132,7 @@ class ClusterServers(Servers[ClusterArgs]):
             ),
             "spread_primaries": derive(lambda: list(args.scheduling.primary_axes) or None),
             "prefer_ordinal_zero": derive(lambda: bool(args.scheduling.primary_axes) and args.prefer_ordinal_zero),
+            "automatic_switchover": derive(lambda: args.automatic_switchover),
             "parallel_shards": derive(lambda: args.rollout.max_parallel_shards),
         }
 

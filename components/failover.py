@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 import pulumi
 from pulumi import ResourceOptions
 
+from components.manifests.rbac import Rule, sentinel_rule
 from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import FAILOVER, monitored_name, sentinel_host, system_credentials
@@ -105,6 +106,10 @@ class FailoverServers(GroupServers[FailoverArgs]):
     def sentinel_names(self) -> SentinelNames:
         """The names of the Sentinels' objects, whether the instance owns or references them."""
         return SentinelNames(self.args.sentinel.owner_of(self.instance))
+
+    def rbac_rules(self) -> Sequence[Rule]:
+        """Return the RBAC rules of the agent."""
+        return (*super().rbac_rules(), sentinel_rule(self.sentinel_names.set_name, self.args.sentinel.members))
 
     def topology_inputs(self) -> TopologyInputs:
         """Return the inputs of a replication group, and those that describe its Sentinels."""

@@ -333,6 +333,7 @@ class ClusterArgsDict(TypedDict, total=False):
     rollout: Input[cluster.Rollout | RolloutDict]
     primaries: Input[Mapping[int, Input[int]]]
     prefer_ordinal_zero: Input[bool]
+    automatic_switchover: Input[bool]
     takeover: Input[cluster.Takeover | TakeoverDict | None]
 
 class ClusterArgs(cluster.ClusterArgs):

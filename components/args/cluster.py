@@ -157,6 +157,11 @@ class ClusterSettings(InstanceSettings):
         description="Makes `pulumi up` switch over to ordinal 0 in every shard that `primaries` does not list, for "
         "example after an incident. If `scheduling` spreads the primaries, it only breaks ties.",
     )
+    automatic_switchover: bool = Field(
+        default=True,
+        description="Switches primaries over when the loss of one Kubernetes node or zone would leave no majority of "
+        "them. The agents do that after a failover, and `pulumi up` at the end of an update. A pinned primary stays.",
+    )
     takeover: Annotated[Takeover | None, BeforeValidator(_takeover)] = Field(
         default=None,
         description="Policy for a shard that cannot elect a new primary, because most primaries are lost or because "

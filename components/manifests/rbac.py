@@ -74,6 +74,11 @@ def replication_rules(instance: str, *, replicas: int, config_map: str, secret: 
     )
 
 
+def sentinel_rule(set_name: str, sentinels: int) -> Rule:
+    """Return the rule that lets the agent read where the Sentinels run, for the condition `FaultTolerant`."""
+    return _rule("", "pods", "get", *(f"{set_name}-{ordinal}" for ordinal in range(sentinels)))
+
+
 def job_rules(instance: str, members: Iterable[Member], kind: WorkloadKind) -> tuple[Rule, ...]:
     """Return the RBAC rules of the Jobs: they find the members, and record their outcome in the status."""
     pods = [pod_name(instance, member) for member in members]

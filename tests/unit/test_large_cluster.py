@@ -110,8 +110,11 @@ def test_health_check_grows_linearly(small: Instance, large: Instance) -> None:
     assert calls(large) < 1.1 * GROWTH * calls(small)
 
 
-def test_idle_agents_send_no_requests(large: Instance) -> None:
-    assert agents.api_traffic(large, minutes=2, rollout=False) == [agents.Traffic(0, 0)] * 2
+def test_idle_agents_send_no_requests_after_one_placement_check(
+    large: Instance, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("valkeyctl.agent.reconcile.placement.PlacementCheck.needs_lease", lambda *_: False)
+    assert [minute.count for minute in agents.api_traffic(large, minutes=3, rollout=False)] == [0, 1, 0]
 
 
 def test_api_requests_during_a_rollout_grow_slower_than_the_cluster(small: Instance, large: Instance) -> None:

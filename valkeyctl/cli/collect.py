@@ -67,7 +67,7 @@ from valkeyctl.kube.pods.diagnosis import (
 )
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, running_pods
 from valkeyctl.kube.pods.orphans import mark_orphans
-from valkeyctl.kube.pods.placement import read_nodes, zones_of
+from valkeyctl.kube.pods.placement import ToleranceCheck, read_nodes, zones_of
 from valkeyctl.kube.pods.state import PodState, mark_lost_nodes, read_pod_states
 from valkeyctl.kube.pods.workloads import list_workloads, requested_members
 from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers, published_release, read_desired_state
@@ -232,6 +232,10 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
             result = _unreachable(recorded, discovery, found, error)
         else:
             result = _current(recorded, found.status, observation, limits)
+            zones = {**(found.status.zones if found.status else {}), **observation.zones}
+            check = ToleranceCheck(api, found.namespace, found.desired, zones)
+            tolerance = check.conditions(result.phase, observation.report.primaries, observation.pods)
+            result = replace(result, conditions=(*result.conditions, *tolerance))
     if (source := found.desired.source) is not None:
         from valkeyctl.operations.topology.source import request_report  # noqa: PLC0415 - slow import
 
@@ -359,6 +363,7 @@ class _Observation:
 
     report: Report | GroupReport
     pods: Sequence[PodState]
+    zones: Mapping[str, str]
     outcomes: Mapping[Member, object]
     todo: Sequence[PlanLine]
     members: Sequence[MemberOverview] = ()
@@ -384,7 +389,7 @@ def _observe_cluster(discovery: MemberDiscovery, found: FoundInstance, transport
     # Plan as `pulumi up` does, which may replace outdated Pods before it migrates slots.
     outdated = any(pod.outdated for pod in pods if pod.member in spec.members)
     todo = lines_of(plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view))
-    return _Observation(report(spec, view), pods, view.outcomes, todo, cluster_rows(spec, view, pods, zones))
+    return _Observation(report(spec, view), pods, zones, view.outcomes, todo, cluster_rows(spec, view, pods, zones))
 
 
 def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
@@ -412,6 +417,7 @@ def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance,
     return _Observation(
         observed.report,
         pods,
+        zones,
         {**observed.view.outcomes, **(observed.sentinel_view.outcomes if observed.sentinel_view else {})},
         (*lines_of(observed.plan), *lines_of(observed.sentinel_plan)),
         replication_rows(observed, pods, zones),

@@ -148,6 +148,7 @@ class NodeView:
         dataset_bytes: The approximate memory of the keys and values, or 0 if unknown.
         disk_problem: The `DiskProblem` of its last write to disk, or "".
         rewriting_aof: An AOF rewrite is running or scheduled.
+        writing_rdb: A child process is writing an RDB snapshot to disk, to a replica or to a backup.
         fresh: Its ID cannot be banned by a `CLUSTER FORGET`. Set by `NewNodeTracker`, never by a single observation.
         recently_unknown: Another node recently did not know it, so it may be forgotten again. Set by `NewNodeTracker`.
         memory: The memory usage, or None if it was not queried.
@@ -180,6 +181,7 @@ class NodeView:
     dataset_bytes: int = 0
     disk_problem: str = ""
     rewriting_aof: bool = False
+    writing_rdb: bool = False
     fresh: bool = False
     recently_unknown: bool = False
     memory: Memory | None = None

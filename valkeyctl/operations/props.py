@@ -18,7 +18,7 @@ from valkeyctl.kube.records.desired_state import (
     SentinelConfig,
     SourceConfig,
 )
-from valkeyctl.kube.records.serialization import JSON_KEY, decode, json_key
+from valkeyctl.kube.records.serialization import decode, json_key
 from valkeyctl.operations.bootstrap.spec import NAMESPACE_REFERENCE, BootstrapSpec
 
 Props = Mapping[str, Any]
@@ -134,9 +134,6 @@ class AssignmentInputs(DesiredState):
         code_version: The value of `CODE_ANNOTATION` in a cluster's Pod templates.
         version: The Valkey version according to the image, or "" if it is unknown.
         migration: A cluster's slot migration settings.
-        primaries: The ordinal of a cluster's desired primary, by shard.
-        spread_primaries: The axes, "zone" or "node", across which to spread the primaries of the other shards. The
-            first one has priority. Empty if primaries stay where they are.
         prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
         parallel_shards: The number of shards whose Pods a rollout replaces at the same time, or None for the default.
         switchover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
@@ -165,8 +162,6 @@ class AssignmentInputs(DesiredState):
     code_version: str = ""
     version: str = ""
     migration: Migration = field(default_factory=Migration)
-    primaries: Mapping[int, int] = field(default_factory=dict[int, int], metadata={JSON_KEY: "primary_ordinals"})
-    spread_primaries: tuple[str, ...] = ()
     prefer_ordinal_zero: bool = False
     parallel_shards: int | None = None
     switchover: SwitchoverSpec | None = None

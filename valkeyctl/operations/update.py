@@ -10,6 +10,7 @@ from typing import Any
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import join_names, pluralize
+from valkeyctl.dataplane.placement.tolerance import tolerance_in, tolerance_warning
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status, View
 from valkeyctl.dataplane.wait import Poll
@@ -27,6 +28,7 @@ from valkeyctl.kube.pods.diagnosis import (
     repair_advice,
 )
 from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import TERMINATING, PodState, read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
 from valkeyctl.kube.records.events import EventRecorder
@@ -36,13 +38,14 @@ from valkeyctl.kube.records.status import (
     read_status,
     record_kubernetes_cluster,
     write_status,
+    write_zones,
 )
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.bootstrap.lost import check_first_contents, has_never_had_data
 from valkeyctl.operations.config.verify import verify_config, verify_modules
 from valkeyctl.operations.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.output.progress import ProgressReporter, UpdateFailedError
+from valkeyctl.operations.output.progress import Health, ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.pods.egress import EgressWatch
 from valkeyctl.operations.pods.repair import restore_replica_counts, restore_selector_labels
@@ -179,10 +182,23 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
     for condition in result.health.conditions:
         if condition.type == PERSISTENCE_HEALTHY and condition.status is Status.FALSE:
             engine.warn(condition.message)
-    reporter.succeed(result.health, result.summary)
+    reporter.succeed(_with_tolerance(result.health, updater, context), result.summary)
     if not context.formed:
         _publish(topology.desired, context.api, formed=True)
     return {**result.outputs, **bootstrap.outputs, "formed": True, "release": release}
+
+
+def _with_tolerance(health: Health, updater: AnyUpdater, context: UpdateContext) -> Health:
+    """Add the condition `FaultTolerant`, warn of a new risk, and record the zones for the agents."""
+    session, previous = updater.session, context.previous or InstanceStatus("")
+    check = ToleranceCheck(context.api, session.ref.namespace, session.desired)
+    tolerance = check.conditions(health.phase, health.primaries, updater.watch.read_pods(session.members))
+    if check.zones and check.zones != previous.zones:
+        with suppress(KubeError):  # Like any other write of the status, it must not fail the update.
+            write_zones(context.api, session.ref.namespace, session.ref.instance, check.zones)
+    if tolerance != tolerance_in(previous.conditions) and (risk := tolerance_warning(tolerance)):
+        context.warn(risk)
+    return replace(health, conditions=(*health.conditions, *tolerance))
 
 
 def _await_ready_pod(updater: AnyUpdater, context: UpdateContext) -> None:

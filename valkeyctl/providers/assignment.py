@@ -81,6 +81,7 @@ class AssignmentProvider(Provider):
 
         Only a new namespace or instance name is a replacement. A change between `replica` and `failover` is an update.
         """
+        from valkeyctl.dataplane.placement.tolerance import tolerance_warning
         from valkeyctl.operations.drift import read_drift, read_drift_with_timeout
         from valkeyctl.operations.topology.base import DriftQuery
 
@@ -99,7 +100,7 @@ class AssignmentProvider(Provider):
         spec_changed = bool(changed(olds, news, input_keys()))
         allow_data_loss = bool(news.get("allow_data_loss"))
         moving = self.moving_slots(olds, news) if spec_changed else EMPTY
-        query = DriftQuery(_is_formed(olds), _revision(news), moving)
+        query = DriftQuery(_is_formed(olds), _revision(news), moving, spec_changed=spec_changed)
         if engine().in_refresh and not spec_changed and requested_urn() in _last_read:
             observed = _last_read.pop(requested_urn())
         elif not spec_changed or allow_data_loss or changed(olds, news, self.rollout_keys):
@@ -114,6 +115,9 @@ class AssignmentProvider(Provider):
             engine().log_planned(loss, warn=True)
         # The observed repair steps are irrelevant if the spec is about to change.
         self.log_plan(olds, news, observed, (*(() if spec_changed else observed.steps), *observed.rollout))
+        # A rollout or a migration is about to change the placement.
+        if not (engine().in_refresh or observed.rollout or moving) and (risk := tolerance_warning(observed.tolerance)):
+            engine().warn(risk)
         if not (observed.published or observed.problem or spec_changed):
             engine().log_planned("publish the desired state to the agents")
         return dynamic.DiffResult(changes=spec_changed or observed.needs_update(olds), replaces=replaces)

@@ -12,6 +12,7 @@ from typing import Any, Literal
 
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.connection.tls import EXPIRY_WARNING_FRACTION, EXPIRY_WARNING_S
+from valkeyctl.dataplane.placement.tolerance import FAULT_TOLERANT
 from valkeyctl.dataplane.sentinel.conditions import QUORUM
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, monitored_name
 
@@ -25,6 +26,7 @@ ALERT_NAMES = (
     "ValkeySentinelQuorumLost",
     "ValkeyReplicaDown",
     "ValkeyReplicaLagging",
+    "ValkeyNotFaultTolerant",
     "ValkeyMemoryNearMaxmemory",
     "ValkeyMemoryNearLimit",
     "ValkeyWritesThrottled",
@@ -151,6 +153,16 @@ def _availability(scope: AlertScope) -> Iterator[_Alert]:
             "5m",
             "A replica is down or not in sync.",
             f"{{{{ $value }}}} of {replicas} replicas are down or not in sync.",
+        )
+    if scope.replicas:
+        at_risk = scope.series("valkey_agent_instance_condition", f'condition="{FAULT_TOLERANT}"', 'status="false"')
+        yield _Alert(
+            "ValkeyNotFaultTolerant",
+            "warning",
+            f"max({at_risk}) == 1",
+            "15m",
+            "The instance would not survive the loss of one node or zone.",
+            "too many copies, primaries or Sentinels share a node or zone; `valkeyctl status` names it.",
         )
     if scope.architecture == FAILOVER:
         # Shared Sentinels carry their owner's labels. If none is scraped, the agents' condition still applies.

@@ -27,12 +27,14 @@ def small(**changes: Any) -> dict[str, Any]:
 
     Pass `agent={}` to run the agents on the default image, as users do. That image has no bytecode, so compiling the
     imports dominates each Pod's startup time. Pass `exporter={}` to run the exporter, which is on by default.
+    `automaticSwitchover` is off, so that the primaries stay where a test has observed them.
     """
     requests = {"cpu": "10m", "memory": "32Mi"}
     return {
         "agent": {"image": PYTHON},
         "exporter": {"enabled": False},
         "architecture": "cluster",
+        "automaticSwitchover": False,
         "shards": 3,
         "replicas": 1,
         "resources": {"requests": requests, "limits": {"memory": "64Mi"}},

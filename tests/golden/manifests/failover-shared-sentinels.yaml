@@ -404,6 +404,16 @@ rules:
   - create
   - watch
   - update
+- apiGroups:
+  - ''
+  resourceNames:
+  - orders-sentinel-0
+  - orders-sentinel-1
+  - orders-sentinel-2
+  resources:
+  - pods
+  verbs:
+  - get
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -509,6 +519,16 @@ rules:
   - create
   - watch
   - update
+- apiGroups:
+  - ''
+  resourceNames:
+  - orders-sentinel-0
+  - orders-sentinel-1
+  - orders-sentinel-2
+  resources:
+  - pods
+  verbs:
+  - get
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -914,6 +914,17 @@ spec:
         namespace: valkey
         severity: warning
         valkey_instance: queue
+    - alert: ValkeyNotFaultTolerant
+      annotations:
+        description: 'valkey/queue: too many copies, primaries or Sentinels share a node or zone; `valkeyctl status` names it.'
+        runbook_url: docs/runbook.md#valkeynotfaulttolerant
+        summary: The instance would not survive the loss of one node or zone.
+      expr: max(valkey_agent_instance_condition{namespace="valkey", valkey_instance="queue", shard!="", condition="FaultTolerant", status="false"}) == 1
+      for: 15m
+      labels:
+        namespace: valkey
+        severity: warning
+        valkey_instance: queue
     - alert: ValkeyMemoryNearMaxmemory
       annotations:
         description: 'valkey/queue: {{ $labels.pod }} uses {{ $value | humanizePercentage }} of maxmemory.'
@@ -1140,6 +1151,16 @@ rules:
   - create
   - watch
   - update
+- apiGroups:
+  - ''
+  resourceNames:
+  - queue-sentinel-0
+  - queue-sentinel-1
+  - queue-sentinel-2
+  resources:
+  - pods
+  verbs:
+  - get
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -259,6 +259,17 @@ spec:
         namespace: valkey
         severity: warning
         valkey_instance: carts
+    - alert: ValkeyNotFaultTolerant
+      annotations:
+        description: 'valkey/carts: too many copies, primaries or Sentinels share a node or zone; `valkeyctl status` names it.'
+        runbook_url: docs/runbook.md#valkeynotfaulttolerant
+        summary: The instance would not survive the loss of one node or zone.
+      expr: max(valkey_agent_instance_condition{namespace="valkey", valkey_instance="carts", shard!="", condition="FaultTolerant", status="false"}) == 1
+      for: 15m
+      labels:
+        namespace: valkey
+        severity: warning
+        valkey_instance: carts
     - alert: ValkeyMemoryNearMaxmemory
       annotations:
         description: 'valkey/carts: {{ $labels.pod }} uses {{ $value | humanizePercentage }} of maxmemory.'

@@ -32,6 +32,7 @@ USAGE, THROTTLE = "valkey_agent_memory_usage_bytes", "valkey_agent_write_throttl
 DRILL, HELD = "valkey_agent_last_backup_verification_timestamp_seconds", "valkey_agent_held_backups"
 DRILLED = replace(REPLICA, has_backup=True, max_drill_age_s=600)
 BACKED_UP = replace(REPLICA, max_backup_age_s=600)
+AT_RISK = 'valkey_agent_instance_condition condition="FaultTolerant",status="false"'
 QUORUM = 'valkey_agent_instance_condition condition="Quorum",status="true"'
 
 #: `<metric> <labels>` → a constant, or values in promtool's notation.
@@ -63,6 +64,7 @@ def healthy(*, primary: bool) -> Series:
         f'{START} file="tls.crt"': -30 * DAY_S,
         f'{END} file="tls.crt"': 60 * DAY_S,
         QUORUM: 1,
+        AT_RISK: 0,
         BACKUP: 0,
         DRILL: 0,
         HELD: 0,
@@ -107,6 +109,8 @@ CASES = {
     "replica not in sync": Case(REPLICA, {"0-1": {"valkey_agent_replica_in_sync": 0}}, {"ValkeyReplicaDown": "1 of 1"}),
     "single server": Case(replace(REPLICA, replicas=0), {}),
     "replica lagging": Case(REPLICA, {"0-0": {OFFSET: rising(500 * MIB)}}, {"ValkeyReplicaLagging": "carts-s0-0"}),
+    "primaries colocated": Case(CLUSTER, {"*": {AT_RISK: 1}}, {"ValkeyNotFaultTolerant": "shop/carts"}),
+    "primaries colocated briefly": Case(CLUSTER, {"*": {AT_RISK: "0x30 1x9"}}),
     "one Sentinel isolated": Case(FAILOVER, {}, sentinels=(0, 1, 1)),
     "one Sentinel left": Case(FAILOVER, {}, {"ValkeySentinelQuorumLost": "shop/carts"}, sentinels=(0,)),
     "Sentinels not scraped": Case(FAILOVER, {}, sentinels=()),

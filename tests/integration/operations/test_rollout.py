@@ -452,7 +452,20 @@ def test_primaries_are_spread_over_zones_idempotently(crowded: RolloutEnv, capsy
     assert crowded.rollout_steps() == [], "the second update changes nothing"
 
 
-def test_primaries_are_spread_on_create_but_not_later_by_default(fake: FakeApi) -> None:
+@pytest.mark.core
+def test_colocated_primaries_are_no_drift_but_an_update_spreads_them(
+    crowded: RolloutEnv, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert SlotAssignmentProvider().diff("id", crowded.outs, crowded.inputs()).changes is False
+    assert "node n1a has 3 of 3 primaries" in capsys.readouterr().err
+    SlotAssignmentProvider().diff("id", crowded.outs, crowded.inputs(automatic_switchover=True))
+    assert capsys.readouterr().err.count("to do: switch over") == 2
+    outs = crowded.update(automatic_switchover=True)
+    assert outs["primaries"] == {"s0": "sessions-s0-0", "s1": "sessions-s1-1", "s2": "sessions-s2-1"}
+    assert "zone a has every copy of shard 0" in capsys.readouterr().err
+
+
+def test_primaries_are_spread_on_create_even_without_automatic_switchover(fake: FakeApi) -> None:
     """If a Pod starts late, its replica gets the slots, which can put two primaries on one node."""
     for env in rollout_envs(fake, 3, 1, nodes=CROWDED):
         spread = env.outs["primaries"]

@@ -5,9 +5,10 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import Object, pod, unschedulable
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError
-from valkeyctl.kube.pods.placement import Placement, placement_of
+from valkeyctl.kube.pods.placement import placement_of
 from valkeyctl.kube.pods.state import PodState, pod_state_of
 
 ZONE = "topology.kubernetes.io/zone"

@@ -97,7 +97,7 @@ def test_the_agent_warns_about_a_takeover(agent_reporter: Any) -> None:
 
 
 def test_the_agent_marks_only_its_own_failures(agent_reporter: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(agent_reporter, "_conditions", lambda found, _failure: found)
+    monkeypatch.setattr(agent_reporter, "_conditions", lambda found, _failure: found.conditions)
     agent_reporter.status = InstanceStatus("Failed", failure="failure of up")
     agent_reporter.write_status(agent_reporter.status, "", "", in_progress=True)
     assert not agent_reporter.status.failure_details.by_agent
@@ -127,7 +127,7 @@ def test_the_lease_is_freed_only_while_the_primary_is_undecided(
 def test_status_omits_waits_for_pods_that_cannot_start() -> None:
     report: Any = SimpleNamespace(phase=Phase.DEGRADED, conditions=(), server_version="")
     todo = [PlanLine(TEXT, wait_reason=WaitReason.POD_MISSING), PlanLine("wait until it has a running Pod")]
-    observation = collect._Observation(report, [BAD_IMAGE], {}, todo)
+    observation = collect._Observation(report, [BAD_IMAGE], {}, {}, todo)
     assert collect._current(collect.Overview("valkey", "sessions", ""), None, observation, {}).todo == (todo[1],)
 
 

@@ -63,19 +63,7 @@ class ClusterHealer:
     def status(self, *, failed: bool) -> tuple[InstanceStatus, str]:
         """Return the status as observed, which does not depend on `failed`. See `Healer`."""
         del failed
-        observed, previous = report(self._spec, self._view), self._reporter.status
-        # Only `pulumi up` sees the slots of a departing shard. Previews need them, so keep the last complete layout.
-        complete = not coverage_problem(observed.layout)
-        status = replace(
-            previous,
-            phase=str(observed.phase),
-            conditions=observed.conditions,
-            layout=describe_layout(observed.layout) if complete else previous.layout,
-            primaries=dict(observed.primaries),
-            server_version=observed.server_version or previous.server_version,
-            formed=self._spec.formed or observed.phase is Phase.READY,
-        )
-        return status, observed.condition("Ready").message
+        return cluster_status(self._spec, self._view, self._reporter.status)
 
     def _plan(self, spec: Spec, view: View) -> ClusterPlan:
         discovery = self._reporter.discovery
@@ -83,3 +71,20 @@ class ClusterHealer:
             # Members that this agent cannot see may be alive and hold data, so never take over from them.
             return plan(replace(spec, takeover_after_s=None), view)
         return plan(spec, mark_members_without_data(spec, view, discovery))
+
+
+def cluster_status(spec: Spec, view: View, previous: InstanceStatus) -> tuple[InstanceStatus, str]:
+    """Return `previous` updated with the observed state, and why the cluster is not Ready."""
+    observed = report(spec, view)
+    # Only `pulumi up` sees the slots of a departing shard. Previews need them, so keep the last complete layout.
+    complete = not coverage_problem(observed.layout)
+    status = replace(
+        previous,
+        phase=str(observed.phase),
+        conditions=observed.conditions,
+        layout=describe_layout(observed.layout) if complete else previous.layout,
+        primaries=dict(observed.primaries),
+        server_version=observed.server_version or previous.server_version,
+        formed=spec.formed or observed.phase is Phase.READY,
+    )
+    return status, observed.condition("Ready").message

@@ -21,11 +21,13 @@ from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pluralize
 from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.placement.tolerance import tolerance_in
 from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
+from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.events import EventRecorder
@@ -43,6 +45,7 @@ class ReconcileReporter(Operation):
         state: The desired state at the start of the reconcile.
         status: The instance's status as it was last read or written.
         completed: The descriptions of the completed steps.
+        completed_types: The classes of those steps.
     """
 
     context: ReconcileContext
@@ -50,6 +53,7 @@ class ReconcileReporter(Operation):
     state: DesiredState
     status: InstanceStatus
     completed: tuple[str, ...] = ()
+    completed_types: set[type | None] = field(default_factory=set[type | None])
     _recorder: EventRecorder | None = None
     _checked_at: float = field(default_factory=time.monotonic)
 
@@ -87,6 +91,7 @@ class ReconcileReporter(Operation):
         self.completed = progress.done
         log = self.context.local.log
         for step in progress.new:
+            self.completed_types.add(step.step_type)
             (log.warning if step.discards_writes or step.step_type is TakeOver else log.info)(SOURCE, step.message)
             self._events().step(step.message, step.shards)
 
@@ -109,7 +114,7 @@ class ReconcileReporter(Operation):
         failed_process = self.status.failed_process if in_progress else self._observer
         status = replace(
             observed,
-            conditions=(*self._conditions(tuple(observed.conditions), failure), *self.state.conditions),
+            conditions=(*self._conditions(observed, failure), *self.state.conditions),
             applied_steps=self.completed or self.status.applied_steps,
             failure=failure,
             failed_process=failed_process if failure else "",
@@ -129,6 +134,10 @@ class ReconcileReporter(Operation):
             self._events().phase(status.phase, f"{self._observer}: {text}", warning=not_ready)
         self.status = status
 
+    def has_tolerance_changed(self, observed: InstanceStatus) -> bool:
+        """Return whether the status lacks the current `FaultTolerant` condition, as after a Pod or a role has moved."""
+        return tolerance_in(self._conditions(observed, "")) not in ((), tolerance_in(self.status.conditions))
+
     def progress(self, text: str, /) -> None:
         """Log an informational line."""
         self.context.local.log.info(SOURCE, text)
@@ -141,15 +150,17 @@ class ReconcileReporter(Operation):
         steps = pluralize(len(self.completed), "step")
         return f"the instance matches the spec again ({steps})" if self.completed else "the instance matches the spec"
 
-    def _conditions(self, conditions: tuple[Condition, ...], failure: str) -> tuple[Condition, ...]:
-        """Return the given Valkey conditions plus the Pod conditions, and log Pod problems after a failure."""
+    def _conditions(self, observed: InstanceStatus, failure: str) -> tuple[Condition, ...]:
+        """Return the observed Valkey conditions plus those of the Pods, and log Pod problems after a failure."""
         try:
             pods = read_pod_states(self.discovery, self.discovery.members)
         except KubeError:
-            return conditions
+            return tuple(observed.conditions)
         if failure and (lines := describe_pod_problems(pods)):
             self.progress(f"Pod problems: {'; '.join(lines[:5])}")
-        return (*conditions, *pod_conditions(pods))
+        check = ToleranceCheck(self.context.api, self.discovery.namespace, self.state, self.status.zones)
+        tolerance = check.conditions(observed.phase, observed.primaries, pods)
+        return (*observed.conditions, *pod_conditions(pods), *tolerance)
 
     def _events(self) -> EventRecorder:
         if self._recorder is None:
@@ -205,6 +216,10 @@ def heal(context: ReconcileContext, policy: ReconcilePolicy) -> ReconcileResult:
     discovery = env.discovery(context.api, state.members, skip_forbidden=True)
     reporter = ReconcileReporter(context, discovery, state, status)
     dialer = DirectDialer(Credentials(OPERATOR, context.local.password().decode(), mounted_certificates(env)))
+    if context.placement is not None:
+        from valkeyctl.agent.reconcile.switchover import MajorityGuard  # noqa: PLC0415 - only for a cluster
+
+        return MajorityGuard(reporter, dialer, context.placement).run()
     return _run(policy.create_healer(reporter, dialer), reporter)
 
 
@@ -222,7 +237,10 @@ def _run(reconciler: Healer, reporter: ReconcileReporter) -> ReconcileResult:
     if problems is None:
         # The status of a bootstrap that failed keeps its error until the next `pulumi up`.
         current = (Phase.INITIALIZING, Phase.FAILED) if reporter.status.incomplete_bootstrap else (Phase.READY,)
-        if reporter.status.phase not in current:
+        phase = reporter.status.phase
+        if phase not in current or (
+            phase == Phase.READY and reporter.has_tolerance_changed(reconciler.status(failed=False)[0])
+        ):
             write_status()
         return ReconcileResult(Outcome.UNCHANGED)
     reporter.progress(f"reconciling: {'; '.join(problems[:5])}")

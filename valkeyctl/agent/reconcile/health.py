@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.server.state import ReplicationServerState, ServerState, replication_state
@@ -36,11 +36,13 @@ class HealthResult:
         problems: One line per problem. The text stays the same while the problem persists.
         alive: The members that appear to be alive, including this one.
         role: The local server's role, or None if the server's state is unknown. The other fields are then empty.
+        primaries: The members of a cluster that own slots.
     """
 
     problems: tuple[str, ...] = ()
     alive: frozenset[Member] = frozenset()
     role: Role | None = None
+    primaries: frozenset[Member] = field(default=frozenset(), compare=False)
 
     def rank(self, member: Member) -> int:
         """Return the number of live members that sort before `member`, or a rank from its name if it knows no peer."""
@@ -58,11 +60,15 @@ def check_cluster(environment: Environment, state: ServerState, desired: Collect
     except (parse.StillLoadingError, ValueError, LookupError):
         return HealthResult()
     alive = {environment.member}
+    primaries = {environment.member} if node.slots else set[Member]()
     for peer in node.peers.values():
         member = environment.member_of(peer.host)
         if member is not None and _is_alive(peer):
             alive.add(member)
-    return HealthResult(tuple(cluster_problems(node, environment.member_of, desired)), frozenset(alive), node.role)
+        if member is not None and peer.slots:
+            primaries.add(member)
+    problems = tuple(cluster_problems(node, environment.member_of, desired))
+    return HealthResult(problems, frozenset(alive), node.role, frozenset(primaries))
 
 
 def _is_alive(peer: Peer) -> bool:

@@ -1,6 +1,6 @@
 """The reconcile loop: checks the local server's health, and reconciles under the Lease if a problem persists.
 
-While the local server is healthy, the loop sends no requests and holds no Lease. The planners are imported only once
+While the instance is undisturbed, the loop sends no requests and holds no Lease. The planners are imported only once
 the Lease is held. That keeps the agents cheap while `pulumi up` creates an instance, when all of them see problems and
 none gets the Lease. An API server outage prevents reconciles, but the servers keep serving.
 """
@@ -20,6 +20,7 @@ from valkeyctl.agent.reconcile.lock import (
     ReconcilePolicy,
     ReconcileResult,
 )
+from valkeyctl.agent.reconcile.placement import PlacementCheck
 from valkeyctl.agent.reconcile.role_labels import ClusterRoleLabel
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.threads import Worker
@@ -49,6 +50,7 @@ class Leader:
         self._local, self._peers, self._policy = local, peers, policy
         self._cached_lock: ReconcileLock | None = None
         self._debouncer = HealthDebouncer()
+        self._placement = PlacementCheck()
         self._label = ClusterRoleLabel(local.environment) if policy.labels_own_pod else None
         self._missing_since: dict[Member, float] = {}
         self._looked_up_at, self._lookup_backoff_s = float("-inf"), LOOKUP_MIN_BACKOFF_S
@@ -69,8 +71,11 @@ class Leader:
         if self._label is not None:
             self._update_label(self._label, health)
         now = time.monotonic()
+        is_placement_due = self._placement.is_due(health, self._local.environment.member, now)
         if self._debouncer.is_due(health, self._local.environment.member, now):
             self._reconcile(health, worker)
+        elif is_placement_due:
+            self._check_placement(worker)
         self._refresh_addresses(health)
 
     def _desired_members(self) -> tuple[Member, ...]:
@@ -115,6 +120,17 @@ class Leader:
             self._log_once(f"cannot reconcile: {error.problem}")
             return
         self._handle_result(result)
+
+    def _check_placement(self, worker: Worker) -> None:
+        try:
+            lock = self._reconcile_lock()
+            result = lock.try_reconcile(worker, after_others=True, missing_since={}, placement=self._placement)
+        except ValkeyctlError as error:
+            result = ReconcileResult(Outcome.POSTPONED, error.problem)
+        self._placement.record_attempt(time.monotonic(), settled=result.outcome.settled)
+        if result.outcome in (Outcome.HEALED, Outcome.POSTPONED, Outcome.FAILED):
+            _count(result.outcome)
+            self._log_once(str(result), warning=result.outcome.needs_attention)
 
     def _handle_result(self, result: ReconcileResult) -> None:
         now, outcome = time.monotonic(), result.outcome

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.reconcile.health import HealthResult
+from valkeyctl.agent.reconcile.placement import PlacementCheck
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
@@ -39,13 +40,14 @@ class Outcome(Enum):
     PAUSED = "reconcile skipped: the instance is paused or being paused"
     NOT_A_MEMBER = "reconcile skipped: this member is not in the spec"
     OUTDATED = "reconcile skipped: this Pod's failover mode differs from the spec; run `pulumi up` to replace it"
+    POSTPONED = "spreading the primaries postponed"
     INTERRUPTED = "reconcile interrupted"
     FAILED = "reconcile failed"
 
     @property
     def settled(self) -> bool:
         """Return whether this agent has nothing left to report: the instance is healthy, or not its responsibility."""
-        return self not in (Outcome.LEASE_HELD, Outcome.INTERRUPTED, Outcome.FAILED)
+        return self not in (Outcome.LEASE_HELD, Outcome.POSTPONED, Outcome.INTERRUPTED, Outcome.FAILED)
 
     @property
     def needs_attention(self) -> bool:
@@ -81,6 +83,7 @@ class ReconcileContext:
 
     Attributes:
         missing_since: The monotonic time since which each member has been unreachable.
+        placement: Set if the purpose is to check the placement of a healthy cluster, instead of a repair.
     """
 
     local: LocalMember
@@ -90,6 +93,7 @@ class ReconcileContext:
     lock: ReconcileLock
     lease: Lease
     missing_since: Mapping[Member, float]
+    placement: PlacementCheck | None = None
 
 
 class ReconcilePolicy(Protocol):
@@ -126,11 +130,16 @@ class ReconcileLock:
         """The desired state as it was last read."""
 
     def try_reconcile(
-        self, worker: Worker, *, after_others: bool, missing_since: Mapping[Member, float]
+        self,
+        worker: Worker,
+        *,
+        after_others: bool,
+        missing_since: Mapping[Member, float],
+        placement: PlacementCheck | None = None,
     ) -> ReconcileResult:
         """Acquire the Lease if it is free, reconcile, and release it. Never waits for another holder.
 
-        `after_others` is as for `AgentLock.try_acquire`, and `missing_since` as for `ReconcileContext`. Raises
+        `after_others` is as for `AgentLock.try_acquire`, and the other arguments as for `ReconcileContext`. Raises
         KubeError if the API server fails before the reconcile begins.
         """
         # Check before acquiring the Lease, so that an instance without a desired state causes no write.
@@ -140,13 +149,17 @@ class ReconcileLock:
         if self._local.environment.member not in state.members:
             # This member's shard is being added or removed. Leave it to `pulumi up` or the other agents.
             return ReconcileResult(Outcome.NOT_A_MEMBER)
+        if placement and not placement.needs_lease(self._api, self._local.environment, state):
+            return ReconcileResult(Outcome.UNCHANGED)
         lease = self._acquire(state.owner, after_others=after_others)
         if lease is None:
             return ReconcileResult(Outcome.LEASE_HELD if self._lease.held_by_others else Outcome.ALREADY_HANDLED)
         try:
             from valkeyctl.agent.reconcile.heal import heal  # noqa: PLC0415 - slow import
 
-            context = ReconcileContext(self._local, self._peers, worker, self._api, self, lease, missing_since)
+            context = ReconcileContext(
+                self._local, self._peers, worker, self._api, self, lease, missing_since, placement
+            )
             return heal(context, self._policy)
         except ReconcileInterruptedError as error:
             return ReconcileResult(Outcome.INTERRUPTED, error.problem)

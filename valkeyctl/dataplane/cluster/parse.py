@@ -95,6 +95,7 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = N
         dataset_bytes=int(info.get("used_memory_dataset", "0")),
         disk_problem=disk_problem(info),
         rewriting_aof=is_rewriting_aof(info),
+        writing_rdb=info.get("rdb_bgsave_in_progress") == "1",
         memory=parse_memory(info),
         client_address=(myself.address, myself.port),
         announcement=announcement,

@@ -4,43 +4,71 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.placement.tolerance import Placement, fault_tolerance
+from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
+from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import ZONE_LABEL
-from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.pods.state import PodState, pod_state_of
+from valkeyctl.kube.records.desired_state import DesiredState
 
 _MAX_PARALLEL = 8
 
 
-@dataclass(frozen=True)
-class Placement:
-    """The Kubernetes nodes and zones of an instance's members.
+@dataclass
+class ToleranceCheck:
+    """The source of the condition `FaultTolerant`.
 
     Attributes:
-        nodes: The node of each scheduled member.
-        zones: The zone of each node whose zone is known.
-        can_read_nodes: False if a zone had to be read from a Node object and RBAC forbade that.
+        zones: The zone of each Kubernetes node. If it is None, `conditions` reads the zones and stores them here.
     """
 
-    nodes: Mapping[Member, str] = field(default_factory=dict[Member, str])
-    zones: Mapping[str, str] = field(default_factory=dict[str, str])
-    can_read_nodes: bool = True
+    api: Api
+    namespace: str
+    desired: DesiredState
+    zones: Mapping[str, str] | None = None
+
+    def conditions(self, phase: str, primaries: Mapping[str, str], pods: Sequence[PodState]) -> tuple[Condition, ...]:
+        """Return the condition, given the primary's Pod of each shard. Sentinel Pods are read unless among `pods`.
+
+        Returns () if the spec has no redundancy, a Pod cannot be read, or the instance is not Ready. In the last case,
+        other conditions report what it has already lost.
+        """
+        desired, config = self.desired, self.desired.sentinel_config
+        if phase != Phase.READY or not desired.is_redundant or not pods or not all(pod.node for pod in pods):
+            return ()
+        pods = [pod for pod in pods if pod.member.shard < desired.shards]
+        try:
+            if config and config.set_name and not any(isinstance(pod.member, Sentinel) for pod in pods):
+                for ordinal in range(config.replicas):
+                    found = self.api.get(path_of("v1", "pods", self.namespace, f"{config.set_name}-{ordinal}"))
+                    pods.append(pod_state_of(sentinel(ordinal), found, None))
+            placement = placement_of(self.api, pods, known_zones=self.zones)
+        except KubeError:
+            return ()
+        self.zones = placement.zones
+        voters = [pod.member for pod in pods if pod.pod in primaries.values()] if desired.shards > 1 else []
+        return (fault_tolerance(placement, voters, config.quorum if config else 0),)
 
 
-def placement_of(api: Api, states: Sequence[PodState], *, with_zones: bool = True) -> Placement:
+def placement_of(
+    api: Api, states: Sequence[PodState], *, with_zones: bool = True, known_zones: Mapping[str, str] | None = None
+) -> Placement:
     """Return the nodes of these Pods, and their zones unless `with_zones` is false.
 
     Since Kubernetes 1.35, Pods carry their node's zone label. On older versions the zone is read from the Node, and
-    stays unknown if RBAC forbids that. Raises KubeError for other API failures.
+    stays unknown if RBAC forbids that. With `known_zones`, no Node is read. Raises KubeError for other API failures.
     """
     nodes = {state.member: state.node for state in states if state.node}
     if not with_zones:
         return Placement(nodes)
     zones = {state.node: state.zone for state in states if state.node and state.zone}
+    if known_zones is not None:
+        return Placement(nodes, {**known_zones, **zones})
     try:
         zones |= zones_of(read_nodes(api, (name for name in nodes.values() if name not in zones)))
     except ApiForbiddenError:

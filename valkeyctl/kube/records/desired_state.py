@@ -54,6 +54,8 @@ if TYPE_CHECKING:
 SecretReference = Mapping[str, str | None]
 #: Field metadata: the provider computes the value, so it is not an input of the dynamic resource.
 COMPUTED: Mapping[str, bool] = {"computed": True}
+#: The fewest primaries of which a majority remains after the loss of one.
+_MIN_VOTERS = 3
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -122,12 +124,19 @@ class ClusterSection:
         slots: The layout that the user wrote, by shard number, or None if `layout` was computed.
         node_timeout_ms: The servers' `cluster-node-timeout`. See `Spec`.
         takeover_after_s: The delay of a takeover without an election, or None to disable takeovers. See `Spec`.
+        primary_ordinals: The ordinal of the pinned primary, by shard.
+        spread_primaries: The axes, "zone" or "node", across which `pulumi up` spreads the primaries of the other
+            shards evenly. The first one has priority.
+        automatic_switchover: Whether primaries move when the loss of one node or zone would cost their majority.
     """
 
     layout: Mapping[str, str] = field(metadata=COMPUTED)
     slots: Mapping[str, str] | None = None
     node_timeout_ms: int | None = None
     takeover_after_s: float | None = None
+    primary_ordinals: Mapping[int, int] = field(default_factory=dict[int, int])
+    spread_primaries: tuple[str, ...] = ()
+    automatic_switchover: bool = False
 
     def __post_init__(self) -> None:
         _require_positive("node_timeout_ms", self.node_timeout_ms)
@@ -244,6 +253,26 @@ class DesiredState:
     def may_heal(self) -> bool:
         """Whether agents may correct deviations from this state."""
         return self.heal and not self.paused
+
+    @property
+    def is_redundant(self) -> bool:
+        """Whether the spec has enough members to survive the loss of any one."""
+        return self.replicas > 0 and (self.architecture != CLUSTER or self.shards >= _MIN_VOTERS)
+
+    @property
+    def protects_majority(self) -> bool:
+        """Whether a cluster's primaries move when the loss of one node or zone would cost their majority."""
+        return self.cluster is not None and self.cluster.automatic_switchover and self.is_redundant
+
+    @property
+    def primaries(self) -> Mapping[int, int]:
+        """The ordinal of a cluster's pinned primary, by shard."""
+        return {} if self.cluster is None else self.cluster.primary_ordinals
+
+    @property
+    def spread_primaries(self) -> tuple[str, ...]:
+        """The axes across which a cluster's primaries are spread evenly. See `ClusterSection`."""
+        return () if self.cluster is None else self.cluster.spread_primaries
 
     @property
     def conditions(self) -> tuple[Condition, ...]:

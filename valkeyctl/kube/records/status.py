@@ -142,6 +142,7 @@ class InstanceStatus:
         original: The status is older than all Pods and volumes of the instance. What it does not record has not
             happened to them, whatever Pulumi's state says. See `ORIGINAL_STATUS`.
         kubernetes_cluster: The ID of the Kubernetes cluster, or "". Only `record_kubernetes_cluster` writes it.
+        zones: The zones of the Pods' Kubernetes nodes, which agents may not read. Only `write_zones` writes them.
         held_backups: The backups that preceded a drop in size. Only `write_held_backups` writes them.
         last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
     """
@@ -172,6 +173,7 @@ class InstanceStatus:
     bootstrap: BootstrapRecord | None = field(default=None, compare=False)
     original: bool = field(default=False, compare=False)
     kubernetes_cluster: str = field(default="", compare=False)
+    zones: Mapping[str, str] = field(default_factory=dict[str, str], compare=False)
 
     @property
     def incomplete_bootstrap(self) -> BootstrapRecord | None:
@@ -267,6 +269,11 @@ def write_held_backups(api: Api, namespace: str, instance: str, names: Sequence[
 def write_last_verification(api: Api, namespace: str, instance: str, verification: BackupEvent) -> None:
     """Record that a backup was proven restorable. Idempotent. Raises like `write_last_backup`."""
     api.merge(_path(namespace, instance), {"data": {"lastVerification": _json(verification)}})
+
+
+def write_zones(api: Api, namespace: str, instance: str, zones: Mapping[str, str]) -> None:
+    """Record the zone of each Kubernetes node. Idempotent. Raises like `write_last_backup`."""
+    api.merge(_path(namespace, instance), {"data": {"zones": _json(zones)}})
 
 
 def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRecord | None) -> None:
@@ -373,6 +380,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         last_backup=_load(data, "lastBackup", LastBackup),
         held_backups=_load(data, "heldBackups", tuple[str, ...]) or (),
         last_verification=_load(data, "lastVerification", BackupEvent),
+        zones=_load(data, "zones", Mapping[str, str]) or {},
         owner=owner_of(config_map),
         original=ORIGINAL_STATUS.items() <= data.items(),
         kubernetes_cluster=data.get("kubernetesCluster", ""),

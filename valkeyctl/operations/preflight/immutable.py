@@ -26,7 +26,13 @@ _RECREATE_REMEDY = "Revert the change, or create a new instance with this settin
 _CHANGE_BEFORE_PAUSE_REMEDY = "Apply this change first, and set `paused: true` in a later `pulumi up`."
 
 #: The inputs whose change causes switchovers or Pod replacements. A preview queries the servers to list those.
-ROLLOUT_KEYS = ("workload_revision", "primary_ordinals", "spread_primaries", "prefer_ordinal_zero")
+ROLLOUT_KEYS = (
+    "workload_revision",
+    "primary_ordinals",
+    "spread_primaries",
+    "prefer_ordinal_zero",
+    "automatic_switchover",
+)
 
 
 class ChangeRefusedError(ValkeyctlError):

@@ -265,7 +265,7 @@ class ClusterRollout(Rollout[Spec, View, Action]):
         session, replacer = self._session, self._replacer
         is_new = not session.spec.formed
         for _ in range(_PLACEMENT_ATTEMPTS):
-            if session.desired.spread_primaries or is_new:
+            if session.desired.spread_primaries or session.desired.protects_majority or is_new:
                 replacer.refresh()
             spec = with_placed_primaries(session, view, replacer.pods, replacer.operation, is_new=is_new)
             if isinstance(plan(spec, view), Done):

@@ -41,12 +41,14 @@ class DriftQuery:
         moving: The slots that change shard between the old and new layouts. Unless it is None, the data that remains to
             migrate is measured too.
         timeout_s: Seconds to wait for a member's reply, in each of at most two attempts.
+        spec_changed: Whether an update follows, whatever the comparison finds.
     """
 
     formed: bool = False
     revision: str = ""
     moving: SlotSet | None = None
     timeout_s: float = REPLY_TIMEOUT_S
+    spec_changed: bool = False
 
 
 @dataclass(frozen=True)
@@ -79,6 +81,7 @@ class Observation:
         data_loss: The data loss that blocks an update unless `allowDataLoss` is set. This excludes members that an
             update would wait for without that option and abandon with it.
         outputs: The resource's outputs.
+        tolerance: The condition `FaultTolerant`, if it applies. It is no output, because it changes without drift.
     """
 
     up_to_date: bool
@@ -89,6 +92,7 @@ class Observation:
     data_loss: Blocked | None = None
     migration: MigrationEstimate = field(default_factory=MigrationEstimate)
     outputs: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    tolerance: tuple[Condition, ...] = ()
 
     def describe_data_loss(self, *, allowed: bool, has_backups: bool = False) -> str:
         """Return the preview line about lost data, or "" if none is lost. `allowed` is the value of `allowDataLoss`."""

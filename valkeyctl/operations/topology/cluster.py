@@ -34,6 +34,7 @@ from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.diagnosis import pod_conditions
+from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import PodState, mark_members_without_data, read_pod_states
 from valkeyctl.kube.pods.workloads import kind_of, name_of
 from valkeyctl.kube.records.status import InstanceStatus
@@ -90,7 +91,7 @@ class ClusterTopology:
         return open_session(
             desired,
             api,
-            # Agents get none of these fields: they never accept data loss, migrate slots or move a healthy primary.
+            # Agents get none of these fields: they never accept data loss, migrate slots or enforce a pin.
             lambda discovery: replace(
                 desired.published(formed=formed).spec,
                 accept_data_loss=desired.allow_data_loss,
@@ -116,9 +117,9 @@ class ClusterTopology:
         endpoints = session.discovery()
         view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
         pod_states = read_pod_states(session.discovery, session.spec.members)
-        spec = with_placed_primaries(session, view, pod_states)
         pods = rollout_pods(pod_states, revision=query.revision)
         outdated = any(pod.outdated for pod in pods.values())
+        spec = with_placed_primaries(session, view, pod_states, is_update=query.spec_changed and not outdated)
         planned = plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
         drained: list[Object] = []
         if isinstance(planned, Done) and spec.leaving:
@@ -130,6 +131,9 @@ class ClusterTopology:
         migration, lacks_memory_now = _estimate_migration(session, view, endpoints, query.moving)
         # As in the update itself: memory that the running servers lack arrives with their new Pods.
         awaits_memory = outdated and self.desired.maxmemory_raised and lacks_memory_now
+        # A misplaced primary is pending work, but does not make the cluster unhealthy.
+        health = report(replace(spec, primaries={}), view)
+        tolerance = ToleranceCheck(session.api, session.ref.namespace, self.desired)
         return Observation(
             up_to_date=isinstance(planned, Done) and not outdated and not drained,
             todo=(*_plan_lines(planned, migration), *scale_downs),
@@ -141,8 +145,8 @@ class ClusterTopology:
                 or migration_waits_for_code(session, pod_states)
                 or migration_waits_for_rollout(spec, view, pods, self.desired.version),
             ),
-            # A misplaced primary is pending work, but does not make the cluster unhealthy.
-            outputs=self.outputs(report(replace(spec, primaries={}), view), pod_states),
+            outputs=self.outputs(health, pod_states),
+            tolerance=tolerance.conditions(health.phase, health.primaries, pod_states),
         )
 
     def start_update(self, context: UpdateContext) -> ClusterUpdater:

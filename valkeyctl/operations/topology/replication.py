@@ -16,6 +16,7 @@ from valkeyctl.kube.api.errors import ApiNotFoundError, SecretMissingError
 from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import PodState, read_pod_states
 from valkeyctl.kube.records.status import InstanceStatus, write_status
 from valkeyctl.kube.replication import ReplicationObservation
@@ -95,6 +96,7 @@ class ReplicationTopology:
             item.type == "EndpointsSynced" and item.reason == "EndpointsOutdated" for item in observed.report.conditions
         ):
             todo = (*todo, PlanLine("update the EndpointSlices to match the current roles"))
+        tolerance = ToleranceCheck(session.api, session.ref.namespace, self.desired)
         return Observation(
             up_to_date=not (todo or rollout) and not any(pod.outdated for pod in pods.values()),
             todo=todo,
@@ -103,6 +105,7 @@ class ReplicationTopology:
                 lambda allowed: plan(replace(observed.spec, accept_data_loss=allowed), observed.view)
             ),
             outputs=self.outputs(observed.report, pod_states),
+            tolerance=tolerance.conditions(observed.report.phase, observed.report.primaries, pod_states),
         )
 
     def pending_switchover(self, status: InstanceStatus | None) -> SwitchoverSpec | None:

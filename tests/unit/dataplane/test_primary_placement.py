@@ -14,10 +14,12 @@ from tests.unit.operations.rollout_world import spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.steps import ClusterSwitchover
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.placement.primaries import majority_switchovers, with_spread_primaries
+from valkeyctl.dataplane.placement.spread import ShardRoles, spread
+from valkeyctl.dataplane.placement.tolerance import Placement, fault_tolerance, tolerance_warning
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
+from valkeyctl.dataplane.sentinel.model import sentinel
 from valkeyctl.dataplane.view import ReplicaLink
-from valkeyctl.kube.pods.placement import Placement
-from valkeyctl.operations.primary.placement import ShardRoles, spread, with_spread_primaries
 
 Table = dict[int, list[str]]
 
@@ -231,3 +233,68 @@ def test_replica_with_disk_problem_is_not_chosen() -> None:
     full = change(view, Member(1, 1), disk_problem="the last AOF write failed")
     assert with_spread_primaries(SPEC, view, placement_of(ON_A), prefer_zero=False).primaries[1] == 1
     assert with_spread_primaries(SPEC, full, placement_of(ON_A), prefer_zero=False).primaries[1] == 0
+
+
+def fatal_losses(table: Table, primaries: Mapping[int, int]) -> int:
+    """Return 2 if the loss of a node can cost the majority, 1 if only that of one of several zones can, or else 0."""
+    nodes = [table[shard][ordinal] for shard, ordinal in primaries.items()]
+    if 2 * max(Counter(nodes).values()) >= len(nodes):
+        return 2
+    has_zones = len({node[0] for row in table.values() for node in row}) > 1
+    return int(has_zones and 2 * max(Counter(node[0] for node in nodes).values()) >= len(nodes))
+
+
+@given(
+    st.lists(st.lists(st.sampled_from(["a1", "a2", "b1", "b2", "c1"]), min_size=2, max_size=2), min_size=3, max_size=6),
+    st.dictionaries(st.integers(0, 2), st.just(0), max_size=1),
+)
+def test_single_switchovers_reach_the_best_tolerance_and_stop(rows: list[list[str]], pinned: dict[int, int]) -> None:
+    table = dict(enumerate(rows))
+    primaries = dict.fromkeys(table, 0)
+    best = min(fatal_losses(table, dict(enumerate(choice)) | pinned) for choice in product((0, 1), repeat=len(rows)))
+    roles = ShardRoles(primaries, dict.fromkeys(table, (0, 1)), pinned)
+    while targets := majority_switchovers(roles, placement_of(table)):
+        before, shard = fatal_losses(table, primaries), targets[0].shard
+        assert before > best
+        assert shard not in pinned
+        assert primaries[shard] == 0, "no shard moves twice"
+        primaries[shard] = 1
+        assert fatal_losses(table, primaries) <= before
+    assert fatal_losses(table, primaries) == best
+
+
+RING: Table = {0: ["a1", "b1"], 1: ["b1", "c1"], 2: ["c1", "a1"]}
+
+
+def test_majority_switchover_returns_to_a_pin_only_if_it_is_eligible() -> None:
+    roles = ShardRoles({0: 1, 1: 0, 2: 0}, {0: [0], 1: [1], 2: [1]}, pinned=dict.fromkeys(RING, 0))
+    assert majority_switchovers(roles, placement_of(RING)) == [Member(0, 0)]
+    assert majority_switchovers(replace(roles, eligible={1: [1], 2: [1]}), placement_of(RING)) == []
+
+
+def test_majority_switchover_ignores_zones_if_the_spec_spreads_only_across_nodes() -> None:
+    roles, placement = ShardRoles(dict.fromkeys(RING, 0), {2: [1]}), placement_of({**RING, 2: ["a2", "c1"]})
+    assert majority_switchovers(roles, placement) == [Member(2, 1)]
+    assert majority_switchovers(roles, placement, ["node"]) == []
+
+
+@pytest.mark.parametrize(
+    ("table", "sentinels", "quorum", "reason", "fact"),
+    [
+        (RING, "", 0, "SurvivesZoneLoss", ""),
+        ({0: ["a1", "a2"]}, "a1 a2 a3", 2, "SurvivesNodeLoss", ""),
+        ({0: ["a1", "a1"]}, "", 0, "SingleNode", ""),
+        ({**RING, 0: ["b1", "a1"]}, "", 0, "PrimariesColocated", "node b1 has 2 of 3"),
+        ({**RING, 3: ["a2", "b1"]}, "", 0, "PrimariesColocated", "zone A has 2 of 4"),
+        ({**RING, 1: ["b1", "b2"]}, "", 0, "CopiesColocated", "zone B has every copy of shard 1"),
+        ({0: ["a1", "b1"]}, "a1 b1 b1", 1, "SentinelsColocated", "node b1 has 2 of 3"),
+        ({0: ["a1", "b1"]}, "a1 b1 c1", 3, "SentinelsColocated", "needs 3"),
+    ],
+)
+def test_fault_tolerance(table: Table, sentinels: str, quorum: int, reason: str, fact: str) -> None:
+    nodes = {**placement_of(table).nodes, **{sentinel(index): node for index, node in enumerate(sentinels.split())}}
+    voters = [Member(shard, 0) for shard in table] if len(table) > 1 else []
+    condition = fault_tolerance(Placement(nodes, {node: node[0].upper() for node in nodes.values()}), voters, quorum)
+    assert (condition.reason, condition.is_healthy) == (reason, reason.startswith("Survives"))
+    warning = tolerance_warning([condition])
+    assert fact in warning if fact else not warning

@@ -1,0 +1,67 @@
+"""The check of a cluster's placement after a fault or a change of roles, which can start a switchover (ADR 17)."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+
+from valkeyctl.agent.env import Environment
+from valkeyctl.agent.reconcile.health import HealthResult
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.records.desired_state import DesiredState
+
+COOLDOWN_S = 30.0
+"""Seconds of health with the same primaries before a check. A drain evicts its next Pod sooner."""
+MAX_RETRY_S = 300.0
+"""The limit, in seconds, of the backoff after a check that was postponed or failed."""
+MAX_PROMOTIONS, PROMOTION_WINDOW_S = 3, 1800.0
+"""The limit of attempts to promote the same member, which may fail whenever it is primary, and its time window."""
+
+
+@dataclass
+class PlacementCheck:
+    """The schedule of placement checks: one after each disturbance, and none while idle. Times are monotonic."""
+
+    _primaries: frozenset[Member] = frozenset()
+    _due_at: float = math.inf
+    _delay_s: float = COOLDOWN_S
+    _promotions: list[tuple[Member, float]] = field(default_factory=list[tuple[Member, float]])
+
+    def is_due(self, health: HealthResult, member: Member, now: float) -> bool:
+        """Return whether the agent of `member` must check now. Call it with every health check.
+
+        All members of a healthy cluster are running, so the first one suffices.
+        """
+        if health.problems or health.primaries != self._primaries:
+            self._primaries, self._delay_s, self._due_at = health.primaries, COOLDOWN_S, now + COOLDOWN_S
+        return member == Member(0, 0) and len(self._primaries) > 1 and now >= self._due_at
+
+    def record_attempt(self, now: float, *, settled: bool) -> None:
+        """Stop checking until the next disturbance if the check `settled`, and otherwise back off."""
+        self._delay_s = min(MAX_RETRY_S, 2 * self._delay_s)
+        self._due_at = math.inf if settled else now + self._delay_s
+
+    def admit_promotion(self, member: Member, now: float) -> bool:
+        """Count an attempt to promote `member` and return True, unless it would exceed `MAX_PROMOTIONS`."""
+        self._promotions = [(other, at) for other, at in self._promotions if now - at < PROMOTION_WINDOW_S]
+        if sum(other == member for other, _ in self._promotions) >= MAX_PROMOTIONS:
+            return False
+        self._promotions.append((member, now))
+        return True
+
+    def needs_lease(self, api: Api, env: Environment, state: DesiredState) -> bool:
+        """Return whether the majority is at risk, or `FaultTolerant` is outdated. Read-only. Raises KubeError."""
+        from valkeyctl.dataplane.placement.tolerance import fault_tolerance, tolerance_in  # noqa: PLC0415
+        from valkeyctl.kube.pods.placement import placement_of  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.pods.state import read_pod_states  # noqa: PLC0415
+        from valkeyctl.kube.records.status import read_status  # noqa: PLC0415
+
+        if not state.is_redundant or (status := read_status(api, env.namespace, env.instance)) is None:
+            return False
+        pods = read_pod_states(env.discovery(api, state.members, skip_forbidden=True), state.members)
+        placement = placement_of(api, pods, known_zones=status.zones)
+        may_move = state.protects_majority and len(set(placement.nodes.values())) > 1
+        if may_move and placement.critical_domains(self._primaries):
+            return True
+        return tolerance_in(status.conditions) != (fault_tolerance(placement, self._primaries),)

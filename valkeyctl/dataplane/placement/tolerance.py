@@ -1,0 +1,97 @@
+"""The Kubernetes nodes and zones whose loss an instance would not survive. Pure. See ADR 17."""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+from enum import StrEnum
+from functools import cached_property
+
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.sentinel.model import Sentinel
+from valkeyctl.dataplane.view import Condition, Status, join_truncated
+
+FAULT_TOLERANT = "FaultTolerant"
+
+
+class Risk(StrEnum):
+    """The reasons for which `FaultTolerant` is False."""
+
+    SINGLE_NODE = "SingleNode"
+    COPIES = "CopiesColocated"
+    PRIMARIES = "PrimariesColocated"
+    SENTINELS = "SentinelsColocated"
+
+
+@dataclass(frozen=True)
+class Placement:
+    """The Kubernetes nodes and zones of an instance's members and Sentinels.
+
+    Attributes:
+        nodes: The node of each scheduled member.
+        zones: The zone of each node whose zone is known.
+        can_read_nodes: False if a zone had to be read from a Node object and RBAC forbade that.
+    """
+
+    nodes: Mapping[Member, str] = field(default_factory=dict[Member, str])
+    zones: Mapping[str, str] = field(default_factory=dict[str, str])
+    can_read_nodes: bool = True
+
+    @cached_property
+    def spans_zones(self) -> bool:
+        """Whether the Pods are known to run in several zones. Otherwise, no placement could survive a zone's loss."""
+        return len({self.zones[node] for node in self.nodes.values() if node in self.zones}) > 1
+
+    def critical_domains(self, members: Collection[Member], needed: int = 0) -> list[tuple[str, int]]:
+        """Return the fullest node and then the fullest zone, each if its loss leaves fewer than `needed` of `members`.
+
+        `needed` defaults to a majority. An entry has the domain and its number of members, such as `("zone a", 2)`.
+        """
+        nodes = sorted(self.nodes[member] for member in members if member in self.nodes)
+        zones = [self.zones[node] for node in nodes if node in self.zones] if self.spans_zones else []
+        return [
+            (f"{kind} {name}", count)
+            for kind, names in (("node", nodes), ("zone", zones))
+            for name, count in Counter(names).most_common(1)
+            if len(members) - count < (needed or len(members) // 2 + 1)
+        ]
+
+
+def fault_tolerance(placement: Placement, voters: Collection[Member] = (), quorum: int = 0) -> Condition:
+    """Return the condition `FaultTolerant`, given a cluster's primaries or the Sentinels' `quorum`, if any."""
+    if len(nodes := set(placement.nodes.values())) == 1:
+        return Condition(FAULT_TOLERANT, Status.FALSE, Risk.SINGLE_NODE.value, f"node {min(nodes)} has all Pods")
+    if risks := list(_risks(placement, voters, quorum)):
+        return Condition(FAULT_TOLERANT, Status.FALSE, risks[0][0].value, join_truncated(text for _, text in risks))
+    return Condition(FAULT_TOLERANT, Status.TRUE, "SurvivesZoneLoss" if placement.spans_zones else "SurvivesNodeLoss")
+
+
+def _risks(placement: Placement, voters: Collection[Member], quorum: int) -> Iterator[tuple[Risk, str]]:
+    """Yield the risks with their descriptions, that of data loss first. A node's risk implies that of its zone."""
+    shards, sentinels = defaultdict[int, list[Member]](list), list[Member]()
+    for member in placement.nodes:
+        (sentinels if isinstance(member, Sentinel) else shards[member.shard]).append(member)
+    for shard, copies in sorted(shards.items()):
+        for domain, _ in placement.critical_domains(copies, 1)[:1]:
+            yield Risk.COPIES, f"{domain} has every copy of {f'shard {shard}' if voters else 'the data'}"
+    for risk, name, members, needed in (
+        (Risk.PRIMARIES, "primaries", voters, len(voters) // 2 + 1),
+        # The quorum detects a failure, and a majority authorizes the failover.
+        (Risk.SENTINELS, "Sentinels", sentinels, max(quorum, len(sentinels) // 2 + 1)),
+    ):
+        for domain, count in placement.critical_domains(members, needed)[:1]:
+            yield risk, f"{domain} has {count} of {len(members)} {name}, and a failover needs {needed}"
+
+
+def tolerance_in(conditions: Iterable[Condition]) -> tuple[Condition, ...]:
+    """Return `FaultTolerant` if it is among the conditions, and otherwise ()."""
+    return tuple(condition for condition in conditions if condition.type == FAULT_TOLERANT)
+
+
+def tolerance_warning(conditions: Iterable[Condition]) -> str:
+    """Return the warning of a preview or an update, or "". A single node, as on a laptop, gets none."""
+    for condition in tolerance_in(conditions):
+        if condition.status is Status.FALSE and condition.reason != Risk.SINGLE_NODE:
+            return f"not fault tolerant: {condition.message}. See docs/runbook.md#valkeynotfaulttolerant."
+    return ""
