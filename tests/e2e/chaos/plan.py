@@ -83,7 +83,7 @@ def specs_of(seed: int) -> dict[str, dict[str, Any]]:
     }
     sentinel = {"resources": replication.sentinel_section()["resources"]}
     return {
-        CLUSTER: sandbox.small(**common),
+        CLUSTER: sandbox.small(automaticSwitchover=True, **common),
         FAILOVER: replication.small(FAILOVER, sentinel=sentinel, **common),
         REPLICA: replication.small(REPLICA, **common),
     }
