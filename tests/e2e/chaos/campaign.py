@@ -51,6 +51,7 @@ class Campaign:
         # Add `epoch_s` to a time to find it in the containers' logs.
         (self._folder / "history.json").write_text(json.dumps({"epoch_s": time.time() - time.monotonic(), **document}))
         (self._folder / "timeline.svg").write_text(timeline.render(history, f"Fault campaign, seed {self._seed}"))
+        shutil.move(self._sandbox.keep("the end of the campaign"), self._folder / "end")
         confirmed = [write.client.instance for write in history.writes if write.confirmed]
         assert set(confirmed) == set(INSTANCES), "WAIT confirmed no write of an instance"
         log.info("%d writes, %d confirmed by WAIT, %d violations", len(history.writes), len(confirmed), len(violations))
