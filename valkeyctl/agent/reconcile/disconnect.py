@@ -6,6 +6,7 @@ is closed, but only after the Service has stopped selecting this Pod; otherwise 
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Iterator
 
 from valkeyctl.agent.local_member import LocalMember
@@ -14,39 +15,47 @@ from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.kube.endpointslices import pods_in, slice_path
 from valkeyctl.kube.labels import primary_service_name
 
-DISCONNECT_RETRY_S = 2.0
-"""Seconds between rounds. Endpoint changes take about a second to propagate, so some clients reconnect here."""
-SELECTION_CHECK_S = 0.3
-DISCONNECT_ROUNDS = 2
+ROUNDS_S = (0.1, 0.5, 2.0)
+"""Seconds from the change of the Service to each round. Until kube-proxy has applied it, clients reconnect here."""
+MIN_CHECK_S, MAX_CHECK_S = 0.03, 0.5
+"""The range of seconds between checks of the Service. The interval grows with the time since the demotion."""
 CLIENT_TYPES = ("normal", "pubsub")
 """The client types to disconnect. A subscriber has the type `pubsub` even if it also writes, as RESP3 allows."""
 
 
 class ClientDisconnector:
-    """The part that closes client connections after the local server is demoted. Not thread-safe."""
+    """The part that closes client connections after the local server is demoted. Not thread-safe.
+
+    Attributes:
+        due_at: The monotonic time at which `update` has work to do.
+    """
 
     def __init__(self, local: LocalMember, peers: Peers) -> None:
         self._local, self._peers = local, peers
         self._was_primary = False
-        self._rounds = 0
-        self._due_at = float("-inf")
+        self._demoted_at = self._deselected_at = self.due_at = math.inf
 
     def update(self, now: float, *, is_primary: bool) -> None:
         """Process one poll, and disconnect the clients if a round is due. Raises KubeError."""
         if is_primary:
-            self._was_primary, self._rounds = True, 0
+            self._was_primary, self.due_at = True, math.inf
         elif self._was_primary:
-            self._was_primary, self._rounds, self._due_at = False, DISCONNECT_ROUNDS, now
-        if not self._rounds or now < self._due_at:
+            self._was_primary, self._deselected_at = False, math.inf
+            self._demoted_at = self.due_at = now
+        if now < self.due_at:
             return
-        self._due_at = now + SELECTION_CHECK_S
+        self.due_at = now + min(MAX_CHECK_S, max(MIN_CHECK_S, (now - self._demoted_at) / 5))
         if self._is_selected():
+            return
+        if now < self._deselected_at:
+            self._deselected_at, self.due_at = now, now + ROUNDS_S[0]
             return
         try:
             self._kill_clients()
         except (OSError, MalformedReplyError):
             return  # Either the server has exited and closed its connections, or a later call retries.
-        self._rounds, self._due_at = self._rounds - 1, now + DISCONNECT_RETRY_S
+        rounds = (self._deselected_at + after_s for after_s in ROUNDS_S)
+        self.due_at = next((at for at in rounds if at > now), math.inf)
 
     def _is_selected(self) -> bool:
         """Return whether the primary Service selects this Pod. Raises KubeError."""

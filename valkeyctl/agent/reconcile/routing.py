@@ -15,7 +15,7 @@ from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.reconcile.disconnect import ClientDisconnector
+from valkeyctl.agent.reconcile.disconnect import MIN_CHECK_S, ClientDisconnector
 from valkeyctl.agent.reconcile.role_labels import RoleLabels
 from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replicas, replication_state
 from valkeyctl.agent.threads import Worker
@@ -25,6 +25,7 @@ from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.endpointslices import (
+    DesiredEndpoints,
     EndpointSlices,
     desired_endpoints,
     read_endpoints,
@@ -109,7 +110,8 @@ class ClientRouter:
         """Process each poll of the local server until the agent stops."""
         number = -1
         while worker.keep_running():
-            state = self._local.monitor.wait(after=number, timeout_s=POLL_TIMEOUT_S)
+            due_s = max(MIN_CHECK_S, self._disconnector.due_at - time.monotonic())
+            state = self._local.monitor.wait(after=number, timeout_s=min(POLL_TIMEOUT_S, due_s))
             number = state.number
             live = replication_state(state)
             if live is None:
@@ -146,17 +148,20 @@ class ClientRouter:
     def _route_here(self, replicas: tuple[Member, ...], now: float) -> None:
         """Update the EndpointSlices and the labels, provided that the local server is still the primary."""
         env = self._local.environment
-        desired = desired_endpoints(env.endpoint, self._endpoints_of(replicas))
         slices, since = self._read_slices()
         if not slices.points_to(env.pod) and (self._manual or not self._is_confirmed(since)):
             self._routed_replicas, self._due_at = None, now + (RETRY_S if self._manual else 0.0)
             return
-        for line in update_slices(self._local.api(), slices, desired):
-            self._local.log.info(SOURCE, f"updated EndpointSlice {line}")
+        self._write(slices, DesiredEndpoints(rw=(env.endpoint,)))  # Writers need not wait for the replicas' addresses.
+        self._write(slices, DesiredEndpoints(ro=desired_endpoints(env.endpoint, self._endpoints_of(replicas)).ro))
         if replicas != self._routed_replicas:
             self._labels.label_all()
         self._labels.update(Role.PRIMARY, now)
         self._routed_replicas, self._due_at = replicas, now + ENDPOINTS_CHECK_S
+
+    def _write(self, slices: EndpointSlices, desired: DesiredEndpoints) -> None:
+        for line in update_slices(self._local.api(), slices, desired):
+            self._local.log.info(SOURCE, f"updated EndpointSlice {line}")
 
     def _is_confirmed(self, since: float) -> bool:
         """Return whether the local server is the primary by a decision made after the monotonic time `since`."""

@@ -28,7 +28,7 @@ from valkeyctl.dataplane.replication.model import GET_MIN_REPLICAS, OBSERVATION
 IDLE_POLL_S = 1.0
 """Seconds between polls of a healthy server."""
 REPLICATION_IDLE_POLL_S = 0.5
-"""Seconds between polls outside cluster mode: half the time that clients may wait after a switchover."""
+"""Seconds between polls outside cluster mode, where clients wait for the agent after a manual `FAILOVER`."""
 FAST_POLL_S = 0.1
 """Seconds between polls or connection attempts while the server is starting or not ready."""
 FAST_POLL_WINDOW_S = 30.0

@@ -122,7 +122,7 @@ GROUP_COMMANDS = ("client|kill", "config|get", "config|set", "failover", "info",
 """The commands that reconcile a replication group."""
 ROLLOUT_COMMANDS = ("bgrewriteaof",)
 """The commands that prepare a rollout to a lower memory limit."""
-MONITORING_COMMANDS = ("config|get", "config|set", "failover", "info", "replconf")
+MONITORING_COMMANDS = ("client|kill", "config|get", "config|set", "failover", "info", "replconf")
 """The commands that reconciling the Sentinels of a replication group runs on its servers."""
 PAUSE_COMMANDS = ("client|pause", "client|unpause", "config|set", "info")
 """The commands that prepare a pause."""

@@ -8,6 +8,7 @@ from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.connection.client import Client, Command, Credentials, Dialer, raise_errors
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, MemberTracker
@@ -32,6 +33,11 @@ GRACE_S = 3.0
 COORDINATED_S = 3.0
 """Seconds to wait for a coordinated switchover, including the Sentinel's election as the leader."""
 _POLL_S = 0.01
+WAKE_AGENT: Command = ("CLIENT", "KILL", "USER", OPERATOR, "TYPE", "normal")
+"""Closes the agent's connection, so that it polls the new primary and routes clients at once.
+
+The Sentinel closes the same connections up to a second later.
+"""
 
 
 class SwitchoverRunner:
@@ -97,7 +103,11 @@ class SwitchoverRunner:
 
         pool = self._servers.slow_pool(within_s + 1, lane=0 if command is None else 1)
         outcome = pool.each(at, run)[primary]
-        return outcome if isinstance(outcome, errors.ValkeyctlError) else None
+        if isinstance(outcome, errors.ValkeyctlError):
+            return outcome
+        promoted = {member: endpoint for member, endpoint in at.items() if member != primary}
+        self._servers.each(promoted, lambda session: session.execute([WAKE_AGENT]))
+        return None
 
 
 def run_switchover(session: Client, within_s: float, command: Command | None) -> None:

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from unittest.mock import Mock
 
 from tests.unit.agent.fakes import fake_local
-from valkeyctl.agent.reconcile.disconnect import DISCONNECT_RETRY_S, ClientDisconnector, external_client_ids
+from valkeyctl.agent.reconcile.disconnect import ROUNDS_S, ClientDisconnector, external_client_ids
 from valkeyctl.agent.server.client import Command, Reply
 
 POD = "10.0.0.1"
@@ -52,7 +52,7 @@ class FakeServer:
         return disconnector
 
 
-def test_clients_are_killed_twice_after_service_moves() -> None:
+def test_clients_are_killed_in_rounds_after_service_moves() -> None:
     server = FakeServer()
     disconnector = server.disconnector()
     disconnector.update(0, is_primary=True)
@@ -60,11 +60,11 @@ def test_clients_are_killed_twice_after_service_moves() -> None:
     assert server.killed == [], "they would reconnect to this server"
     server.routed_here = False
     disconnector.update(2, is_primary=False)
-    disconnector.update(2.5, is_primary=False)
-    assert server.killed == ["3"]
-    disconnector.update(2 + DISCONNECT_RETRY_S, is_primary=False)
+    for done, after_s in enumerate(ROUNDS_S):
+        assert (len(server.killed), disconnector.due_at) == (done, 2 + after_s)
+        disconnector.update(2 + after_s, is_primary=False)
     disconnector.update(9, is_primary=False)
-    assert server.killed == ["3", "3"]
+    assert server.killed == ["3"] * len(ROUNDS_S)
 
 
 def test_pubsub_clients_are_killed_too() -> None:
@@ -73,6 +73,7 @@ def test_pubsub_clients_are_killed_too() -> None:
     disconnector = server.disconnector()
     disconnector.update(0, is_primary=True)
     disconnector.update(1, is_primary=False)
+    disconnector.update(2, is_primary=False)
     assert server.killed == ["3"]
 
 
@@ -83,6 +84,7 @@ def test_clients_are_killed_only_while_demoted() -> None:
     disconnector.update(1, is_primary=True)
     assert server.killed == []
     disconnector.update(2, is_primary=False)
+    disconnector.update(2.2, is_primary=False)
     disconnector.update(3, is_primary=True)
     disconnector.update(9, is_primary=True)
     assert server.killed == ["3"], "no second kill once it is the primary again"
@@ -93,6 +95,7 @@ def test_kill_is_retried_after_connection_error() -> None:
     disconnector = server.disconnector()
     disconnector.update(0, is_primary=True)
     disconnector.update(1, is_primary=False)
+    disconnector.update(1.2, is_primary=False)
     server.unreachable = False
     disconnector.update(2, is_primary=False)
     assert server.killed == ["3"]
