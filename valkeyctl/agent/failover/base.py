@@ -140,6 +140,15 @@ class FailoverMode(ABC):
     def on_poll(self, state: ServerState) -> None:
         """Handle a poll of the local server."""
 
+    def on_exit(self) -> None:
+        """Handle the exit of the local server. No server starts until this returns, within seconds. Never raises."""
+
+    def before_agent_exit(self) -> None:
+        """Handle SIGTERM, within seconds, while the agent's threads still run.
+
+        A force-deleted Pod gets a second for its preStop hook. Its agent and its server then receive SIGTERM together.
+        """
+
     def routes(self) -> Mapping[str, http.Route]:
         """Return the HTTP routes of this mode, by path."""
         return {}

@@ -66,6 +66,10 @@ class ReplicationStartPolicy(StartPolicy):
         """Reset the count of failed starts."""
         self._failed_starts.reset()
 
+    def on_exit(self) -> None:
+        """Let the failover mode replace the server if it was the primary."""
+        self._mode.on_exit()
+
     def status_for(self, me: MemberStatus, peer: MemberStatus) -> MemberStatus:
         """Return the local status `me` as it compares with that of `peer`.
 

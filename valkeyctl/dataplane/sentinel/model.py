@@ -28,6 +28,8 @@ def reported_primary_entry(entry: Mapping[str, str], replicas: Sequence[Mapping[
     return next(promoted, entry)
 
 
+DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS = 10_000, 1000
+"""Milliseconds between a Sentinel's `INFO` requests: by default, and while a particular replica must be selected."""
 #: Sentinels send `PING` every second, so a peer with no reply for longer than this is not responding.
 PING_TIMEOUT_MS = 2_500
 #: Tolerance, in seconds, when comparing a time reported by a Sentinel with one reported by a server.

@@ -17,7 +17,13 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
-from valkeyctl.dataplane.sentinel.model import MonitoredServerView, Sentinel, majority
+from valkeyctl.dataplane.sentinel.model import (
+    DEFAULT_INFO_PERIOD_MS,
+    FAST_INFO_PERIOD_MS,
+    MonitoredServerView,
+    Sentinel,
+    majority,
+)
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import (
     Action,
@@ -28,9 +34,6 @@ from valkeyctl.dataplane.sentinel.steps import (
     SetPriority,
 )
 from valkeyctl.dataplane.view import Role
-
-DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS = 10_000, 1000
-"""Milliseconds between a Sentinel's `INFO` requests: by default, and while a particular replica must be selected."""
 
 
 @dataclass(frozen=True)

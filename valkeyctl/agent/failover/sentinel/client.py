@@ -25,7 +25,12 @@ from valkeyctl.agent.server.client import (
 from valkeyctl.dataplane.auth.acl import RULES_ON_SENTINELS, SENTINEL, listed_hashes, password_hash
 from valkeyctl.dataplane.auth.system_secret import SystemSecret
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.sentinel.model import UNKNOWN_NAME_ERROR, is_rejected, majority, reported_primary_entry
+from valkeyctl.dataplane.sentinel.model import (
+    UNKNOWN_NAME_ERROR,
+    is_rejected,
+    majority,
+    reported_primary_entry,
+)
 
 
 @dataclass(frozen=True)
@@ -57,6 +62,8 @@ class SentinelReply:
             milliseconds.
         others: The number of other Sentinels that it knows.
         id: Its Sentinel ID.
+        offsets: The host and the last known offset of each replica among which it would select by offset.
+        selected_host: The replica that it has selected in the failover that it leads.
     """
 
     sentinel: Address
@@ -70,6 +77,8 @@ class SentinelReply:
     run_ids: tuple[tuple[str, str, int], ...] = ()
     others: int = 0
     id: str = ""
+    offsets: tuple[tuple[str, int], ...] = ()
+    selected_host: str | None = None
 
 
 @dataclass(frozen=True)
@@ -123,6 +132,12 @@ class SentinelQuorum:
     def failing_over(self) -> bool:
         """Return whether any Sentinel is leading a failover."""
         return any(reply.failing_over for reply in self.replies)
+
+    @property
+    def selected_host(self) -> str | None:
+        """Return the replica that is being promoted, if exactly one Sentinel leads a failover of the newest primary."""
+        leaders = [reply for reply in self.replies if reply.failing_over]
+        return leaders[0].selected_host if len(leaders) == 1 and leaders[0].epoch == self.epoch else None
 
     @property
     def silent_s(self) -> float:
@@ -228,7 +243,16 @@ def _query_one(
         ),
         others=int(fields.get("num-other-sentinels", "0")),
         id=own_id.decode(),
+        offsets=_preferred_offsets(replicas),
+        selected_host=next((entry["ip"] for entry in replicas if "promoted" in entry["flags"]), None),
     )
+
+
+def _preferred_offsets(replicas: Sequence[dict[str, str]]) -> tuple[tuple[str, int], ...]:
+    """Return the hosts and offsets of the connected replicas that have the best priority."""
+    eligible = [one for one in replicas if one["flags"] == "slave" and one.get("slave-priority", "0") != "0"]
+    best = min((one["slave-priority"] for one in eligible), key=int, default=None)
+    return tuple((one["ip"], int(one["slave-repl-offset"])) for one in eligible if one["slave-priority"] == best)
 
 
 def _pairs(reply: Reply) -> dict[str, str]:

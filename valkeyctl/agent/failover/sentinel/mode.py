@@ -21,6 +21,7 @@ from valkeyctl.agent.config.sentinel_user import SentinelUserSync
 from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses, SentinelQuorum, StuckFailovers
+from valkeyctl.agent.failover.sentinel.forced import ForcedFailover
 from valkeyctl.agent.failover.sentinel.rules import StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.metrics.promotions import HELLO_OVERDUE_S, link_silence_s
@@ -41,7 +42,7 @@ from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected
 from valkeyctl.kube.records.desired_state import SentinelConfig
 
 PRIORITY = "replica-priority"
-FAST_POLL_S, SLOW_POLL_S = 0.2, 2.0
+FAST_POLL_S, SLOW_POLL_S = 0.1, 2.0
 """Seconds between queries during a change: at first, and once it has lasted `BACKOFF_AFTER_S`."""
 BACKOFF_AFTER_S = 20.0
 STEADY_POLL_S = 10.0
@@ -63,7 +64,7 @@ class SentinelMode(FailoverMode):
         self._lock = threading.Lock()
         self._addresses = SentinelAddresses(lambda host: tls_handshake(local.environment, host))
         self._quorum = SentinelQuorum()
-        self._failovers = StuckFailovers(self._connect, local.log)
+        self._failovers = StuckFailovers(self.connect, local.log)
         self._queried_at = self._query_started_at = float("-inf")
         """When the last query to the Sentinels finished, and when it started."""
         self._unsettled_since: float | None = None
@@ -72,6 +73,7 @@ class SentinelMode(FailoverMode):
         self._recent = RecentStatusCache[MemberStatus](is_server_loading)
         self._last_message = ""
         self._confirmed_epoch: int | None = None
+        self._is_successor = False
         self._mounted: tuple[bytes, ...] = ()
 
     @property
@@ -81,13 +83,16 @@ class SentinelMode(FailoverMode):
         A report expires after `REPLY_EXPIRY_S` unless the local server's state still matches it.
 
         If the reported primary is an in-sync replica of the local server, a switchover has just happened and this
-        returns the local member. The Sentinels notice within a second, and clients need not wait for that.
+        returns the local member. The Sentinels notice within a second, and clients need not wait for that. The same
+        applies once a Sentinel has promoted the local server in place of one that has exited.
         """
         reported = self._reported_primary(self._quorum)
         if reported is None or not self._quorum.has_majority:
             return None
         server, own = replication_state(self._local.monitor.state), self._env.member
         if server is not None and reported != own and reported in in_sync_replicas(server, self._desired.member_at):
+            return own
+        if server is not None and server.is_primary and self._is_successor:
             return own
         if server is not None and server.is_primary and self._restarted_since_query(server):
             return None
@@ -109,6 +114,8 @@ class SentinelMode(FailoverMode):
         reported = self._desired.member_at(quorum.certain_host)
         if reported is None or reported == own:
             return reported == own
+        if self._succeeds_exited_primary(quorum):
+            return True
         # Query the reported primary whether it now follows this server. The local replica list is not proof: a server
         # that was frozen still lists replicas that have left it.
         status = self._group.peers.query([reported], PEER_TIMEOUT_S).get(reported)
@@ -146,7 +153,7 @@ class SentinelMode(FailoverMode):
         try:
             secret = read_system_secret(self._env.sentinel_secret)
             for address in spec.addresses:
-                with self._connect(address) as link:
+                with self.connect(address) as link:
                     if not sentinel_client.remove_expired_passwords(link, secret):
                         return False
         except (OSError, MalformedReplyError):
@@ -162,6 +169,16 @@ class SentinelMode(FailoverMode):
             timeout_ms = self._sentinel_spec.failover_timeout_ms
             self._failovers.abort_if_stuck(self._name, state.quorum, timeout_ms, stuck=is_failover_stuck(state))
         return start_as(state)
+
+    def on_exit(self) -> None:
+        """Force a failover if the server was the primary and exited without its preStop hook."""
+        if self._group.last_upstream is None and not self._reporter.stopping:
+            ForcedFailover(self, self._group, self._name, self._local.log).run()
+
+    def observe(self) -> StartupState:
+        """Query the peers and then the Sentinels."""
+        peers = self._group.peer_statuses()
+        return self._startup_state(self._reporter.current_or_placeholder(), peers, 0.0, self.query())
 
     def switch_over(self, deadline: float) -> str:
         """Switch over through the Sentinels; see `FailoverMode.switch_over`."""
@@ -190,6 +207,7 @@ class SentinelMode(FailoverMode):
             state = self._local.monitor.wait(after=number, timeout_s=pause_s)
             number = state.number
             server = replication_state(state)
+            self._is_successor &= server is not None and server.is_primary
             if server is None:
                 self._unsettled_since = self._leaderless_since = None
                 pause_s = SLOW_POLL_S
@@ -237,7 +255,17 @@ class SentinelMode(FailoverMode):
             if settled:
                 self._check(quorum)
             self._demote_if_replaced(quorum)
+        self._is_successor = not settled and self._succeeds_exited_primary(self._quorum)
+        if not settled and self.primary == self._env.member:
+            self._local.monitor.request_poll()  # The next poll updates the EndpointSlices.
         return SLOW_POLL_S if steady else FAST_POLL_S
+
+    def _succeeds_exited_primary(self, quorum: SentinelQuorum) -> bool:
+        """Return whether a Sentinel has selected the local server to replace a primary whose restart is held."""
+        reported = self._desired.member_at(quorum.certain_host)
+        if reported is None or self._desired.member_at(quorum.selected_host) != self._env.member:
+            return False
+        return any(status.held for status in self._group.peers.query([reported], PEER_TIMEOUT_S).values())
 
     @property
     def _waited_s(self) -> float:
@@ -401,7 +429,8 @@ class SentinelMode(FailoverMode):
                 self._mounted = with_previous_passwords(mounted, self._mounted)
         return self._mounted
 
-    def _connect(self, at: Address) -> ServerConnection:
+    def connect(self, at: Address) -> ServerConnection:
+        """Connect to a Sentinel. Raises OSError or MalformedReplyError."""
         return sentinel_client.connect(at, self._passwords(), self._addresses)
 
     def _reported_primary(self, quorum: SentinelQuorum) -> Member | None:

@@ -170,7 +170,7 @@ def _start_as_primary(state: StartupState) -> StartAs | DelayStart:
         return _wait(
             state, state.timeouts.stuck_s, f"{' and '.join(others)} is a primary, but the Sentinels report this member"
         )
-    ahead = _ahead(state)
+    ahead = members_ahead(state)
     if ahead:
         names = " and ".join(str(status.member) for status in ahead)
         why = f"{names} has newer data than this member ({state.me.data.kind}) and has not been promoted yet"
@@ -211,7 +211,7 @@ def _pending_failover(state: StartupState) -> tuple[float, str] | None:
     until_s = state.down_after_s + FAILED_OVER_S
     if (
         state.quorum.silent_s > until_s
-        and not _ahead(state)
+        and not members_ahead(state)
         and not any(status.is_primary for status in state.peers.values())
     ):
         # The Sentinels found no replica to promote and will retry at an unknown time, unless they reach this server
@@ -225,7 +225,7 @@ def _wait(state: StartupState, until_s: float, why: str) -> StartAs | DelayStart
     return DelayStart(why, until_s) if state.waited_s < until_s else StartAs(why, warning=True)
 
 
-def _ahead(state: StartupState) -> list[MemberStatus]:
+def members_ahead(state: StartupState) -> list[MemberStatus]:
     """Return the members with newer data than this one has or would load, except those that are stopping."""
     ranking = _ranking(state)
     return [

@@ -1,0 +1,106 @@
+"""The forced failover after the primary's server has exited, which saves `down-after-milliseconds` (ADR 0016).
+
+`SENTINEL FAILOVER` skips both the failure detection and the election. It selects a replica by offsets that can be 10 s
+old, so it is sent only once the Sentinel has read the final offsets.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+from valkeyctl.agent.failover.sentinel.client import SentinelReply
+from valkeyctl.agent.failover.sentinel.rules import StartupState, members_ahead
+from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
+from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.ranking import DataKind
+from valkeyctl.dataplane.sentinel.model import DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS
+from valkeyctl.dataplane.wait import Poll
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.failover.sentinel.mode import SentinelMode
+
+HEAD_START_S = 2.5
+"""Seconds that must remain until a Sentinel can start an election, which could promote a second replica.
+
+The Sentinels learn the result of a forced failover after about a second.
+"""
+OFFSETS_TIMEOUT_S, POLL_S = 4.0, 0.04
+"""Seconds to wait for a Sentinel to read the final offsets, and between checks."""
+SET_INFO_PERIOD = ("SENTINEL", "DEBUG", "INFO-PERIOD")
+
+
+def may_force(state: StartupState) -> bool:
+    """Return whether the exited primary may need to be replaced, and no peer reports an obstacle. Pure."""
+    me, quorum = state.me, state.quorum
+    return (
+        me.held
+        and me.data.kind is not DataKind.COMPLETE_AOF
+        and state.reported_primary == me.member
+        and quorum.has_majority
+        and not quorum.failing_over
+        and quorum.silent_s + HEAD_START_S <= state.down_after_s
+        and all(peer.candidate and peer.upstream == me.member and not peer.stopping for peer in state.peers.values())
+        and (bool(members_ahead(state)) or not _all_responded(state))
+    )
+
+
+def selects_newest(state: StartupState, leader: SentinelReply, member_at: Callable[[str], Member | None]) -> bool:
+    """Return whether the Sentinel `leader` would promote a replica that has every replicated write. Pure.
+
+    An offset is final once the link is down, because the replica has then read all that the primary sent.
+    """
+    peers = state.peers.values()
+    actual = {peer.member: peer.history.offset for peer in peers}
+    listed = {member_at(host): offset for host, offset in leader.offsets}
+    return (
+        leader.epoch == state.quorum.epoch
+        and _all_responded(state)
+        and all(peer.synced and not peer.linked for peer in peers)
+        and listed.items() <= actual.items()
+        and max(actual.values(), default=0) in listed.values()
+    )
+
+
+def _all_responded(state: StartupState) -> bool:
+    return set(state.members) == {state.me.member, *state.peers}
+
+
+class ForcedFailover:
+    """One attempt to replace the exited local primary of the monitored `name`."""
+
+    def __init__(self, mode: SentinelMode, group: ReplicationGroup, name: str, log: Log) -> None:
+        self._mode, self._group, self._name, self._log = mode, group, name, log
+
+    def run(self) -> None:
+        """Request the failover if that is safe, and otherwise leave it to the Sentinels. Never raises.
+
+        The server must not start meanwhile. An interrupted attempt leaves at most a shorter `INFO` interval, which the
+        next reconcile restores.
+        """
+        state = self._mode.observe()
+        if not may_force(state):
+            return
+        leader = max(state.quorum.monitoring, key=lambda reply: reply.epoch).sentinel
+        try:
+            with self._mode.connect(leader) as link:
+                link.execute((*SET_INFO_PERIOD, FAST_INFO_PERIOD_MS))
+                self._request_once_safe(leader, link)
+                link.execute((*SET_INFO_PERIOD, DEFAULT_INFO_PERIOD_MS))
+        except (OSError, MalformedReplyError) as error:
+            self._log.warning("sentinels", f"cannot request a failover from Sentinel {leader}: {error}")
+
+    def _request_once_safe(self, leader: Address, link: ServerConnection) -> None:
+        for _ in Poll("the Sentinel to read the final offsets", OFFSETS_TIMEOUT_S, POLL_S):
+            state = self._mode.observe()
+            view = next((reply for reply in state.quorum.monitoring if reply.sentinel == leader), None)
+            if not may_force(state):
+                break
+            if view is not None and selects_newest(state, view, self._group.desired.member_at):
+                reply = link.execute(("SENTINEL", "FAILOVER", self._name))[0]
+                result = f"rejected: {reply.text}" if isinstance(reply, RawErrorReply) else "accepted"
+                self._log.info("sentinels", f"the primary exited: SENTINEL FAILOVER on {leader} was {result}")
+                return
+        self._log.info("sentinels", f"not requesting a failover: Sentinel {leader} may not select the newest replica")
