@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.agent.group_pods import AGENT_TOKEN, INSTANCE, OWNER, PODS, GroupPods
+from tests.agent.group_pods import INSTANCE, OWNER, PODS, GroupPods
 from tests.agent.pods import NAMESPACE
 from tests.dataplane.servers import PORT, REDIS, Server, new_address
 from tests.desired_states import group_state
@@ -59,7 +59,6 @@ class FollowingPods(GroupPods):
 
     def prepare(self) -> None:
         """Create what exists before the first `PrimaryAssignment`. No desired state is published yet."""
-        (self.root / "kubeconfig").write_text(self.fake.kubeconfig.replace("not-so-secret-token", AGENT_TOKEN))
         (self.root / "hosts").write_text("127.0.0.1 localhost\n")
         for ensure in (ensure_lease, ensure_status, ensure_desired_state):
             ensure(self.api, NAMESPACE, INSTANCE, OWNER, architecture="replica")

@@ -78,7 +78,7 @@ class GroupPod(Pod):
             **self.group.environment,
             "VALKEY_DECLARED": str(self.group.root / KEY),
             "NODE_NAME": f"node{self.member.ordinal}",
-            "KUBECONFIG": str(self.group.root / "kubeconfig"),
+            "KUBECONFIG": str(self.folder / "kubeconfig"),
         }
 
     @property
@@ -125,7 +125,6 @@ class GroupPods(Pods):
 
     def prepare(self) -> None:
         """Create the Kubernetes objects that `pulumi up` creates before any Pod exists."""
-        (self.root / "kubeconfig").write_text(self.fake.kubeconfig.replace(_TOKEN, AGENT_TOKEN))
         (self.root / "hosts").write_text("127.0.0.1 localhost\n")
         api = self.api
         ensure_lease(api, NAMESPACE, INSTANCE, OWNER)
@@ -160,6 +159,7 @@ class GroupPods(Pods):
             shutil.rmtree(folder / "data", ignore_errors=True)
         pod = GroupPod(self.spec, member, self.line, folder, new_address(), self.settings, group=self)
         self.pods[member] = pod
+        (folder / "kubeconfig").write_text(self.fake.kubeconfig.replace(_TOKEN, AGENT_TOKEN + pod.address))
         names = "".join(f"{item.address} {item.host}\n" for item in self.pods.values())
         # Write in place, because the processes have this inode bind-mounted.
         (self.root / "hosts").write_text(f"127.0.0.1 localhost\n{names}")
@@ -178,6 +178,15 @@ class GroupPods(Pods):
     def kill_pod(self, member: Member) -> None:
         """Kill a Pod as the loss of its node would. The Pod object stays in the API server."""
         self.pods[member].stop()
+
+    def force_delete(self, member: Member) -> None:
+        """Remove a Pod object, which invalidates its token. Then stop its agent and its server together."""
+        self.fake.remove(f"{PODS}/{self.pods[member].name}")
+        self.fake.revoked_tokens.add(AGENT_TOKEN + self.pods[member].address)
+        agent = self.pods[member].agent
+        assert agent is not None
+        agent.terminate()
+        self.pods[member].terminate()
 
     def restart_all(self, *, empty: Collection[Member] = ()) -> None:
         """Kill all Pods and start them again. The members in `empty` lose their data."""
@@ -325,11 +334,11 @@ class GroupPods(Pods):
 
 
 def _retry_on_disconnect(call: Callable[[], Result]) -> Result:
-    """Call `call`, and retry up to three times if the connection is closed.
+    """Call `call`, and retry up to four times if the connection is closed.
 
-    A demoted primary's clients are disconnected once by the server and twice by its agent.
+    A demoted primary's clients are disconnected once by the server and three times by its agent.
     """
-    for _ in range(3):
+    for _ in range(4):
         with suppress(valkey.ConnectionError):
             return call()
     return call()

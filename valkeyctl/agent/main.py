@@ -80,6 +80,9 @@ class Agent:
             pause_s = FAILURE_CHECK_S if is_settled else STARTUP_CHECK_S
         while not shutdown.wait(FAILURE_CHECK_S):
             pass
+        if not self._threads.failed:
+            self._topology.before_exit()
+        self._threads.stopping.set()
         self._local.monitor.request_poll()
         self._threads.join("leader", LEASE_RELEASE_S)
         return not self._threads.failed

@@ -16,20 +16,24 @@ API_HEARTBEAT_S = 120.0
 
 
 class ShutdownSignal:
-    """A handler that sets `stopping` on SIGTERM and SIGINT. Create it once, in the main thread."""
+    """The request to exit: SIGTERM, SIGINT or the event `stopping`. Create it once, in the main thread."""
 
     def __init__(self, stopping: threading.Event) -> None:
-        self._stopping = stopping
+        self._stopping, self._signaled = stopping, threading.Event()
         self._wakeup_fd, write_fd = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)
         for number in (signal.SIGTERM, signal.SIGINT):
-            signal.signal(number, lambda _number, _frame: stopping.set())
+            signal.signal(number, lambda _number, _frame: self._signaled.set())
 
     def wait(self, timeout_s: float) -> bool:
         """Wait up to `timeout_s` seconds for a signal, and return whether the agent should exit."""
-        if not self._stopping.is_set() and select.select([self._wakeup_fd], [], [], timeout_s)[0]:
+        if not self._requested and select.select([self._wakeup_fd], [], [], timeout_s)[0]:
             os.read(self._wakeup_fd, 4096)
-        return self._stopping.is_set()
+        return self._requested
+
+    @property
+    def _requested(self) -> bool:
+        return self._signaled.is_set() or self._stopping.is_set()
 
 
 class Worker:

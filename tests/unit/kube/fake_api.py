@@ -64,6 +64,7 @@ class FakeApi:
         self.seen: list[tuple[str, str]] = []
         self.headers: list[dict[str, str]] = []
         self.fault: Fault = lambda _method, _path: None
+        self.revoked_tokens: set[str] = set()
         self.finalizers: set[str] = set()
         self.budget: Callable[[str], str] = lambda _path: ""
         self.admission: Callable[[Object, Object], str] = lambda _known, _changed: ""
@@ -96,7 +97,8 @@ class FakeApi:
                 if is_log and pod in api.logs and api.fault(self.command, self.path) is None:
                     self.send(200, api.logs[pod].encode(), "text/plain")
                     return
-                status, answer = api.serve(self.command, self.path, body)
+                revoked = self.headers.get("Authorization", "").removeprefix("Bearer ") in api.revoked_tokens
+                status, answer = api._status(401, "revoked") if revoked else api.serve(self.command, self.path, body)
                 if "as=PartialObjectMetadataList" in self.headers.get("Accept", "") and "items" in answer:
                     answer = {**answer, "items": [{"metadata": item["metadata"]} for item in answer["items"]]}
                 self.send_json(status, answer)

@@ -81,6 +81,7 @@ class LeaseSection:
         failsafe_request_s: In a request, the seconds for which the receiver should promise not to take over (failsafe
             mode).
         failsafe_granted_s: In a response, the seconds promised; 0 is a refusal.
+        retired: Whether the server has exited, and none will ever accept writes under this holder identity again.
     """
 
     member: Member
@@ -99,6 +100,7 @@ class LeaseSection:
     holder: str = ""
     failsafe_request_s: float = 0.0
     failsafe_granted_s: float = 0.0
+    retired: bool = False
 
     @property
     def identity(self) -> HolderIdentity:
@@ -126,6 +128,11 @@ class LeaseSection:
         """Return whether the server is a replica whose last data from its primary is at most a second old."""
         idle_s = self.fields.get("master_last_io_seconds_ago", "-1")
         return self.fields.get("master_link_status") == "up" and idle_s in ("0", "1")
+
+    @property
+    def just_lost_link(self) -> bool:
+        """Return whether the server is a replica whose link broke within the last two to three seconds."""
+        return self.fields.get("master_link_down_since_seconds") in ("0", "1", "2")
 
     @property
     def is_disconnected(self) -> bool:

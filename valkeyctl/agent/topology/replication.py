@@ -86,6 +86,10 @@ class ReplicationTopology:
         threads.start("routing", API_HEARTBEAT_S, router.run)
         threads.start("leader", API_HEARTBEAT_S, Leader(local, self.peers, policy).run)
 
+    def before_exit(self) -> None:
+        """Let the failover mode give up the primary role if the server stops too."""
+        self._mode.before_agent_exit()
+
     def _local_status(self) -> MemberStatus:
         return self._status.current_or_placeholder()
 

@@ -39,7 +39,7 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState
 from valkeyctl.dataplane.replication.model import INFO
 from valkeyctl.dataplane.replication.state import MAX_LAG_BYTES
-from valkeyctl.kube.leases.primary import PrimaryLease, with_holder, with_unreachable_report
+from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease, with_holder, with_unreachable_report
 
 POLL_TIMEOUT_S = 0.3
 """Seconds to wait for a fresh poll of the local server before falling back to the previous one."""
@@ -84,6 +84,7 @@ class LeaseController:
         self._queried_at = self._disk_switchover_at = float("-inf")
         self.shutting_down = False
         """Whether the local server is about to stop. It is not promoted again until a new process has started."""
+        self._retired: HolderIdentity | None = None
         self._peer_statuses: Mapping[Member, LeaseSection] | None = None
         self._recent = RecentStatusCache[LeaseSection](lambda status: status.phase == ServerPhase.LOADING, clock.now)
         self._in_sync_at: float | None = None
@@ -113,7 +114,7 @@ class LeaseController:
         self._log_action(action)
         self._execute(action, lease_state)
         yielding = lease_state.lease is not None and lease_state.lease.previous_holder is not None
-        return yielding or not isinstance(action, Idle)
+        return yielding or lease_state.own.just_lost_link or not isinstance(action, Idle)
 
     def demote_for_shutdown(self) -> bool:
         """Demote the local server before it shuts down, and return whether that is confirmed.
@@ -126,6 +127,18 @@ class LeaseController:
         if stopped:
             self._log.info(SOURCE, "demoted self: the local server is shutting down")
         return stopped
+
+    def retire(self) -> bool:
+        """Give up this holder identity if the server has exited, and return whether it is retired.
+
+        The agent must then exit. Idempotent and thread-safe. Raises OSError.
+        """
+        with self.fence.lock:
+            if not self.fence.sealed and self._monitor.state.phase is ServerPhase.DOWN and self._reporter.held:
+                self._persisted.replace_token()
+                self.fence.seal()
+                self._log.info(SOURCE, "retired as the Lease holder: the server has exited, and the agent is stopping")
+            return self.fence.sealed
 
     @property
     def others(self) -> frozenset[Member]:
@@ -230,6 +243,7 @@ class LeaseController:
                 min_replicas=live.min_replicas if live is not None else 0,
                 acked_at=self._acked_at,
                 lease_write_in_flight=client.busy,
+                retired=self._retired,
                 in_sync=self.in_sync,
                 candidates=self._persisted.candidates,
                 no_takeover_until=self._persisted.failsafe_until,
@@ -263,13 +277,19 @@ class LeaseController:
             aof_is_complete=loaded.kind is DataKind.COMPLETE_AOF,
             replication_id=stream,
             baseline_offset=baseline,
+            retired=self.fence.sealed,
             holder=holder.identity(self._local.environment.instance) if holder is not None else "",
         )
 
     def _query_peers(self, lease_state: LeaseState, failsafe_s: float = 0.0) -> Mapping[Member, LeaseSection]:
-        return self._peers.query(
+        statuses = self._peers.query(
             replace(self._status(self._monitor.state), failsafe_request_s=failsafe_s), lease_state.peers_to_query
         )
+        for retired in (status.identity for status in statuses.values() if status.retired):
+            with self.fence.lock:
+                self._retired = retired
+                self._persisted.cancel_failsafe(retired)
+        return statuses
 
     def _with_loading_peers(self, peers: Mapping[Member, LeaseSection]) -> Mapping[Member, LeaseSection]:
         """Add the cached statuses of peers that were just loading and did not answer: they still have their data."""
@@ -318,7 +338,7 @@ class LeaseController:
             if observed is not None and observed.lease.holder != requester.identity:
                 return 0.0
             granted_s = min(requester.failsafe_request_s, self.timing.failsafe_s)
-            self._persisted.grant_failsafe(self._now() + granted_s)
+            self._persisted.grant_failsafe(requester.identity, self._now() + granted_s)
             return granted_s
 
     def _may_promote(self) -> bool:
@@ -345,6 +365,7 @@ class LeaseController:
                 self._server.follow(self._address_of(to) or NO_PRIMARY)
             case SwitchToHolder(to=to):
                 self._switch_over(to)
+                self._query_peers(lease_state)  # Makes the new primary's agent poll its server and route the clients.
         self._monitor.refresh(POLL_TIMEOUT_S)
         self._lease_client.changed.set()
 

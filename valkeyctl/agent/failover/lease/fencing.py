@@ -20,6 +20,7 @@ from valkeyctl.agent.server.client import Command, MalformedReplyError, RawError
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.model import failover_to, switchover_result
+from valkeyctl.kube.leases.primary import HolderIdentity
 
 FENCE_FILE = "writable-until"
 NO_DEADLINE = math.inf
@@ -61,6 +62,7 @@ class Fence:
         """Resume from the file that a previous agent left in `run`, or write `replica`. May raise OSError."""
         self._path = run / FENCE_FILE
         self.lock = threading.RLock()
+        self.sealed = False
         text = self._path.read_text() if self._path.exists() else ""
         self._until = _until(text)
         if text.split() == [] or (self._until is None and text.split()[0] != _REPLICA):
@@ -77,7 +79,7 @@ class Fence:
         A finite deadline never moves earlier, but it does replace `NO_DEADLINE`.
         """
         with self.lock:
-            if self._until is not None and until <= self._until < NO_DEADLINE:
+            if self.sealed or (self._until is not None and until <= self._until < NO_DEADLINE):
                 return
             self._until = until
             self._write(_ALONE if until == NO_DEADLINE else f"{_PRIMARY} {int(until * 100)}")
@@ -88,6 +90,12 @@ class Fence:
             if self._until is not None:
                 self._until = None
                 self._write(_REPLICA)
+
+    def seal(self) -> None:
+        """Disarm the fence as `disarm` does, and ignore every later `arm` of this process."""
+        with self.lock:
+            self.sealed = True
+            self.disarm()
 
     def _write(self, line: str) -> None:
         replace_file(self._path, f"{line}\n".encode())
@@ -119,15 +127,28 @@ class PersistentState:
         """Load the state from `run`, generating a token if there is none. Raises OSError if the volume is unusable."""
         self._path = run / STATE_FILE
         saved = _read(self._path)
-        self.token = str(saved.get("token") or "") or os.urandom(6).hex()
+        self.token = str(saved.get("token") or "") or _new_token()
         self.failsafe_until = float(saved.get("failsafe_until") or 0.0)
+        self._grants: dict[HolderIdentity | None, float] = {None: self.failsafe_until}
         self.candidates = frozenset(Member(0, int(ordinal)) for ordinal in saved.get("candidates") or ())
         self.synced_run_id = str(saved.get("synced_run_id") or "")
         self._write()
 
-    def grant_failsafe(self, until: float) -> None:
+    def grant_failsafe(self, to: HolderIdentity, until: float) -> None:
         """Record a promise not to take the Lease or promote the server before `until`, a `boot_time` value."""
-        self.failsafe_until = max(self.failsafe_until, until)
+        self._grants[to] = max(self._grants.get(to, 0.0), until)
+        self.failsafe_until = max(self._grants.values())
+        self._write()
+
+    def cancel_failsafe(self, to: HolderIdentity) -> None:
+        """Cancel the promises that this process has given to a holder that has since retired."""
+        self._grants.pop(to, None)
+        self.failsafe_until = max(self._grants.values())
+        self._write()
+
+    def replace_token(self) -> None:
+        """Give the next agent process of this Pod another holder identity."""
+        self.token = _new_token()
         self._write()
 
     def record_candidates(self, candidates: Iterable[Member]) -> None:
@@ -150,6 +171,10 @@ class PersistentState:
             "synced_run_id": self.synced_run_id,
         }
         replace_file(self._path, json.dumps(saved).encode())
+
+
+def _new_token() -> str:
+    return os.urandom(6).hex()
 
 
 def _read(path: Path) -> dict[str, Any]:

@@ -6,6 +6,7 @@ import math
 import threading
 import time
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 
 from valkeyctl.agent import http
@@ -18,10 +19,12 @@ from valkeyctl.agent.failover.lease.peers import PATH, LeasePeers
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.api import InvalidMessageError
 from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.agent.threads import Threads, Worker
+from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.leases.primary import HolderIdentity
@@ -34,6 +37,8 @@ NO_REPLICA_TIMEOUT_S = 1.0
 """Seconds that a stopping primary waits for an in-sync replica before it gives up the switchover."""
 DEMOTE_TIMEOUT_S = 5.0
 """Seconds for which the demotion of a busy server is retried before shutdown."""
+RETIRE_TIMEOUT_S = 2.0
+"""Seconds that a stopping holder waits for a successor. A force-deleted Pod is killed after that time."""
 
 
 class LeaseFailover(FailoverMode):
@@ -59,15 +64,15 @@ class LeaseFailover(FailoverMode):
         )
         self._wake = self._lease_client.changed
         self._notified_primary: Member | None = None
-        self._role: tuple[ServerPhase, bool] | None = None
+        self._role: tuple[ServerPhase, bool, bool] | None = None
 
     def routes(self) -> Mapping[str, http.Route]:
         """Return the route on which the peers exchange their Lease statuses."""
         return {PATH: self._handle_peer_request}
 
     def on_poll(self, state: ServerState) -> None:
-        """Wake the HA loop if the server's phase or role changed."""
-        role = (state.phase, state.is_replica)
+        """Wake the HA loop if the server's phase, role or replication link changed."""
+        role = (state.phase, state.is_replica, state.link_up)
         if role != self._role:
             self._role = role
             self._wake.set()
@@ -156,6 +161,25 @@ class LeaseFailover(FailoverMode):
         for _ in Poll("the demotion of the server", DEMOTE_TIMEOUT_S, BUSY_INTERVAL_S):
             if self._controller.demote_for_shutdown() or self._monitor.state.phase is ServerPhase.DOWN:
                 return
+
+    def before_agent_exit(self) -> None:
+        """Retire if the Lease still names this Pod and the server exits too, and stay until a peer has taken over."""
+        controller = self._controller
+        if not controller.in_sync or controller.shutting_down:
+            return
+        for _ in Poll("a successor", RETIRE_TIMEOUT_S, BUSY_INTERVAL_S / 2):
+            cached = self._lease_client.observed
+            if cached is None or controller.me not in (cached.lease.holder, cached.lease.previous_holder):
+                return
+            if not controller.retire():
+                self._request_acks()
+
+    def _request_acks(self) -> None:
+        """Make the replicas acknowledge their offsets, for which a stopping server would wait up to a second."""
+        with suppress(OSError, MalformedReplyError):
+            for member in self._controller.in_sync:
+                with self._peers.connect_to(member) as link:
+                    link.send(REQUEST_ACK)
 
     def start(self, threads: Threads) -> None:
         """Start the HA loop and its helper threads, which have no heartbeat."""

@@ -89,14 +89,14 @@ def _await_switchover(state: LeaseState, previous: HolderIdentity) -> Action:
     """Act as a switchover target: arm the fence and wait for the former holder's `FAILOVER TO`.
 
     This agent must not promote its server while the former holder can accept writes. It clears `stay_primary` only
-    after the former holder's deadline has passed, or after the former holder reports a replica with a disarmed fence.
+    after the former holder's deadline has passed, or after it retires or reports a replica with a disarmed fence.
     """
-    if (
+    if previous == state.retired or (
         state.observed is not None
         and state.switchover_since is not None
         and state.now - state.switchover_since >= state.observed.expiry_s
     ):
-        return HoldLease("the previous holder's write deadline has passed") if state.is_due(RETRY_S) else Idle()
+        return HoldLease("the previous holder can no longer write") if state.is_due(RETRY_S) else Idle()
     if state.writable_until is not None and not state.is_due(state.timing.renew_s):
         return Idle()
     if state.peers is None:
@@ -191,9 +191,11 @@ def as_follower(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -
 def _may_acquire(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec) -> bool:
     """Return whether this member may take the Lease: it has expired, lists this member, and no grant forbids it.
 
+    The retirement of its holder counts as an expiry.
+
     A deleted Lease may not be taken, because its last holder may differ from the one that this member last read.
     """
-    expired = state.expired and not state.rolled_back and state.now >= state.no_takeover_until
+    expired = (state.expired or state.holder_retired) and not state.rolled_back and state.now >= state.no_takeover_until
     return (
         state.replacement is None
         and expired
@@ -228,7 +230,7 @@ def _acquire(state: LeaseState, lease: PrimaryLease, spec: ReplicationSpec, peer
         return Idle(f"not acquiring the Lease: {choice.winner} is a better candidate")
     if _holder_may_return(lease, spec, peers, holder) and (why := _why_wait(state, peers)):
         return Idle(f"waiting for {holder} to return: {why}")
-    return HoldLease("the Lease expired") if state.is_due(RETRY_S) else Idle()
+    return HoldLease("it expired" if state.expired else "its holder retired") if state.is_due(RETRY_S) else Idle()
 
 
 def _with_api_access(peers: PeerStatuses) -> PeerStatuses:

@@ -16,6 +16,7 @@ from valkeyctl.agent.failover.lease.state import (
     QueryPeers,
     TransferLease,
 )
+from valkeyctl.kube.leases.primary import PrimaryLease
 
 
 def without_automatic_failover(state: LeaseState) -> Action:
@@ -64,4 +65,12 @@ def decide(state: LeaseState) -> Action:
         return Idle("idle: the spec is unknown or does not include this member")
     if state.lease is None:
         return Idle("idle: the Lease has not been read yet")
+    if state.peers is None and _upstream_may_have_retired(state, state.lease):
+        return QueryPeers()
     return (as_holder if state.holds else as_follower)(state, state.lease, state.spec)
+
+
+def _upstream_may_have_retired(state: LeaseState, lease: PrimaryLease) -> bool:
+    """Return whether the link to the primary has just broken. The NetworkPolicy blocks requests from a deleted Pod."""
+    primary = lease.previous_holder or lease.holder
+    return state.own.just_lost_link and primary is not None and primary.member == state.upstream

@@ -178,6 +178,7 @@ class LeaseState:
         min_replicas: The local server's `min-replicas-to-write`.
         acked_at: When each replica last acknowledged its offset to the local server.
         lease_write_in_flight: Whether a write of the Lease is in flight.
+        retired: The last holder identity that a peer has given up for good.
         peers: The statuses that the peers just returned; None if they have not been queried.
         in_sync: The replicas that were in sync when the local server was last observed as the primary.
         candidates: The members that may take the Lease from this holder.
@@ -209,6 +210,7 @@ class LeaseState:
     min_replicas: int = 0
     acked_at: Mapping[Member, float] = field(default_factory=dict[Member, float])
     lease_write_in_flight: bool = False
+    retired: HolderIdentity | None = None
     peers: Mapping[Member, LeaseSection] | None = None
     in_sync: frozenset[Member] = field(default_factory=frozenset[Member])
     candidates: frozenset[Member] = field(default_factory=frozenset[Member])
@@ -247,6 +249,13 @@ class LeaseState:
     def expired(self) -> bool:
         """Return whether the Lease has expired by the local clock, including the margin `CLOCK_DRIFT_S`."""
         return self.observed is not None and self.age_s >= self.observed.expiry_s
+
+    @property
+    def holder_retired(self) -> bool:
+        """Return whether the only identity that may accept writes under the Lease has retired."""
+        if self.lease is None or self.retired is None:
+            return False
+        return self.lease.holder == self.retired and self.lease.previous_holder is None
 
     @property
     def rolled_back(self) -> bool:

@@ -18,6 +18,7 @@ from valkeyctl.agent.failover.lease.fencing import (
     boot_time,
 )
 from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.leases.primary import HolderIdentity
 
 
 def read_fence(run: Path) -> str:
@@ -97,8 +98,8 @@ def test_persistent_state_survives_agent_restart_but_not_pod(tmp_path: Path) -> 
     one.mkdir()
     other.mkdir()
     state = PersistentState(one)
-    state.grant_failsafe(50.0)
-    state.grant_failsafe(40.0)
+    state.grant_failsafe(HolderIdentity(Member(0, 0)), 50.0)
+    state.grant_failsafe(HolderIdentity(Member(0, 0)), 40.0)
     state.record_candidates([Member(0, 2), Member(0, 0)])
     state.record_synced("a run")
     reloaded = PersistentState(one)

@@ -16,6 +16,7 @@ FAULTS = (
     "freeze agent",
     "kill agent",
     "lose node",
+    "force delete",
     "cut api",
     "restore api",
     "cut pair",
@@ -34,7 +35,7 @@ def inject(world: World, fault: str, member: Member, amount: int) -> None:
     count = len(world.spec.members)
     other = Member(0, (member.ordinal + 1 + amount % (count - 1)) % count)
     match fault:
-        case "kill server" | "freeze server" | "thaw server" | "lose node" | "fill disk" | "free disk":
+        case "kill server" | "freeze server" | "thaw server" | "lose node" | "force delete" | "fill disk" | "free disk":
             getattr(world, fault.replace(" ", "_"))(member)
         case "freeze agent":
             world.freeze_agent(member, float(amount))

@@ -617,6 +617,18 @@ class World:
         self.pods[member].dead_until = self.now + 3.0
         self.pods[member].restart_at = self.now + 3.0
 
+    def force_delete(self, member: Member) -> None:
+        """Stop the server of `member`. Its agent loses API access, retires, and is restarted after 2 s."""
+        pod = self.pods[member]
+        self.cut_from_api.add(member)
+        self.kill_server(member)
+        pod.restart_at = self.now + 3.0
+        pod.monitor.refresh(0)
+        assert pod.controller.retire()
+        self.run(2.0)
+        self.kill_agent(member, 1.0)
+        self.cut_from_api.discard(member)
+
     def cut_off(self, member: Member) -> None:
         """Partition `member` from all other members. It can still reach the API server."""
         self.cuts |= {frozenset((member, other)) for other in self.pods if other != member}
