@@ -2,7 +2,7 @@
 
 The topologies are `replica` (three members, Lease failover) and `failover` (three members, three Sentinels). After the
 first `pulumi up --skip-preview`, a client writes through the `rw` Service every 5 ms during a switchover, a rollout, a
-kill -9 of the primary's server, and a freeze of the primary's server and agent.
+kill -9 of the primary's server, a forced deletion of its Pod, and a freeze of the primary's server and agent.
 
 The baseline for creation applies the same manifests with kubectl and configures them with valkey-cli. The baseline for
 the other scenarios of `failover` is a second client that discovers the primary through the Sentinels.
@@ -24,28 +24,36 @@ from components.config.versions import DEFAULT_VERSION
 from tests.e2e.harness import pod_processes, replication_probe
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.pod_processes import AGENT, SERVER
-from tests.e2e.harness.replication import ARCHITECTURES, FAILOVER, REPLICA, ReplicationGroup, client_of, small
+from tests.e2e.harness.replication import (
+    ARCHITECTURES,
+    FAILOVER,
+    REPLICA,
+    ReplicationGroup,
+    client_of,
+    sentinel_section,
+    small,
+)
 from tests.e2e.harness.sandbox import INSTANCE
 from tests.e2e.harness.writer import find_split_brain
+from valkeyctl.dataplane.sentinel.model import Parameters
 
-CREATE, SWITCHOVER, ROLLOUT, KILL, FREEZE = "create", "switchover", "rollout", "kill", "freeze"
-FAULTS = (KILL, FREEZE)
+CREATE, SWITCHOVER, ROLLOUT, KILL, DELETE, FREEZE = "create", "switchover", "rollout", "kill", "delete", "freeze"
+FAULTS = (KILL, DELETE, FREEZE)
 REPLICAS, SENTINELS = 2, 3
 LEASE_S = 10.0
 MAX_CREATE_RATIO = 1.6
-#: Targets for the median write gap. The Sentinels' `down-after-milliseconds` is 2000.
+#: Targets for the median write gap. The Lease duration and `downAfterMilliseconds` have their defaults.
 TARGET_GAP_MS = {
     **{(architecture, scenario): 1000.0 for architecture in ARCHITECTURES for scenario in (SWITCHOVER, ROLLOUT)},
-    (FAILOVER, KILL): 5000.0,
-    (REPLICA, KILL): (LEASE_S + 2) * 1000,
+    **dict.fromkeys([(FAILOVER, KILL), (REPLICA, KILL), (REPLICA, DELETE)], 2500.0),
     (REPLICA, FREEZE): (LEASE_S + 2) * 1000,
 }
 #: Target for the slowest Sentinel failover: from kill -9 until the `rw` Service accepts writes again.
 TARGET_SENTINEL_FAILOVER_S = 15.0
 #: Replication is asynchronous, so a fault may lose the last few acknowledged writes.
-MAX_LOST_WRITES = {SWITCHOVER: 0, ROLLOUT: 0, KILL: 5, FREEZE: 5}
+MAX_LOST_WRITES = {SWITCHOVER: 0, ROLLOUT: 0, KILL: 5, DELETE: 5, FREEZE: 5}
 #: How long the client writes before each scenario, and after a fault.
-BEFORE_S, AFTER_S = 2.0, 20.0
+BEFORE_S, AFTER_S = 2.0, 15.0
 
 
 @dataclass(frozen=True)
@@ -87,6 +95,11 @@ class Scenarios:
         """Send SIGKILL to the primary's server. Its Pod and its agent keep running."""
         primary = self.group.primary()
         return self._measure(KILL, lambda: self.group.kill_server(primary))
+
+    def delete(self) -> Iterator[Sample]:
+        """Delete the primary's Pod without a grace period."""
+        primary = self.group.primary()
+        return self._measure(DELETE, lambda: self.group.delete([primary], grace_s=0))
 
     def freeze(self) -> Iterator[Sample]:
         """Freeze the primary's server and agent. To the other members this is the loss of a Kubernetes node."""
@@ -144,6 +157,7 @@ SCENARIOS = {
     SWITCHOVER: Scenarios.switchover,
     ROLLOUT: Scenarios.rollout,
     KILL: Scenarios.kill,
+    DELETE: Scenarios.delete,
     FREEZE: Scenarios.freeze,
 }
 
@@ -155,7 +169,9 @@ def measure(
     sentinels = SENTINELS if architecture == FAILOVER else 0
     with temporary_sandbox(kube, architecture) as sandbox:
         # `agent={}` selects the default agent image. Every later spec must repeat it, or it would start a rollout.
-        base_config = {"agent": {}, "version": version}
+        base_config: dict[str, Any] = {"agent": {}, "version": version}
+        if sentinels:
+            base_config["sentinel"] = sentinel_section(downAfterMilliseconds=Parameters.down_after_ms)
         stack = sandbox.stack(config=small(architecture, **base_config))
         seconds = stack.up().seconds
         replication_probe.assert_ready(kube, stack.namespace, INSTANCE, REPLICAS, sentinels)
@@ -209,11 +225,11 @@ def main() -> int:
     parser.add_argument(
         "--architectures", default=",".join(ARCHITECTURES), help="comma-separated (default: %(default)s)"
     )
-    parser.add_argument("--only", default="", help=f"run the scenarios that contain this text: {', '.join(SCENARIOS)}")
+    parser.add_argument("--only", default=",".join(SCENARIOS), help="comma-separated (default: %(default)s)")
     parser.add_argument("--version", default=DEFAULT_VERSION, help="Valkey version, as in a stack config")
     parser.add_argument("--no-baseline", action="store_true", help="skip the creation with kubectl and valkey-cli")
     arguments = parser.parse_args()
-    names = [name for name in SCENARIOS if arguments.only in name]
+    names = [name for name in SCENARIOS if name in arguments.only.split(",")]
     kube, samples, with_baseline = Kube(), list[Sample](), not arguments.no_baseline
     for _ in range(arguments.runs):
         for architecture in arguments.architectures.split(","):
