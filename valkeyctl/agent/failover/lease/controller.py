@@ -25,6 +25,7 @@ from valkeyctl.agent.failover.lease.state import (
     RequestFailsafe,
     SwitchToHolder,
     TransferLease,
+    describe,
     shared_info,
 )
 from valkeyctl.agent.local_member import LocalMember
@@ -488,26 +489,8 @@ class LeaseController:
 
     def _log_action(self, action: Action) -> None:
         """Log an action or the reason for waiting, unless it repeats the previous message."""
-        match action:
-            case Idle(why=why) | ReportPartition(why=why):
-                text = why
-            case HoldLease(why="") | QueryPeers() | RequestFailsafe():
-                return
-            case HoldLease(why=why):
-                text = f"acquiring the Lease: {why}"
-            case TransferLease(to=to, why=why):
-                text = f"transferring the Lease to {to.member}: {why}"
-            case PromoteSelf(why=why):
-                text = f"promoting self: {why}"
-            case DemoteSelf(to=to, why=why):
-                text = f"demoting self to a replica of {to}: {why}" if to else f"demoting self: {why}"
-            case ReplicateFrom(to=to):
-                text = f"replicating from {to}: it holds the Lease"
-            case AllowWritesUntil():
-                text = "allowing writes without a Lease renewal: no other member can acquire the Lease now"
-            case SwitchToHolder(to=to):
-                text = f"switching over to {to} (FAILOVER TO): the target is ready"
-        if text != self._last_message:
+        text = describe(action)
+        if text is not None and text != self._last_message:
             self._last_message = text
             if text:
                 # Writes that a demoted primary has not replicated yet are discarded by its next sync.

@@ -399,3 +399,27 @@ Action: TypeAlias = (
     | AllowWritesUntil
     | SwitchToHolder
 )
+
+
+def describe(action: Action) -> str | None:
+    """Return the log message of an action: "" in the steady state, and None for a routine request."""
+    match action:
+        case Idle(why=why) | ReportPartition(why=why):
+            text = why
+        case HoldLease(why="") | QueryPeers() | RequestFailsafe():
+            text = None
+        case HoldLease(why=why):
+            text = f"acquiring the Lease: {why}"
+        case TransferLease(to=to, why=why):
+            text = f"transferring the Lease to {to.member}: {why}"
+        case PromoteSelf(why=why):
+            text = f"promoting self: {why}"
+        case DemoteSelf(to=to, why=why):
+            text = f"demoting self to a replica of {to}: {why}" if to else f"demoting self: {why}"
+        case ReplicateFrom(to=to):
+            text = f"replicating from {to}: it holds the Lease"
+        case AllowWritesUntil():
+            text = "allowing writes without a Lease renewal: no other member can acquire the Lease now"
+        case SwitchToHolder(to=to):
+            text = f"switching over to {to} (FAILOVER TO): the target is ready"
+    return text
