@@ -144,7 +144,7 @@ def test_rules_depend_on_the_spec() -> None:
     assert rules["ValkeyNoPrimary"]["expr"].startswith("3 - ")
     assert rules["ValkeyEvictingKeys"]["labels"]["severity"] == "info"
     omitted = {"StartupHeld", "ReplicaDown", "ReplicaLagging", "MemoryNearMaxmemory", "CertificateExpiring"}
-    omitted |= {"BackupShrank", "RestoreDrillTooOld", "RestoreDrillMissing"}
+    omitted |= {"BackupShrank", "RestoreDrillTooOld", "RestoreDrillMissing", "NotFaultTolerant"}
     assert set(ALERT_NAMES) - set(rules) == {
         f"Valkey{name}" for name in (*omitted, "SentinelQuorumLost", "BackupTooOld", "BackupMissing")
     }
