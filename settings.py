@@ -40,6 +40,7 @@ from components.args.validation import (
 from components.args.validation import Path as KeyPath
 from components.config.versions import DEFAULT_VERSION
 from components.names import collisions, instance_name_problem, namespace_problem
+from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.kube.api.kubeconfig import is_contents
 from valkeyctl.providers import Connection
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED, read_stack_config
@@ -73,7 +74,7 @@ class Kubernetes(Model):
         examples=["prod-cluster"],
     )
     namespace: Annotated[str, AfterValidator(_namespace)] = Field(
-        default="valkey",
+        default=DEFAULT_NAMESPACE,
         description="Namespace of all instances in the stack. If it does not exist, it is created with the "
         "`restricted` Pod Security Standard, and `pulumi destroy` removes it unless it contains objects that must be "
         "kept.",

@@ -12,7 +12,8 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
-from valkeyctl.backup.names import MAX_SHRINK_PERCENT
+from valkeyctl.backup.names import KEY_ID_VARIABLE, MAX_SHRINK_PERCENT, SECRET_KEY_VARIABLE
+from valkeyctl.dataplane.connection.tls import CA_FILE
 from valkeyctl.kube.labels import JOB_IMAGE_KEYS
 
 from ..config.versions import reference_problem
@@ -159,10 +160,10 @@ class S3Credentials(Model):
         description="Name of a Secret in the instance's namespace.", examples=["backup-credentials"]
     )
     access_key_id_key: SecretKeyName = Field(
-        default="AWS_ACCESS_KEY_ID", description="Key of the access key ID in the Secret.", examples=["accessKey"]
+        default=KEY_ID_VARIABLE, description="Key of the access key ID in the Secret.", examples=["accessKey"]
     )
     secret_access_key_key: SecretKeyName = Field(
-        default="AWS_SECRET_ACCESS_KEY",
+        default=SECRET_KEY_VARIABLE,
         description="Key of the secret access key in the Secret.",
         examples=["secretKey"],
     )
@@ -172,7 +173,7 @@ class CaSecret(Model):
     """A reference to a PEM bundle of CA certificates in a Kubernetes Secret."""
 
     name: ObjectName = Field(description="Name of a Secret in the instance's namespace.", examples=["s3-ca"])
-    key: SecretKeyName = Field(default="ca.crt", description="Key of the bundle in the Secret.", examples=["ca.crt"])
+    key: SecretKeyName = Field(default=CA_FILE, description="Key of the bundle in the Secret.", examples=["ca.crt"])
 
 
 class S3(Model):

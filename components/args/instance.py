@@ -14,6 +14,7 @@ import pulumi
 from pydantic import AfterValidator, Field, PlainValidator
 
 from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT
+from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.providers import Connection
 
 from ..config import validate
@@ -403,7 +404,7 @@ class Location(Model):
     """Location of an instance: the arguments that a component takes in addition to the spec."""
 
     namespace: Annotated[StringInput, PlainValidator(_namespace)] = Field(
-        default="valkey", description="Namespace of the instance. It must exist when the instance is created."
+        default=DEFAULT_NAMESPACE, description="Namespace of the instance. It must exist when the instance is created."
     )
     connection: Plain[Annotated[ConnectionInput | None, PlainValidator(_connection)]] = Field(
         default=None,

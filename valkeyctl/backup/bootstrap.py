@@ -34,14 +34,19 @@ def add_subcommand(add_parser: Callable[..., ArgumentParser]) -> None:
 class BackupGuard:
     """The check that no bootstrap overlaps a backup, which could then hold a partial dataset or expire the origin.
 
-    Only the safety backup, marked by `before_restore`, runs during a bootstrap. The constructor and `endpoints` raise
-    PermanentError if the backup must stop, or KubeError.
+    An instance that has had clients is backed up until the restore changes its data, because a killed `pulumi up` can
+    leave a request pending for long. The constructor and `endpoints` raise PermanentError if the backup must stop, or
+    KubeError.
+
+    Attributes:
+        is_restore_pending: Whether retention must not run.
     """
 
-    def __init__(self, job: Job, *, before_restore: bool) -> None:
+    def __init__(self, job: Job) -> None:
         self._job = job
         self._initial = record = _read_record(job)
-        if record is not None and record.is_active and not (before_restore and record.is_preparing):
+        self.is_restore_pending = record is not None and record.is_active
+        if record is not None and record.is_active and not (record.was_serving and record.is_preparing):
             raise _backup_refused(f"its bootstrap from {record.origin} is not complete")
 
     def endpoints(self) -> Mapping[Member, Endpoint]:

@@ -20,7 +20,7 @@ from valkeyctl.backup.manifest import Manifest, ShardFile, list_backups, new_nam
 from valkeyctl.backup.names import MAX_SHRINK_PERCENT
 from valkeyctl.backup.report import PermanentError, Reporter, Throttle, timestamp
 from valkeyctl.backup.retention import delete_backup, hold_before_drop
-from valkeyctl.backup.series import Creator
+from valkeyctl.backup.series import Creator, with_adoptions
 from valkeyctl.backup.snapshot import open_snapshot, rdb_version
 from valkeyctl.backup.sources import Servers, ServerState, Shard, plan_shards
 from valkeyctl.backup.storage import Storage, StorageError
@@ -52,7 +52,11 @@ class BackupRun:
     max_shrink_percent: int = MAX_SHRINK_PERCENT
     wait_s: float = WAIT_S
     catch_up_s: float = CATCH_UP_S
+    #: A series that becomes a part of the instance's own, or "".
+    adopt: str = ""
     name: str = field(init=False)
+    #: The other backups in the storage, oldest first, once the run is complete.
+    earlier: list[Manifest] = field(init=False, default_factory=list[Manifest])
     #: The names of the instance's held backups, once the run is complete.
     held: list[str] = field(init=False, default_factory=list[str])
     _start: datetime = field(init=False, default_factory=lambda: datetime.now(UTC))
@@ -69,11 +73,12 @@ class BackupRun:
         """
         self.report.progress(f"starting backup {self.name} in {self.storage.location}", backup=self.name)
         try:
-            files, earlier = self._store_shards(), list_backups(self.storage)
+            files, earlier = self._store_shards(), list_backups(self.storage, self.report.warning)
             manifest = self._manifest(files, earlier)
+            self.earlier = with_adoptions([*earlier, manifest])[:-1]
             self._reconcile_files(manifest)
             self.servers.endpoints()  # Raises if a restore has begun meanwhile; see `BackupGuard`.
-            manifest, self.held = hold_before_drop(self.storage, earlier, manifest, self.max_shrink_percent)
+            manifest, self.held = hold_before_drop(self.storage, self.earlier, manifest, self.max_shrink_percent)
             write_manifest(self.storage, manifest)
         except BaseException:
             with suppress(StorageError):  # A later backup deletes the rest.
@@ -175,13 +180,19 @@ class BackupRun:
         return size, digest.hexdigest(), version
 
     def _manifest(self, files: list[ShardFile], earlier: list[Manifest]) -> Manifest:
+        series = self.creator.series_in(earlier)
+        # Every manifest repeats the adoptions, because retention deletes the one that first recorded them.
+        inherited = (
+            one for backup in earlier if backup.series in (series, self.adopt) for one in backup.adopted_series
+        )
         return Manifest(
             name=self.name,
             instance=self.creator.instance,
             namespace=self.creator.namespace,
             owner=self.creator.owner,
             kubernetes_cluster=self.creator.kubernetes_cluster,
-            series=self.creator.series_in(earlier),
+            series=series,
+            adopted_series=tuple(sorted({self.adopt, *inherited} - {"", series})),
             architecture=self.architecture,
             version=max(sorted(self._versions), key=lambda version: minor_version_tuple(version) or (0, 0)),
             started_at=timestamp(self._start),

@@ -14,14 +14,16 @@ from typing import NoReturn
 
 from valkeyctl.backup import bootstrap
 from valkeyctl.backup.create import BackupRun
+from valkeyctl.backup.dataset import format_keys
 from valkeyctl.backup.job import Job
-from valkeyctl.backup.manifest import Manifest, find_backup, hold_path, list_backups
+from valkeyctl.backup.manifest import Manifest, find_backup, hold_path, list_backups, read_listing
 from valkeyctl.backup.names import LATEST, MAX_SHRINK_PERCENT, RECORD_VARIABLE, SAFETY_SUFFIX, SHRINK_VARIABLE
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter, timestamp
 from valkeyctl.backup.restore import command as restore_command
 from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
 from valkeyctl.backup.scratch import Scratch
 from valkeyctl.backup.sources import Servers
+from valkeyctl.backup.storage import Storage
 from valkeyctl.backup.verify import verify_backup, verify_destination
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.records.status import (
@@ -77,6 +79,7 @@ def _parser() -> argparse.ArgumentParser:
     create.add_argument("--max-age-days", type=int, help="days for which a backup is kept")
     create.add_argument("--timeout", type=int, default=86400, help="seconds after which Kubernetes stops such a Job")
     create.add_argument("--before-restore", action="store_true", help="take the safety backup of a restore in place")
+    create.add_argument("--adopt", default="", help="the series of a lost instance, to continue from now on")
     create.set_defaults(handler=_create)
     commands.add_parser("list", help="list the complete backups").set_defaults(handler=_list)
     verify = commands.add_parser("verify", help="load the files of a backup into the scratch server")
@@ -92,14 +95,16 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def _create(job: Job, args: argparse.Namespace) -> Result:
-    guard = bootstrap.BackupGuard(job, before_restore=args.before_restore)
+    guard = bootstrap.BackupGuard(job)
     storage, report = job.storage(), job.report
     # First, so that bad credentials are reported before a server forks, and so that the space is free.
     paths = storage.files()
     with _warning_on_error(report):
         delete_abandoned(storage, paths, timeout_s=args.timeout, now=datetime.now(UTC), report=report)
+    if args.adopt:
+        _require_series(storage, args.adopt)
     servers = Servers(guard.endpoints, job.credentials)
-    backup = BackupRun(servers, storage, report, job.creator(), job.architecture, job.encoding)
+    backup = BackupRun(servers, storage, report, job.creator(), job.architecture, job.encoding, adopt=args.adopt)
     if args.before_restore:
         backup.name += SAFETY_SUFFIX
         return backup.run().summary()
@@ -110,10 +115,23 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
         last = LastBackup(manifest.name, manifest.started_at, manifest.keys, manifest.size_bytes, manifest.shrunk_from)
         write_last_backup(job.api(), job.namespace, job.instance, last)
         write_held_backups(job.api(), job.namespace, job.instance, backup.held)
-    with _warning_on_error(report):
-        retention = Retention(args.keep, args.keep_daily, args.keep_weekly, args.keep_monthly, args.max_age_days)
-        delete_expired(storage, retention, manifest, report)
+    retention = Retention(args.keep, args.keep_daily, args.keep_weekly, args.keep_monthly, args.max_age_days)
+    if guard.is_restore_pending:
+        report.warning("retention is suspended until `pulumi up` completes or cancels the pending restore")
+    else:
+        with _warning_on_error(report):
+            delete_expired(storage, retention.expired(backup.earlier, manifest), report)
     return {**manifest.summary(), "location": storage.location}
+
+
+def _require_series(storage: Storage, series: str) -> None:
+    backups = list_backups(storage)
+    if not any(series in (backup.series, *backup.adopted_series) for backup in backups):
+        known = ", ".join(sorted({backup.series for backup in backups}))
+        raise PermanentError(
+            f"there is no series {series} in {storage.location}",
+            remedy=f"Name one of {known}; see `valkeyctl backup list`." if known else "Omit `--adopt`.",
+        )
 
 
 def _warn_if_shrunken(manifest: Manifest, report: Reporter) -> None:
@@ -131,9 +149,7 @@ def _warning_on_error(report: Reporter) -> Generator[None]:
 
 
 def _list(job: Job, _args: argparse.Namespace) -> Result:
-    storage = job.storage()
-    backups = list_backups(storage, job.report.warning)
-    return {"location": storage.location, "backups": [manifest.summary() for manifest in backups]}
+    return read_listing(job.storage(), job.report.warning).summary()
 
 
 def _verify(job: Job, args: argparse.Namespace) -> Result:
@@ -156,7 +172,8 @@ def _record_verification(job: Job, manifest: Manifest, *, is_latest: bool) -> No
 
 def _release(job: Job, args: argparse.Namespace) -> Result:
     storage = job.storage()
-    held = [backup.name for backup in list_backups(storage) if backup.held]
+    backups = [backup for backup in list_backups(storage) if not backup.name.endswith(SAFETY_SUFFIX)]
+    held = [backup.name for backup in backups if backup.held]
     if args.name not in held:
         raise PermanentError(
             f"backup {args.name} is not held",
@@ -167,6 +184,12 @@ def _release(job: Job, args: argparse.Namespace) -> Result:
         remaining = [name for name in status.held_backups if name != args.name]
         write_held_backups(job.api(), job.namespace, job.instance, remaining)
     storage.delete(hold_path(args.name))
+    for newest in {backup.series: backup for backup in backups}.values():
+        if newest.shrunk_from == (args.name,):
+            job.report.warning(
+                f"`{LATEST}` now selects {newest.name}, which has only {format_keys(newest.keys)}. If data is missing, "
+                f"restore {args.name} before the next backup expires it. If you have restored it, take a new backup."
+            )
     return {"backup": args.name}
 
 

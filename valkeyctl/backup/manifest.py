@@ -23,8 +23,8 @@ from pathlib import Path
 
 from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
 from valkeyctl.backup.report import PermanentError
-from valkeyctl.backup.series import Creator
-from valkeyctl.backup.storage import CHUNK_BYTES, NotFoundError, Storage, copy_to_file
+from valkeyctl.backup.series import Creator, with_adoptions
+from valkeyctl.backup.storage import CHUNK_BYTES, NotFoundError, Storage, StorageDeniedError, copy_to_file
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.kube.records.compatibility import RELEASE, RELEASE_KEY, refuse_newer
 from valkeyctl.kube.records.serialization import decode, encode
@@ -85,8 +85,9 @@ class Manifest:
     """The description of a complete backup. Times are in RFC 3339 format, and `version` is the newest source's.
 
     `series` identifies the instance across renames and recoveries. See `Creator` for `owner` and `kubernetes_cluster`.
+    `adopted_series` are the other series that have become a part of it.
     `shrunk_from` names the held backups that are far larger than this one, oldest first. `held` is not stored in the
-    manifest; `list_backups` sets it.
+    manifest; `read_listing` sets it.
     """
 
     name: str
@@ -95,6 +96,7 @@ class Manifest:
     owner: str = ""
     kubernetes_cluster: str = ""
     series: str = ""
+    adopted_series: tuple[str, ...] = ()
     architecture: str
     version: str
     started_at: str
@@ -211,36 +213,64 @@ def hold_path(name: str) -> str:
     return f"{name}/{HOLD_FILE}"
 
 
+@dataclass(frozen=True)
+class Listing:
+    """The complete backups in a storage.
+
+    Attributes:
+        backups: The readable ones, oldest first.
+        unreadable: The error for each of the others, by name: its manifest is invalid, denied, or of a newer release.
+    """
+
+    location: str
+    backups: list[Manifest]
+    unreadable: Mapping[str, PermanentError]
+
+    def summary(self) -> dict[str, object]:
+        """Return the result of `valkeyctl backup list`."""
+        backups = [backup.summary() for backup in self.backups]
+        return {"location": self.location, "backups": backups, "unreadable": list(self.unreadable)}
+
+
 def list_backups(storage: Storage, warn: Callable[[str], None] | None = None) -> list[Manifest]:
-    """Return the complete backups, oldest first. An invalid manifest is skipped, and described to `warn`."""
-    paths, manifests = storage.files(), list[Manifest]()
+    """Return the readable backups of `read_listing`."""
+    return read_listing(storage, warn).backups
+
+
+def read_listing(storage: Storage, warn: Callable[[str], None] | None = None) -> Listing:
+    """Read every manifest once. Each unreadable one is described to `warn`."""
+    paths, manifests, unreadable = storage.files(), list[Manifest](), dict[str, PermanentError]()
     for name in backup_names(paths):
         try:
             manifest = read_manifest(storage, name)
         except NotFoundError:
             continue  # Another Job has just deleted it.
-        except InvalidManifestError as error:
+        except (InvalidManifestError, StorageDeniedError) as error:
+            unreadable[name] = error
             if warn is not None:
                 warn(error.problem)
         else:
             unreleased = tuple(larger for larger in manifest.shrunk_from if hold_path(larger) in paths)
             manifests.append(replace(manifest, held=hold_path(name) in paths, shrunk_from=unreleased))
-    return sorted(manifests, key=lambda manifest: (manifest.start_time, manifest.name))
+    manifests.sort(key=lambda manifest: (manifest.start_time, manifest.name))
+    return Listing(storage.location, with_adoptions(manifests), unreadable)
 
 
 def find_backup(
     storage: Storage, name: str | None = None, *, creator: Creator | None = None, allow_shrunken: bool = False
 ) -> Manifest:
-    """Return the backup `name`, or the newest valid one for None or `LATEST`.
+    """Return the backup `name`, or the newest one for None or `LATEST`.
 
     If `creator` has backups, the newest is chosen among those. Raises NotFoundError, InvalidManifestError, or
     PermanentError if it would have to choose among the backups of several instances, or if the newest has shrunk
     and `allow_shrunken` is not set.
     """
     if name is None or name == LATEST:
-        _refuse_newer_latest(storage)
-        if backups := [backup for backup in list_backups(storage) if not backup.name.endswith(SAFETY_SUFFIX)]:
-            latest = _latest(storage, (creator and creator.own_backups(backups)) or backups)
+        listing = read_listing(storage)
+        backups = [backup for backup in listing.backups if not backup.name.endswith(SAFETY_SUFFIX)]
+        latest = _latest(storage, (creator and creator.own_backups(backups)) or backups) if backups else None
+        _refuse_unreadable_after(latest, listing)
+        if latest is not None:
             if latest.shrunk_from and not allow_shrunken:
                 raise _shrunken_error(latest, backups)
             return latest
@@ -259,17 +289,13 @@ def find_backup(
     )
 
 
-def _refuse_newer_latest(storage: Storage) -> None:
-    """Raise NewerBackupError if a newer release wrote the newest backup, because `LATEST` must not skip good data."""
-    for name in filter(start_time_of, reversed(backup_names(storage.files()))):
-        try:
-            read_manifest(storage, name)
-        except NewerBackupError as error:
+def _refuse_unreadable_after(latest: Manifest | None, listing: Listing) -> None:
+    """Raise the error of an unreadable backup that may be newer than `latest`, because `LATEST` must not skip data."""
+    for name in sorted(listing.unreadable, reverse=True):
+        if (start := start_time_of(name)) and (latest is None or start >= latest.start_time.replace(microsecond=0)):
+            error = listing.unreadable[name]
             error.remedy += " To use an older backup instead, name it."
-            raise
-        except (InvalidManifestError, NotFoundError):
-            continue
-        return
+            raise error
 
 
 def _latest(storage: Storage, backups: Sequence[Manifest]) -> Manifest:
@@ -281,7 +307,7 @@ def _latest(storage: Storage, backups: Sequence[Manifest]) -> Manifest:
     raise PermanentError(
         f"`{LATEST}` is ambiguous, because {storage.location} has the backups of several instances",
         cause=f"their newest backups are {', '.join(choices[:_MAX_LISTED_NAMES])}",
-        remedy="Name the backup, and give each instance a `path` of its own.",
+        remedy="Name a backup from `valkeyctl backup list`, and give each instance a `path` of its own.",
     )
 
 

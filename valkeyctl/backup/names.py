@@ -10,3 +10,10 @@ NAME_PATTERN = r"\d{8}-\d{6}-[0-9a-f]{4}"
 SHRINK_VARIABLE, MAX_SHRINK_PERCENT = "BACKUP_MAX_SHRINK_PERCENT", 50
 #: The environment variable that makes a Job record a successful verification in the instance's status.
 RECORD_VARIABLE = "BACKUP_RECORD_VERIFICATION"
+#: The environment variables with an access key, which are also the default keys of `credentialsSecret`.
+KEY_ID_VARIABLE, SECRET_KEY_VARIABLE = "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"
+
+
+def storage_url(root: str, path: str | None, namespace: str, instance: str) -> str:
+    """Return the location of the spec's `path` below `root`. None selects the default path."""
+    return f"{root}/{f'{namespace}/{instance}' if path is None else path.strip('/')}".rstrip("/")

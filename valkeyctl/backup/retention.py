@@ -11,12 +11,12 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 
 from valkeyctl.backup.manifest import (
+    HOLD_FILE,
     MANIFEST_FILE,
     SHARD_FILE_PATTERN,
     Manifest,
     backup_names,
     hold_path,
-    list_backups,
     start_time_of,
 )
 from valkeyctl.backup.report import Reporter
@@ -109,13 +109,12 @@ def hold_before_drop(
     return replace(newest, shrunk_from=larger), [backup.name for backup in held]
 
 
-def delete_expired(storage: Storage, retention: Retention, newest: Manifest, report: Reporter) -> None:
-    """Delete the backups that expire now that `newest` is complete. Idempotent. Raises StorageError."""
-    if retention == Retention():
-        return
-    for backup in retention.expired(list_backups(storage, report.warning), newest):
-        delete_backup(storage, backup.name, storage.files(backup.name))
-        report.progress(f"deleted the expired backup {backup.name}")
+def delete_expired(storage: Storage, expired: Iterable[Manifest], report: Reporter) -> None:
+    """Delete a result of `Retention.expired`, except what has been held since. Idempotent. Raises StorageError."""
+    for backup in expired:
+        if HOLD_FILE not in (files := storage.files(backup.name)):
+            delete_backup(storage, backup.name, files)
+            report.progress(f"deleted the expired backup {backup.name}")
 
 
 def delete_abandoned(

@@ -7,8 +7,9 @@ Pulumi's state.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import astuple, dataclass
+from dataclasses import astuple, dataclass, replace
 from hashlib import sha256
+from itertools import takewhile
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -22,9 +23,8 @@ class Creator:
 
     Attributes:
         owner: The owner annotation, `<organization>/<project>/<stack>/<instance>`.
-        kubernetes_cluster: The UID of the namespace `kube-system`.
+        kubernetes_cluster: See `InstanceStatus.kubernetes_cluster`.
         last_backup: The name of the last backup that the instance took.
-        restored_backup: The name of the backup with which the instance was filled.
     """
 
     namespace: str
@@ -32,7 +32,6 @@ class Creator:
     owner: str = ""
     kubernetes_cluster: str = ""
     last_backup: str = ""
-    restored_backup: str = ""
 
     @classmethod
     def from_status(cls, namespace: str, instance: str, owner: str, status: InstanceStatus | None) -> Creator:
@@ -40,8 +39,7 @@ class Creator:
         if status is None:
             return cls(namespace, instance, owner)
         last = status.last_backup.name if status.last_backup else ""
-        restored = status.bootstrap.backup if status.bootstrap else ""
-        return cls(namespace, instance, owner, status.kubernetes_cluster, last, restored)
+        return cls(namespace, instance, owner, status.kubernetes_cluster, last)
 
     def series_in(self, backups: Sequence[Manifest]) -> str:
         """Return the ID of the series that the instance continues, or a new ID. `backups` are ordered oldest first.
@@ -49,28 +47,38 @@ class Creator:
         Only the newest backup of a series counts, so an instance leaves a series that a successor has continued.
         """
         newest = {backup.series: backup for backup in backups}
-        restored = {backup.series for backup in backups if backup.name == self.restored_backup}
         for backup in reversed(backups):
-            if backup is newest[backup.series] and self._continues(backup, is_restored=backup.series in restored):
+            if backup is newest[backup.series] and self._continues(backup):
                 return backup.series
         # Not random, so that two first backups that run at the same time start the same series.
-        return sha256("\n".join((*astuple(self), *sorted(newest))).encode()).hexdigest()[:8]
+        return sha256("\n".join((*astuple(self), *(one.name for one in backups))).encode()).hexdigest()[:8]
 
     def own_backups(self, backups: Sequence[Manifest]) -> list[Manifest]:
-        """Return the instance's series or, if it has none yet, every series in which its stack has a backup."""
-        series = {self.series_in(backups)} & {backup.series for backup in backups}
-        series = series or {backup.series for backup in backups if self.owner and backup.owner == self.owner}
+        """Return the backups among which `latest` chooses: those of the instance's series.
+
+        Before its first backup, the instance also gets every series in which its stack has a newer one. Only a person
+        can distinguish a rehearsal from a recovery there.
+        """
+        own = self.series_in(backups)
+        series = {own} & {backup.series for backup in backups}
+        if not (series and self.last_backup):
+            newer = takewhile(lambda backup: backup.series != own, reversed(backups))
+            series |= {backup.series for backup in newer if self.owner and backup.owner == self.owner}
         return [backup for backup in backups if backup.series in series]
 
-    def _continues(self, backup: Manifest, *, is_restored: bool) -> bool:
-        """Return whether `backup` was taken by this instance, or by one that it has replaced."""
+    def _continues(self, backup: Manifest) -> bool:
+        """Return whether `backup` was taken by this instance, or by one that cannot exist any more."""
         if (backup.namespace, backup.instance) != (self.namespace, self.instance):
             return False
-        if backup.name == self.last_backup:
-            return True
-        if not (backup.kubernetes_cluster and self.kubernetes_cluster):
-            return backup.owner == self.owner
-        # One Kubernetes cluster cannot run two instances with these names. In another one, only the name of the stack
-        # distinguishes a recovery from a clone.
-        is_recovery = is_restored and not self.last_backup and backup.owner == self.owner
-        return is_recovery or backup.kubernetes_cluster == self.kubernetes_cluster
+        # One Kubernetes cluster cannot run two instances with these names. In another one, even the stack's name can
+        # be that of a running original.
+        return backup.name == self.last_backup or (
+            backup.kubernetes_cluster == self.kubernetes_cluster
+            and bool(self.kubernetes_cluster or backup.owner == self.owner)
+        )
+
+
+def with_adoptions(backups: Sequence[Manifest]) -> list[Manifest]:
+    """Return `backups`, which are ordered oldest first, with each adopted series replaced by its last adopter."""
+    adopters = {adopted: backup.series for backup in backups for adopted in backup.adopted_series}
+    return [replace(backup, series=adopters.get(backup.series, backup.series)) for backup in backups]

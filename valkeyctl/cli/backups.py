@@ -16,6 +16,7 @@ from rich.table import Table
 from rich.text import Text
 
 from valkeyctl.backup.dataset import format_keys
+from valkeyctl.backup.names import SAFETY_SUFFIX
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.kube.api.client import Api
@@ -183,13 +184,27 @@ def print_backups(result: Mapping[str, Any]) -> None:
     """Print the result of `Backups.list` as one table per series, oldest first."""
     console = Console(soft_wrap=True, width=200)  # In a narrow terminal, rich would truncate the names.
     if not result["backups"]:
-        console.print(Text(f"No backups in {result['location']}."))
+        console.print(Text(f"No {'readable ' if result.get('unreadable') else ''}backups in {result['location']}."))
         return
     console.print(Text(result["location"], style="bold"))
     for series, newest in {backup["series"]: backup for backup in result["backups"]}.items():
         stack = newest["owner"].rpartition("/")[0] or "unknown"
         console.print(Text(f"\ninstance {newest['namespace']}/{newest['instance']}, stack {stack}, series {series}"))
         console.print(_backup_table([backup for backup in result["backups"] if backup["series"] == series]))
+    for note in _retention_notes(result["location"], result["backups"]):
+        Console(stderr=True, soft_wrap=True).print(Text(f"note: {note}"))
+
+
+def _retention_notes(location: str, backups: list[Mapping[str, Any]]) -> Iterator[str]:
+    """Yield how to dispose of the backups that no retention may delete."""
+    if len({backup["series"] for backup in backups}) > 1:
+        yield (
+            "each instance expires only its own series. To continue that of an instance that is permanently gone, run "
+            "`valkeyctl backup create <instance> --adopt <series>`."
+        )
+    for backup in backups:
+        if backup["name"].endswith(SAFETY_SUFFIX):
+            yield f"a safety backup never expires. When you no longer need it, delete {location}/{backup['name']}/."
 
 
 def _backup_table(backups: list[Mapping[str, Any]]) -> Table:

@@ -14,13 +14,15 @@ from typing import Any, cast
 
 import yaml
 
-from valkeyctl.backup.manifest import download, find_backup, list_backups
+from valkeyctl.backup.manifest import download, find_backup, read_listing
+from valkeyctl.backup.names import KEY_ID_VARIABLE, SECRET_KEY_VARIABLE, storage_url
 from valkeyctl.backup.report import Reporter
 from valkeyctl.backup.scratch import Scratch, server_arguments
 from valkeyctl.backup.storage import S3_SCHEME, URL_VARIABLE, DirectoryStorage, Storage, s3_server_variables
 from valkeyctl.backup.verify import verify_backup
 from valkeyctl.dataplane.connection.tls import CA_FILE
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import KubeError, SecretMissingError
@@ -28,7 +30,7 @@ from valkeyctl.operations.bootstrap.estimate import open_bucket
 from valkeyctl.operations.bootstrap.forward import Forwarder
 from valkeyctl.operations.bootstrap.spec import BucketAccess, SecretKeyRef
 
-_CREDENTIAL_KEYS = {"AWS_ACCESS_KEY_ID": "accessKeyIdKey", "AWS_SECRET_ACCESS_KEY": "secretAccessKeyKey"}
+_CREDENTIAL_KEYS = {KEY_ID_VARIABLE: "accessKeyIdKey", SECRET_KEY_VARIABLE: "secretAccessKeyKey"}
 
 
 @dataclass(frozen=True)
@@ -51,7 +53,7 @@ class ConfiguredInstance:
     @property
     def namespace(self) -> str:
         """The namespace of the stack."""
-        return str(_lookup(self.config, ("valkey:kubernetes", "namespace")) or "valkey")
+        return str(_lookup(self.config, ("valkey:kubernetes", "namespace")) or DEFAULT_NAMESPACE)
 
     @property
     def context(self) -> str | None:
@@ -72,7 +74,7 @@ class ConfiguredInstance:
                 "docs/how-to/recover-a-namespace.md.",
             )
         path, secret, ca = self._s3("path"), self._s3("credentialsSecret", "name"), self._s3("caSecret", "name")
-        url = f"{S3_SCHEME}{bucket}/{f'{self.namespace}/{self.name}' if path is None else path.strip('/')}"
+        url = storage_url(f"{S3_SCHEME}{bucket}", path, self.namespace, self.name)
         server = s3_server_variables(self._s3("endpoint"), self._s3("region"), self._s3("provider"))
         return BucketAccess(
             variables={URL_VARIABLE: url, **server},
@@ -160,9 +162,8 @@ class LocalBackups:
     operation: Operation
 
     def list(self) -> Mapping[str, Any]:
-        """Return the `location`, and the summaries of the complete `backups`, oldest first."""
-        backups = list_backups(self.storage, self.operation.warn)
-        return {"location": self.storage.location, "backups": [manifest.summary() for manifest in backups]}
+        """Return the `Listing.summary` of the storage."""
+        return read_listing(self.storage, self.operation.warn).summary()
 
     def verify(self, name: str) -> Mapping[str, Any]:
         """Check a backup's checksums and, if `valkey-server` is on PATH, load its files. Otherwise `keys` is None."""

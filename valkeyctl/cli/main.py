@@ -8,22 +8,37 @@ Imports are most of a command's CPU time, so each command imports only what it n
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any, Literal
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 from rich.console import Console
 from rich.text import Text
 
-from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
+from valkeyctl.backup.names import LATEST
+from valkeyctl.cli.options import (
+    ConfigFile,
+    Context,
+    Destination,
+    Instance,
+    Json,
+    Kubeconfig,
+    Namespace,
+    OptionalInstance,
+    Transport,
+    parse_duration,
+    validate_backup,
+    validate_name,
+    validate_series,
+    validate_stack,
+)
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import CLIENT_PORT
+from valkeyctl.dataplane.model import CLIENT_PORT, DEFAULT_NAMESPACE
 from valkeyctl.version import VERSION
 
 if TYPE_CHECKING:
@@ -40,58 +55,8 @@ _API_RETRY_S = 3.0
 #: A Job can take long, so its command outlasts a restart of the API server.
 _JOB_API_RETRY_S = 30.0
 _WATCH_INTERVAL_S = 2.0
-_SECONDS = {"s": 1, "m": 60, "h": 3600}
 #: Exit codes of `status --exit-code`.
 _READY, _NOT_READY, _UNKNOWN = 0, 1, 2
-_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
-_STACK = re.compile(r"[\w.-]+(/[\w.-]+){0,2}")
-
-
-def _validate_name(value: str | None) -> str | None:
-    """Reject an invalid Kubernetes name early. An empty name would otherwise match everything."""
-    if value is not None and not _NAME.fullmatch(value):
-        raise typer.BadParameter(f"'{value}' is not a valid name: use 1 to 63 lowercase letters, digits or hyphens.")
-    return value
-
-
-def _validate_stack(value: str | None) -> str | None:
-    if value is not None and not _STACK.fullmatch(value):
-        raise typer.BadParameter(f"'{value}' is not a valid stack name: use prod, valkey/prod or acme/valkey/prod.")
-    return value
-
-
-def _validate_backup(value: str) -> str:
-    if value != LATEST and not re.fullmatch(NAME_PATTERN, value.removesuffix(SAFETY_SUFFIX)):
-        raise typer.BadParameter(f"'{value}' is not a backup name: use {LATEST}, or one from `valkeyctl backup list`.")
-    return value
-
-
-def _parse_duration(value: str) -> int:
-    """Return the seconds in a duration such as `90s`, `5m` or `2h`."""
-    if not re.fullmatch(r"[1-9][0-9]{0,8}[smh]", value):
-        raise typer.BadParameter(f"'{value}' is not a valid duration: use 90s, 5m or 2h.")
-    return int(value[:-1]) * _SECONDS[value[-1]]
-
-
-Instance = Annotated[str, typer.Argument(callback=_validate_name, help="The name of the instance.")]
-OptionalInstance = Annotated[
-    str | None, typer.Argument(callback=_validate_name, help="The name of the instance. Omit it with --destination.")
-]
-ConfigFile = Annotated[
-    Path | None, typer.Option(help="Read the instance's bucket from this machine, as this stack config declares it.")
-]
-Destination = Annotated[str | None, typer.Option(help="Read s3://BUCKET/PATH or a directory from this machine.")]
-Namespace = Annotated[
-    str | None,
-    typer.Option("--namespace", "-n", callback=_validate_name, help="The namespace to search. Default: all."),
-]
-Context = Annotated[str | None, typer.Option(help="The kubeconfig context. Default: the current context.")]
-Kubeconfig = Annotated[str | None, typer.Option(help="Path to the kubeconfig file. Default: as for kubectl.")]
-Json = Annotated[bool, typer.Option("--json", help="Print JSON instead of text and tables.")]
-Transport = Annotated[
-    Literal["portForward", "direct"],
-    typer.Option(help="How to connect to the servers. Use direct inside the Kubernetes cluster."),
-]
 
 
 def _print_version(requested: bool) -> None:  # noqa: FBT001 - the signature of a Typer callback
@@ -111,12 +76,12 @@ def main(
 @app.command()
 def status(
     instance: Annotated[
-        str | None, typer.Argument(callback=_validate_name, help="Show only the instance with this name.")
+        str | None, typer.Argument(callback=validate_name, help="Show only the instance with this name.")
     ] = None,
     *,
     namespace: Namespace = None,
     stack: Annotated[
-        str | None, typer.Option(callback=_validate_stack, help="Show only instances of this Pulumi stack.")
+        str | None, typer.Option(callback=validate_stack, help="Show only instances of this Pulumi stack.")
     ] = None,
     watch: Annotated[bool, typer.Option("--watch", "-w", help="Refresh the status until interrupted.")] = False,
     json_output: Json = False,
@@ -212,7 +177,7 @@ def logs(
         typer.Option("--container", "-c", help="Show only this container, such as server or agent. Repeatable."),
     ] = None,
     since: Annotated[
-        int | None, typer.Option(parser=_parse_duration, metavar="DURATION", help="Skip lines older than, say, 5m.")
+        int | None, typer.Option(parser=parse_duration, metavar="DURATION", help="Skip lines older than, say, 5m.")
     ] = None,
     tail: Annotated[int | None, typer.Option(min=0, help="Show at most this many lines of each container.")] = None,
     context: Context = None,
@@ -240,8 +205,8 @@ def logs(
 def doctor(
     *,
     namespace: Annotated[
-        str, typer.Option("--namespace", "-n", callback=_validate_name, help="The namespace of the instances.")
-    ] = "valkey",
+        str, typer.Option("--namespace", "-n", callback=validate_name, help="The namespace of the instances.")
+    ] = DEFAULT_NAMESPACE,
     storage_class: Annotated[str, typer.Option(help="The StorageClass to check. Default: the default class.")] = "",
     context: Context = None,
     kubeconfig: Kubeconfig = None,
@@ -294,6 +259,14 @@ def report(
 def create_backup(
     instance: Instance,
     *,
+    adopt: Annotated[
+        str | None,
+        typer.Option(
+            metavar="SERIES",
+            callback=validate_series,
+            help="Continue the series of an instance that is permanently gone. Retention then deletes its backups too.",
+        ),
+    ] = None,
     namespace: Namespace = None,
     json_output: Json = False,
     context: Context = None,
@@ -310,7 +283,7 @@ def create_backup(
                 "cannot back up a paused instance", where=instance, remedy="Remove `paused`, and run `pulumi up`."
             )
         with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
-            result = backups.create()
+            result = backups.create(adopt)
     (_print_json if json_output else print_created)(result)
 
 
@@ -341,7 +314,7 @@ def list_backups(
 @backup_app.command("verify")
 def verify_backup(
     instance: OptionalInstance = None,
-    name: Annotated[str, typer.Argument(callback=_validate_backup, help="The name of the backup.")] = LATEST,
+    name: Annotated[str, typer.Argument(callback=validate_backup, help="The name of the backup.")] = LATEST,
     *,
     config_file: ConfigFile = None,
     destination: Destination = None,
@@ -368,7 +341,7 @@ def verify_backup(
 @backup_app.command("release")
 def release_backup(
     instance: Instance,
-    name: Annotated[str, typer.Argument(callback=_validate_backup, help="The name of the held backup.")],
+    name: Annotated[str, typer.Argument(callback=validate_backup, help="The name of the held backup.")],
     *,
     namespace: Namespace = None,
     context: Context = None,

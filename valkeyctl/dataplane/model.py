@@ -13,6 +13,7 @@ from valkeyctl.dataplane.errors import InvalidSlotsError
 
 MAX_SHARDS = 128
 MAX_REPLICAS = 5
+DEFAULT_NAMESPACE = "valkey"
 CLIENT_PORT = 6379
 BUS_PORT = 16379
 HOSTNAME_DIRECTIVE = "cluster-announce-hostname"

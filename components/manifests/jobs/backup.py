@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, cast
 
 from valkeyctl.backup import scratch
 from valkeyctl.backup.dataset import encoding_settings
-from valkeyctl.backup.names import RECORD_VARIABLE, SHRINK_VARIABLE
+from valkeyctl.backup.names import KEY_ID_VARIABLE, RECORD_VARIABLE, SECRET_KEY_VARIABLE, SHRINK_VARIABLE, storage_url
 from valkeyctl.backup.report import EXIT_PERMANENT
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, S3_SCHEME, URL_VARIABLE, s3_server_variables
 from valkeyctl.dataplane.auth.acl import BACKUP
@@ -298,7 +298,7 @@ def _servers_part(pod: JobPod, user: str) -> _Part:
 
 def storage_path(root: str, path: str | None, instance: str) -> str:
     """Return the location of `path` below `root`. None selects the default path."""
-    return f"{root}/{f'{NAMESPACE_REFERENCE}/{instance}' if path is None else path}".rstrip("/")
+    return storage_url(root, path, NAMESPACE_REFERENCE, instance)
 
 
 def s3_variables(s3: S3) -> dict[str, str]:
@@ -310,7 +310,7 @@ def s3_credentials(s3: S3) -> dict[str, dict[str, str]]:
     """Return the `secretKeyRef` of each environment variable with a part of the access key."""
     if (secret := s3.credentials_secret) is None:
         return {}
-    keys = {"AWS_ACCESS_KEY_ID": secret.access_key_id_key, "AWS_SECRET_ACCESS_KEY": secret.secret_access_key_key}
+    keys = {KEY_ID_VARIABLE: secret.access_key_id_key, SECRET_KEY_VARIABLE: secret.secret_access_key_key}
     return {name: {"name": secret.name, "key": key} for name, key in keys.items()}
 
 

@@ -51,12 +51,14 @@ def bootstrap_input(instance: str, spec: InstanceSettings) -> BootstrapSpec | No
         return None
     bootstrap = spec.bootstrap_job.with_default_storage(spec.backup)
     storage = bootstrap.storage
+    location = location_of(storage, instance) if storage else ""
     return BootstrapSpec(
         origin=_origin(bootstrap, instance),
         backup=bootstrap.backup.name if bootstrap.backup else "",
         rdb=bootstrap.rdb.file if bootstrap.rdb else "",
         source=source_config(bootstrap.source) if bootstrap.source else None,
-        bucket=_bucket_access(storage.s3, location_of(storage, instance)) if storage and storage.s3 else None,
+        location=location,
+        bucket=_bucket_access(storage.s3, location) if storage and storage.s3 else None,
         token=bootstrap.in_place.token if bootstrap.in_place else "",
         backup_first=bootstrap.in_place is None or bootstrap.in_place.backup_first,
     )

@@ -79,8 +79,8 @@ class Production:
         self.stack.up("--refresh", timeout_s=ROLLOUT_TIMEOUT_S)
         assert self.contents() == self.data
 
-    def assert_next_backup_replaces_the_last(self) -> None:
-        self.backup = self.run("create")
+    def assert_next_backup_replaces_the_last(self, *options: str) -> None:
+        self.backup = self.run("create", *options)
         assert self.s3.shell(f"cd {self.namespace}/{INSTANCE} && echo */*.json").split() == [
             f"{self.backup['name']}/manifest.json"
         ]
@@ -126,7 +126,9 @@ def test_kubernetes_cluster_is_lost(sandbox: Sandbox, s3: S3Server, tmp_path: Pa
     prod.create_namespace()
     prod.assert_empty_start_is_refused()
     prod.restore()
-    prod.assert_next_backup_replaces_the_last()
+    rehearsal = prod.run("create")
+    assert [backup["name"] for backup in prod.run("list")["backups"]] == [prod.backup["name"], rehearsal["name"]]
+    prod.assert_next_backup_replaces_the_last("--adopt", prod.backup["series"])
 
 
 def test_pulumi_state_is_lost_and_the_stack_is_renamed(sandbox: Sandbox, s3: S3Server) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shutil
 import signal
 import socket
@@ -161,6 +162,43 @@ def status_in(fake: FakeApi) -> InstanceStatus:
     return status
 
 
+@pytest.mark.parametrize("job", ["pvc"], indirect=True)
+@pytest.mark.parametrize("knows_cluster", [True, False])
+def test_rehearsal_under_the_same_names_deletes_nothing_until_it_adopts_the_series(
+    job: JobPod, fake: FakeApi, *, knows_cluster: bool
+) -> None:
+    statuses = {
+        name: {"metadata": {"uid": f"status-{name}"}, "data": {"kubernetesCluster": name} if knows_cluster else {}}
+        for name in ("east", "west")
+    }
+
+    def run_in(cluster: str, *arguments: str) -> Record:
+        path = f"/api/v1/namespaces/{NAMESPACE}/configmaps/{INSTANCE}-status"
+        fake.objects[path] = statuses[cluster]
+        _, record = job.run(*arguments)
+        statuses[cluster] = fake.objects[path]
+        return record
+
+    def create_in(cluster: str, *arguments: str) -> str:
+        return run_in(cluster, "create", "--keep=1", *arguments).result["name"]
+
+    def stored() -> list[str]:
+        return [backup.name for backup in list_backups(job.storage)]
+
+    prod = create_in("east")
+    statuses["west"]["data"]["bootstrap"] = json.dumps({"state": "Complete", "origin": "latest", "backup": prod})
+    _, rehearsal = create_in("west"), create_in("west")
+    assert stored() == [prod, rehearsal]
+    assert run_in("east", "inspect", "--backup=latest").result["backup"] == prod
+
+    series = find_backup(job.storage, prod).series
+    assert series in run_in("west", "create", "--adopt=00000000").error.remedy
+    adopting = create_in("west", f"--adopt={series}", "--keep=3")
+    assert (stored(), find_backup(job.storage).name) == ([prod, rehearsal, adopting], adopting)
+    returned, recovered = create_in("east"), create_in("west")
+    assert stored() == [returned, recovered]
+
+
 def test_last_backup_before_a_flush_is_held_until_it_is_released(job: JobPod, fake: FakeApi) -> None:
     assert status_in(fake).held_backups == ()
     job.servers.execute(FIRST, "DEBUG", "POPULATE", 1000)
@@ -176,7 +214,8 @@ def test_last_backup_before_a_flush_is_held_until_it_is_released(job: JobPod, fa
         code, record = job.run(*refused)
         assert (code, good in record.error.remedy) == (EXIT_PERMANENT, True)
 
-    assert job.run("release", good)[0] == 0
+    log = subprocess.check_output([*MODULE, "release", good], env=job.variables, text=True)
+    assert f"`latest` now selects {small}" in log
     assert (status_in(fake).held_backups, find_backup(job.storage).name) == ((), small)
     job.servers.execute(FIRST, "FLUSHALL")
     job.variables[SHRINK_VARIABLE] = "100"

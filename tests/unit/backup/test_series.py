@@ -34,17 +34,17 @@ def history(*creators: Creator) -> list[Manifest]:
 
 
 SUCCESSORS = {
-    "renamed, without access to kube-system": replace(PROD, owner=OTHER_STACK, kubernetes_cluster="", last_backup="0"),
-    "lost namespace, without access to kube-system": replace(PROD, kubernetes_cluster=""),
+    "renamed": replace(PROD, owner=OTHER_STACK, last_backup="0"),
+    "cluster ID became readable": replace(PROD, kubernetes_cluster="other", last_backup="0"),
     "lost namespace, new stack": replace(PROD, owner=OTHER_STACK),
-    "lost Kubernetes cluster": replace(PROD, kubernetes_cluster="west", restored_backup="0"),
 }
+REHEARSAL = replace(PROD, kubernetes_cluster="west")
 NEIGHBORS = {
-    "clone in another namespace": replace(PROD, namespace="staging", owner=OTHER_STACK, restored_backup="0"),
-    "clone with another name": replace(PROD, instance="copy", restored_backup="0"),
-    "clone in another cluster": replace(PROD, owner=OTHER_STACK, kubernetes_cluster="west", restored_backup="0"),
-    "clone in an unknown cluster": replace(PROD, owner=OTHER_STACK, kubernetes_cluster="", restored_backup="0"),
-    "same stack name in another backend": replace(PROD, kubernetes_cluster="west"),
+    "clone in another namespace": replace(PROD, namespace="staging", owner=OTHER_STACK),
+    "clone with another name": replace(PROD, instance="copy"),
+    "clone in another cluster": replace(REHEARSAL, owner=OTHER_STACK),
+    "same stack name in another cluster": REHEARSAL,
+    "same stack name in an unknown cluster": replace(PROD, kubernetes_cluster=""),
 }
 
 
@@ -57,15 +57,17 @@ def test_successor_continues_the_series(case: str) -> None:
 @pytest.mark.parametrize("case", NEIGHBORS)
 def test_instances_that_may_both_run_keep_separate_series(case: str) -> None:
     backups = history(PROD, NEIGHBORS[case], replace(PROD, last_backup="0"), replace(NEIGHBORS[case], last_backup="1"))
-    assert PROD.own_backups(backups) == backups[::2]
+    assert replace(PROD, last_backup="2").own_backups(backups) == backups[::2]
     assert NEIGHBORS[case].own_backups(backups) == backups[1::2]
 
 
-def test_instance_that_returns_after_its_recovery_starts_another_series() -> None:
-    _, recovered, returned = history(PROD, SUCCESSORS["lost Kubernetes cluster"], replace(PROD, last_backup="0"))
-    assert returned.series != recovered.series
+def test_lost_instance_does_not_choose_between_its_series_and_a_newer_one_of_its_stack() -> None:
+    """The newer one may come from a rehearsal, or from a recovery that is now moving back."""
+    backups = history(PROD, REHEARSAL, PROD)
+    assert PROD.own_backups(backups[:2]) == backups[:2]
+    assert PROD.own_backups(backups) == backups[::2]
 
 
 def test_backup_without_a_series_is_continued() -> None:
     old = replace(history(PROD)[0], series="", kubernetes_cluster="")
-    assert replace(PROD, last_backup="deleted").series_in([old]) == old.series
+    assert replace(PROD, last_backup=old.name).series_in([old]) == old.series

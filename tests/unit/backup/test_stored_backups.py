@@ -21,6 +21,7 @@ from valkeyctl.backup.manifest import (
     find_backup,
     list_backups,
     new_name,
+    read_listing,
     write_manifest,
 )
 from valkeyctl.backup.report import PermanentError, Reporter, timestamp
@@ -33,7 +34,7 @@ from valkeyctl.backup.retention import (
     hold_before_drop,
 )
 from valkeyctl.backup.series import Creator
-from valkeyctl.backup.storage import DirectoryStorage, NotFoundError, StorageError
+from valkeyctl.backup.storage import DirectoryStorage, NotFoundError, StorageDeniedError, StorageError
 
 NOW = datetime(2026, 11, 30, 3, tzinfo=UTC)
 DATA = b"REDIS0011 and the rest"
@@ -67,6 +68,10 @@ def store(
     return manifest
 
 
+def expire(storage: DirectoryStorage, retention: Retention, newest: Manifest) -> None:
+    delete_expired(storage, retention.expired(list_backups(storage), newest), REPORT)
+
+
 @pytest.mark.parametrize(
     ("retention", "kept"),
     [
@@ -84,7 +89,7 @@ def test_backup_expires_if_either_limit_is_exceeded(
     storage: DirectoryStorage, retention: Retention, kept: list[int]
 ) -> None:
     backups = {days: store(storage, days) for days in (40, 20, 10, 0)}
-    delete_expired(storage, retention, backups[0], REPORT)
+    expire(storage, retention, backups[0])
     assert list_backups(storage) == [backups[days] for days in kept]
     assert len(list(Path(storage.location).iterdir())) == len(kept)
 
@@ -92,7 +97,7 @@ def test_backup_expires_if_either_limit_is_exceeded(
 def test_tiers_keep_the_last_backup_of_each_period_that_has_one(storage: DirectoryStorage) -> None:
     """Two backups a day until Monday, November 30, with an outage on the 27th and 28th."""
     for half_days in (*range(140, 6, -1), 2, 1, 0):
-        delete_expired(storage, Retention(count=3, daily=3, weekly=4, monthly=3), store(storage, half_days / 2), REPORT)
+        expire(storage, Retention(count=3, daily=3, weekly=4, monthly=3), store(storage, half_days / 2))
     kept = [backup.name[4:11] for backup in list_backups(storage)]
     assert kept == ["0930-15", "1031-15", "1115-15", "1122-15", "1126-15", "1129-03", "1129-15", "1130-03"]
 
@@ -106,7 +111,7 @@ def test_retention_spares_what_is_not_an_older_backup_of_the_instance(storage: D
     ]
     expired = store(storage, 5)
     Path(storage.location, expired.name, "notes.txt").touch()
-    delete_expired(storage, Retention(count=1), newest, REPORT)
+    expire(storage, Retention(count=1), newest)
     assert list_backups(storage) == spared
     assert list(storage.files(expired.name)) == ["notes.txt"]
 
@@ -119,7 +124,7 @@ def store_of(storage: DirectoryStorage, days_ago: float, stack: str) -> Manifest
 
 def test_retention_spares_the_backups_of_another_stack_with_the_same_names(storage: DirectoryStorage) -> None:
     prod, _, newest = store_of(storage, 2, "prod"), store_of(storage, 1, "drill"), store_of(storage, 0, "drill")
-    delete_expired(storage, Retention(count=1), newest, REPORT)
+    expire(storage, Retention(count=1), newest)
     assert list_backups(storage) == [prod, newest]
 
 
@@ -156,7 +161,7 @@ def test_last_backup_before_each_drop_is_held(
     for day, count in enumerate(keys):
         newest = store(storage, -day, keys=count)
         names.append(newest.name)
-        delete_expired(storage, Retention(count=1, max_age_days=1), newest, REPORT)
+        expire(storage, Retention(count=1, max_age_days=1), newest)
     assert [backup.name for backup in list_backups(storage)] == [names[index] for index in kept]
     if is_flagged:
         with pytest.raises(PermanentError, match=names[kept[0]]):
@@ -211,7 +216,7 @@ def test_only_incomplete_backups_beyond_the_time_limit_are_abandoned(storage: Di
     ],
     ids=["truncated", "newer release", "path outside the backup", "not a map"],
 )
-def test_invalid_manifest_is_skipped_unless_it_is_named(
+def test_invalid_manifest_is_listed_as_unreadable_and_never_skipped_by_latest(
     storage: DirectoryStorage, pattern: str, replacement: str, cause: str
 ) -> None:
     good, bad = store(storage, 1), store(storage, 0)
@@ -220,8 +225,10 @@ def test_invalid_manifest_is_skipped_unless_it_is_named(
     warnings: list[str] = []
     assert list_backups(storage, warnings.append) == [good]
     assert bad.name in warnings[0]
-    with pytest.raises(InvalidManifestError, match=cause):
-        find_backup(storage, bad.name)
+    assert read_listing(storage).summary()["unreadable"] == [bad.name]
+    for name in (bad.name, "latest"):
+        with pytest.raises(InvalidManifestError, match=cause):
+            find_backup(storage, name)
 
 
 def test_backup_of_a_newer_release_is_neither_skipped_by_latest_nor_deleted(storage: DirectoryStorage) -> None:
@@ -230,8 +237,27 @@ def test_backup_of_a_newer_release_is_neither_skipped_by_latest_nor_deleted(stor
     with pytest.raises(PermanentError, match=r"needs valkey-pulumi 99\.1"):
         find_backup(storage, "latest")
     newest = store(storage, 0)
-    delete_expired(storage, Retention(count=1), newest, REPORT)
+    expire(storage, Retention(count=1), newest)
     assert {path.name for path in Path(storage.location).iterdir()} == {newer.name, newest.name}
+    assert find_backup(storage, "latest") == newest
+
+
+def test_denied_manifest_stops_neither_backups_nor_retention(
+    storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, denied, open_read = store(storage, 2), store(storage, 1), storage.open_read
+
+    def deny(path: str) -> object:
+        if path.startswith(denied.name):
+            raise StorageDeniedError(f"cannot read {path}")
+        return open_read(path)
+
+    monkeypatch.setattr(storage, "open_read", deny)
+    with pytest.raises(StorageDeniedError, match=denied.name):
+        find_backup(storage, "latest")
+    newest = store(storage, 0)
+    expire(storage, Retention(count=1), newest)
+    assert {path.name for path in Path(storage.location).iterdir()} == {denied.name, newest.name}
     assert find_backup(storage, "latest") == newest
 
 

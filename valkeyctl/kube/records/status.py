@@ -141,8 +141,9 @@ class InstanceStatus:
         last_backup: The latest complete backup. Only `write_last_backup` writes it.
         original: The status is older than all Pods and volumes of the instance. What it does not record has not
             happened to them, whatever Pulumi's state says. See `ORIGINAL_STATUS`.
-        kubernetes_cluster: The ID of the Kubernetes cluster, or "". Only `record_kubernetes_cluster` writes it.
         zones: The zones of the Pods' Kubernetes nodes, which agents may not read. Only `write_zones` writes them.
+        kubernetes_cluster: The ID from `record_kubernetes_cluster`, or else the UID of the status ConfigMap. No other
+            Kubernetes cluster has the same value.
         held_backups: The backups that preceded a drop in size. Only `write_held_backups` writes them.
         last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
     """
@@ -383,7 +384,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         zones=_load(data, "zones", Mapping[str, str]) or {},
         owner=owner_of(config_map),
         original=ORIGINAL_STATUS.items() <= data.items(),
-        kubernetes_cluster=data.get("kubernetesCluster", ""),
+        kubernetes_cluster=data.get("kubernetesCluster") or (config_map.get("metadata") or {}).get("uid", ""),
     )
 
 

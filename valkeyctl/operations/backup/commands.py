@@ -14,7 +14,7 @@ from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import backup_name, verify_name
-from valkeyctl.operations.backup.jobs import job_from, read_template
+from valkeyctl.operations.backup.jobs import job_from, main_container, read_template
 from valkeyctl.operations.backup.runner import run_job
 
 
@@ -34,12 +34,19 @@ class Backups:
     instance: str
     operation: Operation
 
-    def create(self) -> Mapping[str, Any]:
-        """Take a backup and apply the retention, as a scheduled run does. Returns its `Manifest.summary`."""
-        return self._run(backup_name(self.instance), "backup", "the backup", None)
+    def create(self, adopt: str | None = None) -> Mapping[str, Any]:
+        """Take a backup and apply the retention, as a scheduled run does. Returns its `Manifest.summary`.
+
+        The series `adopt` becomes a part of the instance's own, so the retention applies to it too.
+        """
+        cron_job, args = backup_name(self.instance), None
+        if adopt:
+            template = require_template(self.api, self.namespace, self.instance, cron_job)
+            args = [*main_container(template["spec"]["jobTemplate"])["args"], f"--adopt={adopt}"]
+        return self._run(cron_job, "backup", "the backup", args)
 
     def list(self) -> Mapping[str, Any]:
-        """Return the destination's `location`, and the summaries of its complete `backups`, oldest first."""
+        """Return the `Listing.summary` of the destination."""
         return self._run(backup_name(self.instance), "list", "listing the backups", ["list"])
 
     def verify(self, name: str) -> Mapping[str, Any]:

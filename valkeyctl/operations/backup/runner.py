@@ -117,6 +117,7 @@ class _Run:
         self._namespace: str = self.manifest["metadata"]["namespace"]
         self._name: str = self.manifest["metadata"]["name"]
         self._progress, self._deadline = "", Deadline.after(self.stall_timeout_s)
+        self._is_reattaching = False
         self._blocked_since: float | None = None
         self._logs: dict[str, _RecordLog] = {}
 
@@ -127,6 +128,7 @@ class _Run:
             existing = self.api.find(job_path(self._namespace, self._name))
             if existing is not None:
                 if is_same_job(existing, self.manifest) and job_state(existing) is not JobState.FAILED:
+                    self._is_reattaching = True
                     return existing
                 delete_job(self.api, self._namespace, self._name)
             elif pods := unfinished_pods(self.api, self._namespace, self._name):
@@ -171,7 +173,6 @@ class _Run:
         if name not in self._logs:
             self._logs[name] = _RecordLog(self.api, self._namespace, name, main_container(job)["name"])
         records = self._logs[name].read_new()
-        # After re-attaching, the log starts with old progress, of which only the latest matters.
         latest = self._progress
         for record in records:
             if record.type is RecordType.WARNING:
@@ -180,6 +181,10 @@ class _Run:
                 latest = record.message
             elif record.type is RecordType.ERROR:
                 latest = f"attempt failed: {record.error.problem}"
+            # After re-attaching, the log starts with old progress, of which only the latest matters.
+            if not self._is_reattaching:
+                self._advance(latest)
+        self._is_reattaching = False
         self._advance(latest)
 
     def _result(self, job: Object, pod: Object) -> Mapping[str, Any]:

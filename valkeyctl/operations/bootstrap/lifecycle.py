@@ -2,7 +2,7 @@
 
 The record in the status ConfigMap lets the next update resume after any step (ADR 29):
 
-1. The update records `Pending`, which suspends backups and their retention.
+1. The update records `Pending`, which suspends retention, and the backups of a new instance.
 2. For a restore in place, a Job checks the origin while clients are still served, and records `Checked`.
 3. The update locks clients out. For a restore in place, it then takes the safety backup.
 4. The Job records `Started`, replaces the data, and records `Verified`, even if `pulumi up` was killed meanwhile.

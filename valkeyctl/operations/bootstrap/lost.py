@@ -5,9 +5,9 @@ It runs before the agents get a desired state, so a refused instance accepts no 
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
-from typing import Any
+from collections.abc import Mapping
 
+from valkeyctl.backup.manifest import start_time_of
 from valkeyctl.backup.names import LATEST
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.status import InstanceStatus
@@ -39,16 +39,16 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
         JobError, BackupNotConfiguredError, KubeError: The backups cannot be listed.
     """
     spec, location = desired.bootstrap, desired.backup_location
-    restores_own_latest = spec is not None and spec.backup == LATEST and spec.origin.endswith(f" {location}")
+    restores_own_latest = spec is not None and spec.backup == LATEST and spec.location == location
     if desired.source is not None or restores_own_latest:
         return
-    backups = _earlier_backups(desired, api, engine) if location else []
+    backups = _earlier_backups(desired, api, engine) if location else {}
     if spec is None:
         outcome = "start empty"
         is_loss = bool(backups or (is_lost and (location or desired.persistent or desired.bootstrapped)))
     else:
         outcome = f"be filled from {spec.origin}"
-        is_loss = bool(backups) and backups[-1]["name"] != spec.backup
+        is_loss = bool(backups) and list(backups)[-1] != spec.backup
     if not is_loss:
         return
     cause = _describe(backups, location)
@@ -66,21 +66,22 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
     )
 
 
-def _earlier_backups(desired: AssignmentInputs, api: Api, engine: Engine) -> list[Mapping[str, Any]]:
-    """Return the summaries of the backups with the instance's names or its owner, oldest first. Runs a Job."""
+def _earlier_backups(desired: AssignmentInputs, api: Api, engine: Engine) -> dict[str, str]:
+    """Return the contents of each backup that may be the instance's, by name and oldest first. Runs a Job."""
     names = (desired.namespace, desired.instance)
-    return [
-        backup
-        for backup in Backups(api, *names, engine).list()["backups"]
+    listing = Backups(api, *names, engine).list()
+    backups = {
+        backup["name"]: describe_contents(backup["keys"], backup["sizeBytes"])
+        for backup in listing["backups"]
         if (backup["namespace"], backup["instance"]) == names or backup["owner"] == desired.owner
-    ]
+    }
+    # Only the name shows the age of an unreadable backup. The Job has logged a warning with the cause.
+    newest = max(filter(start_time_of, backups), default="")
+    return backups | {name: "unreadable" for name in listing["unreadable"] if name > newest}
 
 
-def _describe(backups: Sequence[Mapping[str, Any]], location: str) -> str:
+def _describe(backups: Mapping[str, str], location: str) -> str:
     if not backups:
         return "its Pods and volumes are gone" + (location and f", and {location} has no backup of it")
-    newest = ", ".join(
-        f"{backup['name']} ({describe_contents(backup['keys'], backup['sizeBytes'])})"
-        for backup in reversed(backups[-_MAX_LISTED_BACKUPS:])
-    )
+    newest = ", ".join(f"{name} ({backups[name]})" for name in list(reversed(backups))[:_MAX_LISTED_BACKUPS])
     return f"its newest backups in {location} are {newest}"

@@ -11,6 +11,7 @@ from dataclasses import replace
 
 from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, encoding_settings, format_keys
 from valkeyctl.backup.manifest import NewerBackupError
+from valkeyctl.backup.names import LATEST
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.copy import not_empty
 from valkeyctl.backup.series import Creator
@@ -105,7 +106,9 @@ def _preview_origin(
     desired: AssignmentInputs, spec: BootstrapSpec, log: Engine, *, action: str, capacity: Capacity
 ) -> None:
     try:
-        found = estimate(kube_client(desired.ref), spec, Creator(desired.namespace, desired.instance, desired.owner))
+        api, names = kube_client(desired.ref), (desired.namespace, desired.instance)
+        status = read_status(api, *names) if spec.backup == LATEST else None
+        found = estimate(api, spec, Creator.from_status(*names, desired.owner, status))
     except NewerBackupError:
         raise
     except ValkeyctlError as error:

@@ -44,6 +44,7 @@ class BootstrapSpec:
         origin: A description that identifies the data, such as "the latest backup in s3://backups/prod/sessions".
         backup: The name of a backup, or "latest".
         rdb: The path of an RDB file in the storage.
+        location: The URL of the storage, or "" for a source.
         bucket: The storage, or None if it is a PVC or there is none.
         token: `inPlace.token`, or "" if only an empty instance may be filled.
         backup_first: `inPlace.backupFirst`.
@@ -53,6 +54,7 @@ class BootstrapSpec:
     backup: str = ""
     rdb: str = ""
     source: SourceConfig | None = None
+    location: str = ""
     bucket: BucketAccess | None = None
     token: str = ""
     backup_first: bool = True
@@ -66,4 +68,4 @@ class BootstrapSpec:
         bucket = self.bucket
         if bucket is not None:
             bucket = replace(bucket, variables={name: expand(value) for name, value in bucket.variables.items()})
-        return replace(self, origin=expand(self.origin), bucket=bucket)
+        return replace(self, origin=expand(self.origin), location=expand(self.location), bucket=bucket)

@@ -16,6 +16,7 @@ from valkeyctl.operations.props import AssignmentInputs
 
 NAME = "20260101-000000-abcd"
 BACKUP = {"name": NAME, "namespace": NAMESPACE, "instance": INSTANCE, "owner": "old", "keys": 5, "sizeBytes": 500}
+LISTING = {"backups": [BACKUP], "unreadable": []}
 CACHE = AssignmentInputs(namespace=NAMESPACE, instance=INSTANCE, owner="new", replicas=1, persistent=False)
 BACKED_UP = replace(CACHE, backup_location="s3://bucket/own")
 SEED = BootstrapSpec(origin="the latest backup in s3://bucket/other", backup="latest")
@@ -24,7 +25,7 @@ SEED = BootstrapSpec(origin="the latest backup in s3://bucket/other", backup="la
 @pytest.fixture(autouse=True)
 def _destination(fake: FakeApi, jobs: FakeJobs) -> None:
     cron_job(fake)
-    jobs.play(lambda: jobs.succeed(backups=[BACKUP]))
+    jobs.play(lambda: jobs.succeed(**LISTING))
 
 
 @pytest.mark.parametrize(
@@ -55,3 +56,20 @@ def test_backups_of_another_instance_do_not_stop_a_new_one(
     monkeypatch.setitem(BACKUP, "namespace", "staging")
     check_first_contents(BACKED_UP, api, Mock(Engine), is_lost=False)
     assert jobs.created == 1
+
+
+@pytest.mark.parametrize("bootstrap", [None, replace(SEED, backup=NAME)], ids=["empty", "older backup"])
+def test_unreadable_backup_may_be_the_instances_own(
+    api: Api, monkeypatch: pytest.MonkeyPatch, bootstrap: BootstrapSpec | None
+) -> None:
+    monkeypatch.setitem(LISTING, "backups", [BACKUP] if bootstrap else [])
+    monkeypatch.setitem(LISTING, "unreadable", ["20270101-000000-abcd"])
+    desired = replace(BACKED_UP, bootstrap=bootstrap, previous_origin=SEED.origin)
+    with pytest.raises(ChangeRefusedError, match="20270101-000000-abcd"):
+        check_first_contents(desired, api, Mock(Engine), is_lost=False)
+
+
+def test_latest_of_the_own_destination_needs_no_listing(api: Api, jobs: FakeJobs) -> None:
+    desired = replace(BACKED_UP, bootstrap=replace(SEED, location=BACKED_UP.backup_location))
+    check_first_contents(desired, api, Mock(Engine), is_lost=True)
+    assert jobs.created == 0

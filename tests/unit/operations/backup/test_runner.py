@@ -74,9 +74,8 @@ def test_job_keeps_the_template_and_is_deleted_with_the_cron_job(fake: FakeApi) 
 def test_progress_and_warnings_are_shown_once_and_the_job_is_deleted(caller: Caller, jobs: FakeJobs) -> None:
     jobs.play(
         jobs.add_pod,
-        lambda: jobs.log("progress", message="shard 0"),
         lambda: jobs.log("warning", message="no replica"),
-        lambda: jobs.log("progress", message="shard 1"),
+        lambda: [jobs.log("progress", message=f"shard {shard}") for shard in (0, 1)],
         lambda: jobs.exit(0, jobs.log("result", result={"name": "b1"})),
     )
     assert caller.run() == {"name": "b1"}

@@ -1,0 +1,71 @@
+"""The arguments and options of the commands. Their validators raise `typer.BadParameter`."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from typing import Annotated, Literal
+
+import typer
+
+from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
+
+_SECONDS = {"s": 1, "m": 60, "h": 3600}
+_NAME = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
+_STACK = re.compile(r"[\w.-]+(/[\w.-]+){0,2}")
+
+
+def validate_name(value: str | None) -> str | None:
+    """Reject an invalid Kubernetes name early. An empty name would otherwise match everything."""
+    if value is not None and not _NAME.fullmatch(value):
+        raise typer.BadParameter(f"'{value}' is not a valid name: use 1 to 63 lowercase letters, digits or hyphens.")
+    return value
+
+
+def validate_stack(value: str | None) -> str | None:
+    """Accept `[[<organization>/]<project>/]<stack>`."""
+    if value is not None and not _STACK.fullmatch(value):
+        raise typer.BadParameter(f"'{value}' is not a valid stack name: use prod, valkey/prod or acme/valkey/prod.")
+    return value
+
+
+def validate_series(value: str | None) -> str | None:
+    """Accept the ID of a series of backups."""
+    if value is not None and not re.fullmatch(r"[0-9a-f]{8}", value):
+        raise typer.BadParameter(f"'{value}' is not a series: use one from `valkeyctl backup list`, such as 5d1c90ae.")
+    return value
+
+
+def validate_backup(value: str) -> str:
+    """Accept `latest`, or a name that a Job has given to a backup."""
+    if value != LATEST and not re.fullmatch(NAME_PATTERN, value.removesuffix(SAFETY_SUFFIX)):
+        raise typer.BadParameter(f"'{value}' is not a backup name: use {LATEST}, or one from `valkeyctl backup list`.")
+    return value
+
+
+def parse_duration(value: str) -> int:
+    """Return the seconds in a duration such as `90s`, `5m` or `2h`."""
+    if not re.fullmatch(r"[1-9][0-9]{0,8}[smh]", value):
+        raise typer.BadParameter(f"'{value}' is not a valid duration: use 90s, 5m or 2h.")
+    return int(value[:-1]) * _SECONDS[value[-1]]
+
+
+Instance = Annotated[str, typer.Argument(callback=validate_name, help="The name of the instance.")]
+OptionalInstance = Annotated[
+    str | None, typer.Argument(callback=validate_name, help="The name of the instance. Omit it with --destination.")
+]
+ConfigFile = Annotated[
+    Path | None, typer.Option(help="Read the instance's bucket from this machine, as this stack config declares it.")
+]
+Destination = Annotated[str | None, typer.Option(help="Read s3://BUCKET/PATH or a directory from this machine.")]
+Namespace = Annotated[
+    str | None,
+    typer.Option("--namespace", "-n", callback=validate_name, help="The namespace to search. Default: all."),
+]
+Context = Annotated[str | None, typer.Option(help="The kubeconfig context. Default: the current context.")]
+Kubeconfig = Annotated[str | None, typer.Option(help="Path to the kubeconfig file. Default: as for kubectl.")]
+Json = Annotated[bool, typer.Option("--json", help="Print JSON instead of text and tables.")]
+Transport = Annotated[
+    Literal["portForward", "direct"],
+    typer.Option(help="How to connect to the servers. Use direct inside the Kubernetes cluster."),
+]
