@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import hashlib
+import io
+import os
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -15,10 +17,12 @@ from tests.integration.restore.harness import (
     BACKUP,
     FAR_FUTURE_MS,
     FILLED,
+    PASSWORD,
     JobPod,
     ScratchServer,
     Servers,
     contents_of,
+    endpoints_of,
     fill,
     running,
     save,
@@ -29,9 +33,13 @@ from tests.integration.restore.harness import (
 from valkeyctl.backup import scratch as scratch_module
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.manifest import write_manifest
-from valkeyctl.backup.report import EXIT_PERMANENT, Reporter
+from valkeyctl.backup.report import EXIT_PERMANENT, PermanentError, Reporter
+from valkeyctl.backup.restore.copy import check
+from valkeyctl.backup.restore.origin import BackupOrigin
+from valkeyctl.backup.restore.target import Instance
 from valkeyctl.backup.scratch import Scratch
 from valkeyctl.backup.storage import DirectoryStorage
+from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.errors import ValkeyctlError
 
 
@@ -244,3 +252,33 @@ def test_scratch_server_that_cannot_start_is_reported_with_its_log(
         error = pod.run("verify", scratch=scratch).error
     assert error.what == "the scratch server did not start"
     assert "/missing.so" in error.cause
+
+
+@pytest.mark.parametrize(
+    ("write", "policy", "fits"),
+    [
+        (lambda number, value: ("SET", f"{{a}}{number}", value), "noeviction", False),
+        (lambda number, value: ("HSET", f"{{a}}{number}", "field", value), "volatile-lru", False),
+        (lambda _, value: ("RPUSH", "{a}", value), "noeviction", False),
+        (lambda number, value: ("SET", f"{number}", value), "noeviction", True),
+        (lambda number, value: ("SET", f"{{a}}{number}", value, "EX", 9999), "volatile-lru", True),
+        (lambda number, value: ("SET", f"{{a}}{number}", value), "allkeys-lru", True),
+    ],
+    ids=["strings with one tag", "hashes with one tag", "large key", "spread", "volatile", "evictable"],
+)
+def test_check_before_a_restore_in_place_covers_each_shard(
+    pod: JobPod, scratch: ScratchServer, write: Callable[[int, bytes], tuple[str, ...]], policy: str, *, fits: bool
+) -> None:
+    """The data needs 16 MB, and each of two shards allows 12 MB."""
+    with running(NEWEST) as single:
+        single.write(*(write(number, os.urandom(8000)) for number in range(2000)))
+        manifest = store_backup(single, pod.storage)
+    report = Reporter(io.StringIO())
+    origin = BackupOrigin(DirectoryStorage(pod.storage), manifest, Scratch(scratch.directory, report))
+    with running(NEWEST, shards=2, **{"maxmemory": "12mb", "maxmemory-policy": policy}) as cluster:
+        instance = Instance(endpoints_of(cluster.primaries).values, lambda: Credentials("default", PASSWORD), {})
+        if fits:
+            assert check(origin, instance, report).keys == 2000
+        else:
+            with pytest.raises(PermanentError, match="does not fit into shard 1"):
+                check(origin, instance, report)

@@ -9,13 +9,23 @@ from enum import StrEnum
 from typing import TypeVar
 
 from valkeyctl.backup.connection import UnavailableError
-from valkeyctl.backup.dataset import OVERDRAFT_RATIO, OVERFULL_RATIO, Capacity, Dataset, check_fit, format_keys
+from valkeyctl.backup.dataset import (
+    MORE_MEMORY,
+    OVERDRAFT_RATIO,
+    OVERFULL_RATIO,
+    Capacity,
+    Dataset,
+    check_fit,
+    format_keys,
+)
 from valkeyctl.backup.report import PermanentError, Reporter
 from valkeyctl.backup.restore.counts import Info, Tally, library_count
 from valkeyctl.backup.restore.origin import Origin, OriginFile
 from valkeyctl.backup.restore.target import Instance, Primary
 from valkeyctl.backup.restore.transfer import Transfer, check_file
+from valkeyctl.dataplane.cluster.slots.layout import SLOTS
 from valkeyctl.dataplane.info import key_count
+from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 RETRY_DELAYS_S: Sequence[float] = (1, 4, 10, 15, 15)
 """The seconds before each further attempt. Together they outlast a failover."""
@@ -49,18 +59,24 @@ def inspect(origin: Origin, report: Reporter) -> dict[str, object]:
 
 
 def check(origin: Origin, instance: Instance, report: Reporter) -> Dataset:
-    """Check that all files of the origin can be read, and that they fit in place of the instance's data.
+    """Check that all files of the origin can be read, and that its keys fit into each shard.
 
     Changes nothing. Raises like `restore`.
     """
 
     def attempt() -> Dataset:
         with origin.open() as contents:
-            _check_capacity(contents.dataset, instance, report, OVERDRAFT_RATIO)
+            capacity = _check_capacity(contents.dataset, instance, report, OVERDRAFT_RATIO)
+            by_slot = [0.0] * SLOTS
             for open_shard in contents.shards:
-                with open_shard() as shard:
-                    if isinstance(shard, OriginFile):
-                        check_file(shard, report)
+                with open_shard() as file:
+                    if isinstance(file, OriginFile):
+                        shares = check_file(file, report, count_expiring=capacity.policy == "noeviction")
+                        for slot, share in shares.items():
+                            by_slot[slot] += share * (file.shard or contents.dataset).memory_bytes
+            if capacity.maxmemory and not capacity.policy.startswith("allkeys-"):
+                for primary in instance.discover():
+                    _require_fit(primary, by_slot, capacity.maxmemory)
             return contents.dataset
 
     return _retrying(attempt, RETRY_DELAYS_S, report)
@@ -157,7 +173,9 @@ def _require_empty(primaries: Sequence[Info]) -> None:
         raise not_empty(f"it has {format_keys(keys)}" if keys else "it has functions")
 
 
-def _check_capacity(dataset: Dataset, instance: Instance, report: Reporter, max_ratio: float = OVERFULL_RATIO) -> None:
+def _check_capacity(
+    dataset: Dataset, instance: Instance, report: Reporter, max_ratio: float = OVERFULL_RATIO
+) -> Capacity:
     with instance.connect(primaries := instance.discover()) as target:
         target.select(max(dataset.databases, default=0))
         info = target.info()[0]
@@ -165,3 +183,15 @@ def _check_capacity(dataset: Dataset, instance: Instance, report: Reporter, max_
     capacity = Capacity(shards=len(primaries), maxmemory=maxmemory, policy=policy, encoding=instance.encoding)
     if warning := check_fit(dataset, capacity, max_ratio):
         report.warning(warning)
+    return capacity
+
+
+def _require_fit(primary: Primary, bytes_by_slot: Sequence[float], maxmemory: int) -> None:
+    needed = round(sum(sum(bytes_by_slot[first : last + 1]) for first, last in primary.slots.ranges))
+    if needed > OVERDRAFT_RATIO * maxmemory:
+        raise PermanentError(
+            f"the data does not fit into shard {primary.endpoint.member.shard}",
+            cause=f"the keys that it cannot evict need {format_bytes(needed)}, and `maxmemory` allows "
+            f"{format_bytes(maxmemory)}",
+            remedy=MORE_MEMORY,
+        )

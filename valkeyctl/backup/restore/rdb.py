@@ -25,6 +25,8 @@ _FUNCTION, _MODULE_AUX, _IDLE, _FREQUENCY, _AUX, _RESIZE, _EXPIRY_MS, _SELECT, _
 _14_BITS, _32_BITS, _64_BITS, _INT_8, _LZF = 0x40, 0x80, 0x81, 0xC0, 0xC3
 #: The memory that a server needs for an element besides its bytes, roughly.
 _ELEMENT_OVERHEAD = 32
+#: The same for a key.
+KEY_OVERHEAD = 48
 
 Shape = tuple["str | int | Shape", ...]
 """A sequence of parts: `_TEXT`, `_NUMBER`, a fixed number of bytes, or a shape that follows its repetition count."""
@@ -81,12 +83,13 @@ class RdbFile:
     Attributes:
         keys: The number of keys that were read, including expired ones.
         volatile_hashes: How many of them are hashes with expiring fields.
+        expired_bytes: Roughly the memory that the expired ones took.
         large: The database and the record of each key that is too large for one command.
         rest: Empty, or the spans with all keys from the first one of an unknown type on.
     """
 
     def __init__(self, data: mmap | bytes) -> None:
-        self.keys = self.volatile_hashes = 0
+        self.keys = self.volatile_hashes = self.expired_bytes = 0
         self.large: list[tuple[int, Record]] = []
         self.rest: list[Span] = []
         self._data = data
@@ -145,6 +148,7 @@ class RdbFile:
             self.keys += 1
             room -= size + len(key)
             if 0 < expires_at <= now_ms:
+                self.expired_bytes += size + len(key) + KEY_OVERHEAD
                 continue
             if value is not None:
                 batch.strings.append((key, expires_at, value))

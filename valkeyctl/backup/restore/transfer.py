@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
@@ -9,17 +10,18 @@ from itertools import chain
 from valkey.crc import key_slot
 
 from valkeyctl.backup.connection import Connection
-from valkeyctl.backup.dataset import format_keys
+from valkeyctl.backup.dataset import Dataset, format_keys
 from valkeyctl.backup.report import Reporter, Throttle
 from valkeyctl.backup.restore.counts import Keyspace, Tally, library_count
 from valkeyctl.backup.restore.origin import OriginFile
 from valkeyctl.backup.restore.pieces import LENGTH_COMMANDS, read_pieces
 from valkeyctl.backup.restore.pipeline import large_key_bytes
-from valkeyctl.backup.restore.rdb import Batch, RdbFile, Record, Span
+from valkeyctl.backup.restore.rdb import KEY_OVERHEAD, Batch, RdbFile, Record
 from valkeyctl.backup.restore.reader import BATCH_BYTES, DUMP, Entry, Expiry, read_database
 from valkeyctl.backup.restore.target import Instance, Primary
 from valkeyctl.backup.scratch import ScratchFile
 from valkeyctl.backup.verify import load_counts, require_key_count
+from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
@@ -96,19 +98,36 @@ class Transfer:
             self.report.progress(message, keys=tally.keys, totalKeys=self.expected_keys)
 
 
-def check_file(file: OriginFile, report: Reporter) -> None:
-    """Load every key of a file as `Transfer.copy_file` does, and write none. Raises PermanentError."""
-    rdb, throttle = file.rdb, Throttle()
+def check_file(file: OriginFile, report: Reporter, *, count_expiring: bool) -> dict[int, float]:
+    """Load every key of a file as `Transfer.copy_file` does, and write none. Raises PermanentError.
 
-    def parts() -> Iterator[list[Span]]:
-        yield from ([span for _, _, span in batch.encoded] for batch in rdb.batches(BATCH_BYTES))
-        yield from ([span] for _, (_, _, span) in rdb.large)
-
-    for number, spans in enumerate(parts(), start=1):
-        file.scratch.load(rdb.excerpt(spans))
-        if throttle.is_due():
-            report.progress(f"checking {file.scratch.name}: {format_keys(rdb.keys)} in {number:,} batches")
+    Returns the fraction of the file's memory that each slot will need. Keys with a TTL need `count_expiring` to count.
+    """
+    by_slot, total = Counter[int](), 0
+    for key, expires_at, size in _measured_keys(file, report):
+        total += size
+        if count_expiring or not expires_at:
+            by_slot[key_slot(key)] += size
     _load_rest(file)
+    total += file.rdb.expired_bytes
+    if file.rdb.rest:
+        total += Dataset.from_info([file.scratch.server.info()]).memory_bytes
+    return {slot: size / max(total, 1) for slot, size in by_slot.items()}
+
+
+def _measured_keys(file: OriginFile, report: Reporter) -> Iterator[tuple[bytes, int, int]]:
+    """Yield the name, the expiration time and the bytes of memory of each key."""
+    scratch, rdb, throttle = file.scratch, file.rdb, Throttle()
+    large = (Batch(database, encoded=[record]) for database, record in rdb.large)
+    for number, batch in enumerate(chain(rdb.batches(BATCH_BYTES), large), start=1):
+        queries = b"".join(encode(("MEMORY", "USAGE", key, "SAMPLES", 0)) for key, _, _ in batch.encoded)
+        scratch.start_load(rdb.excerpt([span for _, _, span in batch.encoded]), then=queries)
+        for key, expires_at, value in batch.strings:
+            yield key, expires_at, len(key) + len(value) + KEY_OVERHEAD
+        for (key, expires_at, _), size in zip(batch.encoded, scratch.finish_load(len(batch.encoded)), strict=True):
+            yield key, expires_at, size or 0
+        if throttle.is_due():
+            report.progress(f"checking {scratch.name}: {format_keys(rdb.keys)} in {number:,} batches")
 
 
 def _load_rest(file: OriginFile) -> int:
