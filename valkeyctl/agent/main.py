@@ -19,6 +19,7 @@ from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics.endpoint import StatusWatch, metrics_server
 from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
 from valkeyctl.agent.readiness import Readiness
+from valkeyctl.agent.recovery.empty_restart import EmptyRestartReporter
 from valkeyctl.agent.server.state import ServerPhase
 from valkeyctl.agent.threads import API_HEARTBEAT_S, ShutdownSignal, Threads, Worker
 from valkeyctl.agent.topology.create import create_topology
@@ -49,6 +50,8 @@ class Agent:
         self._threads = Threads(log)
         self._topology = create_topology(environment, log)
         self._local = self._topology.local
+        self._empty_restarts = EmptyRestartReporter(self._local)
+        self._local.monitor.listeners.append(self._empty_restarts.on_poll)
         readiness = Readiness(self._local, self._topology.gate)
         checks = {"/started": readiness.started, "/ready": readiness.ready, "/alive": self._threads.alive}
         probes = {path: probe(check) for path, check in checks.items()}
@@ -72,6 +75,7 @@ class Agent:
         while not shutdown.wait(pause_s):
             if config_sync_at is None and (needs_user_sync or self._needs_api_parts()):
                 self._topology.start_reconcile(self._threads)
+                self._threads.start("empty-restart", API_HEARTBEAT_S, self._empty_restarts.run)
                 config_sync_at = time.monotonic() + (0.0 if needs_user_sync else CONFIG_SYNC_DELAY_S)
             if config_sync_at is not None and (time.monotonic() >= config_sync_at or self._appendonly_differs()):
                 self._start_config_sync()

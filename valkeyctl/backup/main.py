@@ -112,7 +112,14 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
     manifest = backup.run()
     _warn_if_shrunken(manifest, report)
     with _warning_on_error(report):
-        last = LastBackup(manifest.name, manifest.started_at, manifest.keys, manifest.size_bytes, manifest.shrunk_from)
+        last = LastBackup(
+            manifest.name,
+            manifest.started_at,
+            manifest.keys,
+            manifest.size_bytes,
+            manifest.shrunk_from,
+            len(manifest.shards),
+        )
         write_last_backup(job.api(), job.namespace, job.instance, last)
         write_held_backups(job.api(), job.namespace, job.instance, backup.held)
     retention = Retention(args.keep, args.keep_daily, args.keep_weekly, args.keep_monthly, args.max_age_days)

@@ -155,6 +155,26 @@ class AssignmentProvider(Provider):
         begin_deletion(props, engine(), requested_urn())
 
 
+def _warn_of_lost_data(olds: Props, news: Props) -> None:
+    """Name the backup that has data which the instance has lost. This is part of `check`, which every run calls."""
+    if not olds or not news.get("backup_location"):
+        return
+    from valkeyctl.kube.records.status import read_status
+    from valkeyctl.operations.session import kube_client
+
+    ref, status = instance_ref_of(news), None
+    if not is_unknown([ref.namespace, ref.context, ref.kubeconfig]):
+        with contextlib.suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
+            status = read_status(kube_client(ref), ref.namespace, ref.instance)
+    if status and status.empty_restart_warning:
+        engine().warn(status.empty_restart_warning)
+    if status and status.shrunk_from:
+        engine().warn(
+            f"the last backup is flagged SHRUNK, so a restore of `latest` is refused. Backup {status.shrunk_from[-1]} "
+            "has the data before the drop. To restore or release it, see docs/how-to/back-up.md#when-a-backup-shrinks."
+        )
+
+
 def _preview_bootstrap(olds: Props, news: Props) -> None:
     """Preview a bootstrap that may be due, given the inputs. This is part of `check`, because a creation has no `diff`.
 
@@ -229,6 +249,7 @@ class SlotAssignmentProvider(AssignmentProvider):
         inputs = planned_inputs(known, news, live)
         if current_layout(known, live) is None and (is_provisional or _may_take_layout_of_backup(news)):
             inputs[_LAYOUT_FROM_BACKUP] = True
+        _warn_of_lost_data(olds, news)
         _preview_bootstrap(olds, inputs)
         return inputs
 
@@ -321,6 +342,7 @@ class PrimaryAssignmentProvider(AssignmentProvider):
         `Preflight` checks the running instance.
         """
         refuse_invalid_primary(news)
+        _warn_of_lost_data(olds, news)
         _preview_bootstrap(olds, news)
         _preview_source(olds, news)
         return news

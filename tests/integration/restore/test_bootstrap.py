@@ -47,7 +47,9 @@ from valkeyctl.backup.storage import StorageError
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.kube.api.client import Api, connect
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.serialization import encode
+from valkeyctl.kube.records.status import write_bootstrap
 from valkeyctl.operations.backup.jobs import main_container
 from valkeyctl.operations.bootstrap import lifecycle, lockout
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
@@ -343,6 +345,31 @@ def test_backup_that_overlaps_a_whole_restore_is_discarded(damaged: Stage, monke
     assert damaged.keys == FILLED
 
 
+@pytest.mark.parametrize("state", [BootstrapState.PENDING, BootstrapState.CHECKED])
+def test_update_that_is_killed_before_the_first_write_suspends_only_retention(
+    damaged: Stage, state: BootstrapState
+) -> None:
+    origin = damaged.run("create").result["name"]
+    record = BootstrapRecord(state, f"backup {origin}", token="first", was_serving=True)  # noqa: S106 - no secret
+    write_bootstrap(connect(damaged.env.fake.kubeconfig, None), "valkey", "sessions", record)
+    assert damaged.run("create", "--keep=1").result["keys"] == 1
+    assert (damaged.pod.storage / origin / "manifest.json").exists()
+
+
+def test_losses_are_named_until_the_data_is_restored(damaged: Stage, capsys: Capture) -> None:
+    last = {"name": BACKUP, "time": "2026-11-30T03:00:00Z"}
+    status = damaged.env.fake.objects[STATUS]["data"]
+    status |= {"lastBackup": json.dumps(last), "emptyRestart": json.dumps(last)}
+    damaged.env.more["backup_location"] = "pvc://backups"
+    assert f"Backup {BACKUP} is the last" in damaged.preview(capsys)
+    damaged.env.update()
+    assert "DATA LOSS" not in damaged.preview(capsys)
+
+    status = damaged.env.fake.objects[STATUS]["data"]
+    status |= {"lastBackup": json.dumps(last | {"shrunkFrom": ["larger"]}), "heldBackups": '["larger"]'}
+    assert all(fact in damaged.preview(capsys) for fact in ("SHRUNK", "larger", "`latest`"))
+
+
 def test_instance_with_data_is_refused_even_with_consent(stage: Stage, origin: Servers) -> None:
     stage.env.create()
     stage.declare(source=source_of(origin))
@@ -396,6 +423,11 @@ def test_preview_shows_size_and_fit(
         assert all(fact in preview(backup=bucket) for fact in (BACKUP, "3,010 keys", "it fits"))
         assert f"the newest backups are {BACKUP}" in preview(backup={"name": NEWER_BACKUP, **bucket})
         assert "from a server that used" in preview(rdb={"file": f"valkey/sessions/{BACKUP}/shard-0.rdb", **bucket})
+
+        (server.bucket / "valkey" / "sessions" / BACKUP / "manifest.json").write_text('{"release": "99.1"}')
+        for name in ("latest", BACKUP):
+            stage.declare(backup={"name": name, **bucket})
+            assert "needs valkey-pulumi 99.1" in stage.refusal()
 
 
 def test_lost_instance_is_restored_again(stage: Stage, origin: Servers) -> None:

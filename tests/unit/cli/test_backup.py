@@ -22,6 +22,7 @@ from valkeyctl.kube.records.status import (
     InstanceStatus,
     LastBackup,
     read_status,
+    write_empty_restart,
     write_held_backups,
     write_last_backup,
     write_last_verification,
@@ -58,6 +59,31 @@ def test_create_runs_the_scheduled_command(run: Run, fake: FakeApi, jobs: FakeJo
     assert result.stdout == f"Created backup {NAME} in {LOCATION}: 2,000 keys, about 5 MB.\n"
     assert main_container(jobs.job)["args"] == ["create", "--keep", "7"]
     assert jobs.existing == []
+
+
+def test_adoption_keeps_the_retention_of_the_schedule(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
+    cron_job(fake)
+    jobs.play(lambda: jobs.succeed(**summary(), location=LOCATION))
+    assert run("backup", "create", INSTANCE, "--adopt", "$(SECRET)").exit_code == 2
+    run("backup", "create", INSTANCE, "--adopt", "0a1b2c3d")
+    assert main_container(jobs.job)["args"] == ["create", "--keep", "7", "--adopt=0a1b2c3d"]
+
+
+def test_list_explains_the_backups_that_never_expire(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
+    cron_job(fake)
+    backups = [summary(), summary() | {"name": f"{NAME}-before-restore", "series": "other"}]
+    jobs.play(lambda: jobs.succeed(location=LOCATION, backups=backups))
+    notes = run("backup", "list", INSTANCE).stderr
+    assert all(fact in notes for fact in ("--adopt", f"{LOCATION}/{NAME}-before-restore"))
+
+
+def test_status_names_the_backup_before_an_empty_restart(run: Run, fake: FakeApi, api: Api) -> None:
+    cron_job(fake)
+    write_last_backup(api, NAMESPACE, INSTANCE, LastBackup(NAME, hours_ago(2)))
+    write_empty_restart(api, NAMESPACE, INSTANCE, BackupEvent(NAME, hours_ago(1)))
+    assert f"Backup {NAME} is the last" in run("status").stdout
+    write_last_backup(api, NAMESPACE, INSTANCE, LastBackup("next", hours_ago(0)))
+    assert "DATA LOSS" not in run("status").stdout
 
 
 def test_list_prints_a_table_or_only_json(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:

@@ -93,7 +93,7 @@ class PrimaryHistory:
 
 @dataclass(frozen=True)
 class BackupEvent:
-    """The name of a backup, and the time at which it was taken or verified, in RFC 3339 format."""
+    """The name of a backup, and the time of an event that concerns it, in RFC 3339 format."""
 
     name: str
     time: str
@@ -115,6 +115,7 @@ class LastBackup(BackupEvent):
     keys: int = 0
     size_bytes: int = field(default=0, metadata={JSON_KEY: "sizeBytes"})
     shrunk_from: tuple[str, ...] = field(default=(), metadata={JSON_KEY: "shrunkFrom"})
+    shards: int = 1
 
 
 @dataclass(frozen=True)
@@ -145,6 +146,8 @@ class InstanceStatus:
         kubernetes_cluster: The ID from `record_kubernetes_cluster`, or else the UID of the status ConfigMap. No other
             Kubernetes cluster has the same value.
         held_backups: The backups that preceded a drop in size. Only `write_held_backups` writes them.
+        empty_restart: When a shard last restarted without data, and the last backup before that. Only
+            `write_empty_restart` writes it.
         last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
     """
 
@@ -171,6 +174,7 @@ class InstanceStatus:
     last_backup: LastBackup | None = field(default=None, compare=False)
     held_backups: tuple[str, ...] = field(default=(), compare=False)
     last_verification: BackupEvent | None = field(default=None, compare=False)
+    empty_restart: BackupEvent | None = field(default=None, compare=False)
     bootstrap: BootstrapRecord | None = field(default=None, compare=False)
     original: bool = field(default=False, compare=False)
     kubernetes_cluster: str = field(default="", compare=False)
@@ -180,6 +184,23 @@ class InstanceStatus:
     def incomplete_bootstrap(self) -> BootstrapRecord | None:
         """The bootstrap, if it is active. Meanwhile, the instance is not Ready and must not be backed up."""
         return self.bootstrap if self.bootstrap and self.bootstrap.is_active else None
+
+    @property
+    def shrunk_from(self) -> tuple[str, ...]:
+        """The held backups that are far larger than the last backup."""
+        return tuple(name for name in self.held_backups if self.last_backup and name in self.last_backup.shrunk_from)
+
+    @property
+    def empty_restart_warning(self) -> str:
+        """The warning about `empty_restart`, or "". It ends with the next backup, which detects a drop in size."""
+        restart, last = self.empty_restart, self.last_backup
+        if restart is None or last is None or restart.name != last.name:
+            return ""
+        return (
+            f"DATA LOSS: a primary restarted empty at {restart.time}. Backup {last.name} is the last one before that, "
+            "and `valkeyctl backup list` shows all. To restore one, set `bootstrap.backup.name` and "
+            "`bootstrap.inPlace`; see docs/how-to/undo-a-wrong-command.md."
+        )
 
 
 def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | None:
@@ -275,6 +296,11 @@ def write_last_verification(api: Api, namespace: str, instance: str, verificatio
 def write_zones(api: Api, namespace: str, instance: str, zones: Mapping[str, str]) -> None:
     """Record the zone of each Kubernetes node. Idempotent. Raises like `write_last_backup`."""
     api.merge(_path(namespace, instance), {"data": {"zones": _json(zones)}})
+
+
+def write_empty_restart(api: Api, namespace: str, instance: str, restart: BackupEvent | None) -> None:
+    """Record that a shard restarted without data, or remove the record. Idempotent. Raises like `write_last_backup`."""
+    api.merge(_path(namespace, instance), {"data": {"emptyRestart": None if restart is None else _json(restart)}})
 
 
 def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRecord | None) -> None:
@@ -382,6 +408,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         held_backups=_load(data, "heldBackups", tuple[str, ...]) or (),
         last_verification=_load(data, "lastVerification", BackupEvent),
         zones=_load(data, "zones", Mapping[str, str]) or {},
+        empty_restart=_load(data, "emptyRestart", BackupEvent),
         owner=owner_of(config_map),
         original=ORIGINAL_STATUS.items() <= data.items(),
         kubernetes_cluster=data.get("kubernetesCluster") or (config_map.get("metadata") or {}).get("uid", ""),

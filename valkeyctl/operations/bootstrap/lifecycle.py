@@ -20,7 +20,7 @@ from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.labels import backup_name, bootstrap_name, status_name
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, read_lockout, write_lockout
-from valkeyctl.kube.records.status import read_status, write_bootstrap
+from valkeyctl.kube.records.status import read_status, write_bootstrap, write_empty_restart
 from valkeyctl.operations.backup.commands import describe_contents, require_template
 from valkeyctl.operations.backup.diagnosis import JobError
 from valkeyctl.operations.backup.jobs import delete_job, job_from, main_container, read_template
@@ -111,6 +111,7 @@ class BootstrapPhase:
         updater.reconcile()
         lockout.await_replicas()
         lockout.end()
+        write_empty_restart(*self._scope, None)
         self._write(replace(record, state=BootstrapState.COMPLETE))
         self._report(record, duration)
 

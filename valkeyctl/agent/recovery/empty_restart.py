@@ -1,0 +1,80 @@
+"""The report of a shard that serves clients again without the data of its last backup (ADR 8).
+
+Whichever mechanism chose it, the first primary of such a shard started without data and has never been synchronized.
+Its key count proves nothing, because clients write at once.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from dataclasses import replace
+
+from valkeyctl.agent.events import PodEvents
+from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.server.state import ServerPhase, ServerState
+from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.ranking import DataKind
+
+SOURCE = "recovery"
+CHECK_S = 2.0
+"""Seconds between checks. A server must be a primary in two of them, because a stale role can end at once."""
+RETRY_S = 30.0
+
+
+class EmptyRestartReporter:
+    """The part that records such a restart in the status and as an Event. Call `on_poll` with every poll."""
+
+    def __init__(self, local: LocalMember) -> None:
+        self._local = local
+        self._was_down = False
+        self._empty_since: float | None = None
+        """The Unix time at which the server was found down and without data, until it is synchronized or reported."""
+
+    def on_poll(self, state: ServerState) -> None:
+        """Track where the data of the local server comes from."""
+        is_down = state.phase is ServerPhase.DOWN
+        if is_down and not self._was_down:
+            with suppress(OSError):  # The startup gate reports an unreadable volume.
+                if self._local.files.data().kind is DataKind.NONE:
+                    self._empty_since = time.time()
+        elif state.link_up or state.fields.get("rdb_last_load_keys_loaded", "0") != "0":
+            self._empty_since = None
+        self._was_down = is_down
+
+    def run(self, worker: Worker) -> None:
+        """Report each empty restart once, until the agent stops."""
+        previous = None
+        while worker.keep_running(CHECK_S):
+            since = self._empty_since if self._empty_since and _is_primary(self._local.monitor.state) else None
+            if since is not None and since == previous:
+                try:
+                    self._report(since)
+                    self._empty_since = None
+                except ValkeyctlError as error:
+                    self._local.log.info(SOURCE, f"cannot check for a backup of earlier data: {error.problem}")
+                    worker.keep_running(RETRY_S)
+            previous = since
+
+    def _report(self, empty_since: float) -> None:
+        from valkeyctl.kube.api.objects import timestamp  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.records.status import BackupEvent, read_status, write_empty_restart  # noqa: PLC0415
+
+        local, env = self._local.with_own_api(), self._local.environment
+        status = read_status(local.api(), env.namespace, env.instance)
+        if status is None or (last := status.last_backup) is None or status.empty:
+            return
+        is_new_shard = env.member.shard >= min(last.shards, status.shards or last.shards)
+        if last.keys and last.timestamp < empty_since and not is_new_shard:
+            restart = BackupEvent(last.name, timestamp())
+            write_empty_restart(local.api(), env.namespace, env.instance, restart)
+            PodEvents(local, SOURCE).warn(
+                "RestartedEmpty", replace(status, empty_restart=restart).empty_restart_warning
+            )
+
+
+def _is_primary(state: ServerState) -> bool:
+    """Return whether the server is a primary, and in a cluster also owns slots."""
+    own_lines = (line for line in state.nodes.splitlines() if b" myself," in line)
+    return state.serving and not state.is_replica and all(len(line.split()) > 8 for line in own_lines)
