@@ -83,5 +83,5 @@ def _earlier_backups(desired: AssignmentInputs, api: Api, engine: Engine) -> dic
 def _describe(backups: Mapping[str, str], location: str) -> str:
     if not backups:
         return "its Pods and volumes are gone" + (location and f", and {location} has no backup of it")
-    newest = ", ".join(f"{name} ({backups[name]})" for name in list(reversed(backups))[:_MAX_LISTED_BACKUPS])
+    newest = ", ".join(f"{name} ({backups[name]})" for name in reversed(list(backups)[-_MAX_LISTED_BACKUPS:]))
     return f"its newest backups in {location} are {newest}"
