@@ -6,7 +6,6 @@ import time
 from pathlib import Path
 
 import pytest
-from valkeyctl.agent.recovery.empty_restart import CHECK_S
 
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE
@@ -14,6 +13,7 @@ from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
 from tests.agent.topologies import LEASE, SENTINEL, formed_group
 from tests.dataplane import cluster_helpers
 from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.agent.recovery.empty_restart import CHECK_S
 from valkeyctl.backup.report import timestamp
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api, connect
