@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 import pulumi
 from pulumi import ResourceOptions
 
-from components.manifests.rbac import Rule, sentinel_rule
 from valkeyctl.dataplane.auth.acl import SENTINEL
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import FAILOVER, monitored_name, sentinel_host, system_credentials
@@ -26,6 +25,7 @@ from .input_types import FailoverArgsDict
 from .inputs import Inputs
 from .manifests.network.tls import CertificateNames
 from .manifests.pod.scheduling import Labels, dry_run_placement
+from .manifests.rbac import Rule, sentinel_rule
 from .manifests.sentinel import SECRETS_DIR, pod_template, sentinel_id, sentinel_labels
 from .manifests.workloads.statefulset import storage_of
 from .names import SentinelNames, sentinel_name_problem
