@@ -18,6 +18,7 @@ from .base import ValkeyInstance, component_type
 from .children.monitoring import create_monitoring
 from .children.network import create_role_services
 from .children.workloads import create_workloads
+from .config.render import min_replicas_to_write
 from .input_types import ReplicaArgsDict
 from .inputs import Inputs
 from .manifests.jobs.bootstrap import source_config
@@ -119,6 +120,7 @@ class GroupServers(Servers[GroupArgsT_co]):
                 lambda: args.switchover and {"to": str(args.switchover.to), "token": args.switchover.token}
             ),
             "automatic_failover_s": derive(lambda: args.lease_duration_s),
+            "min_replicas_to_write": derive(lambda: min_replicas_to_write(args)),
             "source": derive(self._source),
         }
 

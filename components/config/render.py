@@ -346,6 +346,12 @@ def _reserved_live(args: Settings) -> dict[str, str]:
     return dict(sorted(reserved.items()))
 
 
+def min_replicas_to_write(args: ReplicationSettings) -> int:
+    """Return `minReplicasToWrite`, or its default."""
+    default = int(args.lease_duration_s is not None and args.replicas > 1)
+    return default if args.min_replicas_to_write is None else args.min_replicas_to_write
+
+
 def _min_replicas_settings(args: ReplicationSettings) -> dict[str, str]:
     """Return `min-replicas-to-write` and `min-replicas-max-lag`.
 
@@ -353,12 +359,10 @@ def _min_replicas_settings(args: ReplicationSettings) -> dict[str, str]:
     only with two or more replicas, because otherwise the loss of one replica would stop writes.
     """
     lease_s = args.lease_duration_s
-    fenced = lease_s is not None and args.replicas > 1
-    wanted = args.min_replicas_to_write
     default_lag_s = MAX_LAG_S if lease_s is None else max(1, min(MAX_LAG_S, lease_s // 2))
     lag_s = default_lag_s if args.min_replicas_max_lag_s is None else args.min_replicas_max_lag_s
     return {
-        "min-replicas-to-write": str(wanted if wanted is not None else int(fenced)),
+        "min-replicas-to-write": str(min_replicas_to_write(args)),
         "min-replicas-max-lag": str(lag_s),
     }
 

@@ -229,7 +229,9 @@ def test_lease_duration_reaches_containers_and_primary_assignment(
 def test_min_replicas_defaults_follow_replicas_and_lease_duration(
     args: dict[str, Any], min_replicas: int, lag_s: int
 ) -> None:
-    live = replica(**args)["ConfigMap sessions-config"].inputs["data"]["live.conf"]
+    stack = replica(**args)
+    assert stack["PrimaryAssignment sessions"].inputs["min_replicas_to_write"] == min_replicas
+    live = stack["ConfigMap sessions-config"].inputs["data"]["live.conf"]
     assert f'min-replicas-to-write "{min_replicas}"\n' in live
     assert f'min-replicas-max-lag "{lag_s}"\n' in live
 

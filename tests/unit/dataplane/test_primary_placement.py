@@ -298,3 +298,22 @@ def test_fault_tolerance(table: Table, sentinels: str, quorum: int, reason: str,
     assert (condition.reason, condition.is_healthy) == (reason, reason.startswith("Survives"))
     warning = tolerance_warning([condition])
     assert fact in warning if fact else not warning
+
+
+@pytest.mark.parametrize(
+    ("nodes", "min_replicas", "message"),
+    [
+        ("a1 a2 b1", 0, ""),
+        ("a1 b1 c1", 1, ""),
+        ("a1 a2 b1", 1, "zone A has 2 of 3 members, and minReplicasToWrite needs 2"),
+        ("a1 a2", 1, "node a1 has 1 of 2 members, and minReplicasToWrite needs 2"),
+    ],
+)
+def test_survivors_must_be_enough_to_accept_writes(nodes: str, min_replicas: int, message: str) -> None:
+    condition = fault_tolerance(placement_of({0: nodes.split()}), min_replicas=min_replicas)
+    assert (condition.message, condition.is_healthy) == (message, not message)
+
+
+def test_zone_tolerance_is_not_claimed_while_a_zone_is_unknown() -> None:
+    placement = Placement(placement_of(RING).nodes, {"a1": "A", "b1": "B"})
+    assert fault_tolerance(placement, [Member(shard, 0) for shard in RING]).reason == "SurvivesNodeLoss"

@@ -22,6 +22,7 @@ class Risk(StrEnum):
     COPIES = "CopiesColocated"
     PRIMARIES = "PrimariesColocated"
     SENTINELS = "SentinelsColocated"
+    MIN_REPLICAS = "TooFewReplicasToWrite"
 
 
 @dataclass(frozen=True)
@@ -58,16 +59,21 @@ class Placement:
         ]
 
 
-def fault_tolerance(placement: Placement, voters: Collection[Member] = (), quorum: int = 0) -> Condition:
-    """Return the condition `FaultTolerant`, given a cluster's primaries or the Sentinels' `quorum`, if any."""
+def fault_tolerance(
+    placement: Placement, voters: Collection[Member] = (), quorum: int = 0, min_replicas: int = 0
+) -> Condition:
+    """Return `FaultTolerant`, given a cluster's primaries, the Sentinels' `quorum` and `minReplicasToWrite`, if any."""
     if len(nodes := set(placement.nodes.values())) == 1:
         return Condition(FAULT_TOLERANT, Status.FALSE, Risk.SINGLE_NODE.value, f"node {min(nodes)} has all Pods")
-    if risks := list(_risks(placement, voters, quorum)):
+    if risks := list(_risks(placement, voters, quorum, min_replicas)):
         return Condition(FAULT_TOLERANT, Status.FALSE, risks[0][0].value, join_truncated(text for _, text in risks))
-    return Condition(FAULT_TOLERANT, Status.TRUE, "SurvivesZoneLoss" if placement.spans_zones else "SurvivesNodeLoss")
+    covers_zones = placement.spans_zones and nodes <= placement.zones.keys()
+    return Condition(FAULT_TOLERANT, Status.TRUE, "SurvivesZoneLoss" if covers_zones else "SurvivesNodeLoss")
 
 
-def _risks(placement: Placement, voters: Collection[Member], quorum: int) -> Iterator[tuple[Risk, str]]:
+def _risks(
+    placement: Placement, voters: Collection[Member], quorum: int, min_replicas: int
+) -> Iterator[tuple[Risk, str]]:
     """Yield the risks with their descriptions, that of data loss first. A node's risk implies that of its zone."""
     shards, sentinels = defaultdict[int, list[Member]](list), list[Member]()
     for member in placement.nodes:
@@ -82,6 +88,11 @@ def _risks(placement: Placement, voters: Collection[Member], quorum: int) -> Ite
     ):
         for domain, count in placement.critical_domains(members, needed)[:1]:
             yield risk, f"{domain} has {count} of {len(members)} {name}, and a failover needs {needed}"
+    if min_replicas:
+        members, needed = shards[0], 1 + min_replicas
+        for domain, count in placement.critical_domains(members, needed)[:1]:
+            share = f"{domain} has {count} of {len(members)} members"
+            yield Risk.MIN_REPLICAS, f"{share}, and minReplicasToWrite needs {needed}"
 
 
 def tolerance_in(conditions: Iterable[Condition]) -> tuple[Condition, ...]:

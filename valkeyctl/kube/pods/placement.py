@@ -52,7 +52,8 @@ class ToleranceCheck:
             return ()
         self.zones = placement.zones
         voters = [pod.member for pod in pods if pod.pod in primaries.values()] if desired.shards > 1 else []
-        return (fault_tolerance(placement, voters, config.quorum if config else 0),)
+        min_replicas = desired.replication.min_replicas_to_write if desired.replication else 0
+        return (fault_tolerance(placement, voters, config.quorum if config else 0, min_replicas),)
 
 
 def placement_of(

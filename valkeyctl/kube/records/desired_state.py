@@ -182,12 +182,14 @@ class ReplicationSection:
     Attributes:
         primary_ordinal: The ordinal of the desired primary, or None to keep the current one.
         automatic_failover_s: The duration of the primary Lease, or None without Lease failover.
+        min_replicas_to_write: The servers' `min-replicas-to-write`.
         sentinel: The Sentinels, or None without Sentinel failover.
         source: The server that the group replicates instead of having a primary, or None.
     """
 
     primary_ordinal: int | None = None
     automatic_failover_s: int | None = None
+    min_replicas_to_write: int = 0
     sentinel: SentinelConfig | None = None
     source: SourceConfig | None = None
 
