@@ -1,5 +1,6 @@
 """The run of a campaign: deploy once, perform each step under load, check it, and save the evidence."""
 
+import gc
 import json
 import logging
 import shutil
@@ -42,6 +43,7 @@ class Campaign:
         violations: list[str] = []
         with self._workload.running():
             for step, following in zip_longest(steps, steps[1:]):
+                gc.freeze()  # A garbage collection that scans the history would stall every client.
                 outcome = self._perform(step, following)
                 violations += self._check(outcome)
                 if outcome.error:
