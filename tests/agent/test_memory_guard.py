@@ -129,3 +129,21 @@ def test_client_that_keeps_sending_during_the_pause_is_disconnected(version: str
             assert not patient.is_closed()
             assert info(pods)["evicted_clients"] == 1
             assert pods.execute(FIRST, "CONFIG", "GET", "maxmemory-clients") == ["maxmemory-clients", str(LIMIT // 8)]
+
+
+def test_full_sync_delays_writes_for_the_replica_buffer_but_not_for_a_full_backlog(version: str) -> None:
+    def write(mib: int) -> None:
+        for _ in range(mib):
+            pods.execute(FIRST, "SET", "large", "x" * MIB)
+
+    with formed_group(version, MANUAL, replicas=1) as (pods, _), pods.client(FIRST) as client:
+        # The backlog alone exceeds half of the replicas' buffer limit, which is 38 MiB.
+        pods.execute(FIRST, "CONFIG", "SET", "repl-backlog-size", "20mb", "rdb-key-save-delay", 1_000_000)
+        write(24)
+        client.connection_pool.get_connection("PSYNC").send_command("PSYNC", "?", "-1")
+        eventually(lambda: info(pods)["rdb_bgsave_in_progress"], pods)
+        time.sleep(3)
+        assert "delaying writes" not in pods.pods[FIRST].log()
+        write(10)
+        pods.execute(FIRST, "SET", "large", "x" * 12 * MIB)
+        eventually(lambda: info(pods)["paused_actions"] == "write", pods)

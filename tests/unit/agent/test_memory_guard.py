@@ -39,7 +39,8 @@ def replica(state: str, offset: int, buffered_mib: int) -> dict[str, str]:
 def test_writes_wait_only_for_buffers_that_will_drain(
     used_mib: int, info: dict[str, str], expected: Pressure | None
 ) -> None:
-    assert buffer_pressure(Usage(LIMIT, used_mib * MIB), info, REPLICA_LIMIT) is expected
+    replicas = f"id=7 omem=0\nid=8 omem={info.get('mem_total_replication_buffers', 0)}\n".encode()
+    assert buffer_pressure(Usage(LIMIT, used_mib * MIB), info, replicas, REPLICA_LIMIT) is expected
 
 
 class Server:

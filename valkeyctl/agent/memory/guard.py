@@ -6,6 +6,7 @@ reads the container's cgroup, more often the less memory is left.
 
 from __future__ import annotations
 
+import re
 import threading
 import time
 from collections.abc import Mapping
@@ -58,9 +59,10 @@ def has_syncing_replica(info: Mapping[str, str]) -> bool:
     return any(not replica.online or not replica.offset for replica in listed_replicas(info))
 
 
-def buffer_pressure(usage: Usage, info: Mapping[str, str], replica_limit: int) -> Pressure | None:
+def buffer_pressure(usage: Usage, info: Mapping[str, str], replicas: bytes, replica_limit: int) -> Pressure | None:
     """Return the buffer for which writes must wait, if any. Pure.
 
+    `replicas` is the reply to `CLIENT LIST TYPE replica`. `INFO` cannot tell their buffers from a full backlog.
     `replica_limit` is the hard output buffer limit of replicas in bytes, or 0 for none. Writes never wait for a replica
     that is in sync: if it falls behind by that limit, it is probably lost, and the server disconnects it.
     """
@@ -70,7 +72,7 @@ def buffer_pressure(usage: Usage, info: Mapping[str, str], replica_limit: int) -
         return Pressure.AOF_BUFFER
     # `mem_clients_slaves` is the part of the shared buffer that exceeds the backlog.
     if has_syncing_replica(info) and int(info.get("mem_clients_slaves", "0")):
-        buffered = int(info["mem_total_replication_buffers"])
+        buffered = max(map(int, re.findall(rb" omem=(\d+)", replicas)), default=0)
         if near_limit or 0 < replica_limit * REPLICA_BUFFER_SHARE <= buffered:
             return Pressure.FULL_SYNC
     return None
@@ -146,11 +148,14 @@ class MemoryGuard:
         """Return the pressure from the server's buffers. Without one or a child, only fragmentation can remain."""
         link = self._connection.open()
         sections = ("server", "persistence", "memory", "replication")
-        info_reply, limits = link.execute(("INFO", *sections), ("CONFIG", "GET", OUTPUT_BUFFER_LIMIT))
+        info_reply, limits, replicas = link.execute(
+            ("INFO", *sections), ("CONFIG", "GET", OUTPUT_BUFFER_LIMIT), ("CLIENT", "LIST", "TYPE", "replica")
+        )
         if not isinstance(limits, list):
             raise MalformedReplyError("expected a list in the reply to CONFIG GET")
         info = info_fields(info_reply)
-        pressure = buffer_pressure(usage, info, int(buffer_limits(string_reply(limits[1]).decode())["replica"][0]))
+        replica_limit = int(buffer_limits(string_reply(limits[1]).decode())["replica"][0])
+        pressure = buffer_pressure(usage, info, string_reply(replicas), replica_limit)
         if pressure is None and not usage.child and self._cap.adjust(link, usage, info):
             return Pressure.FRAGMENTATION
         return pressure
