@@ -13,6 +13,7 @@ from tests.agent.writer import Writer
 from tests.core import core_on
 from tests.dataplane import cluster_helpers as dataplane
 from tests.timeouts import TIMEOUT_S
+from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS
 from valkeyctl.dataplane.model import Member
 
 SPEC = cluster.SPEC
@@ -159,3 +160,18 @@ def test_killed_replica_restarts_without_failover(version: str) -> None:
         assert cluster.is_primary(pods, Member(0, 0))
         assert "promoting self" not in pods.logs()
         assert writer.lost(Member(0, 1)) == []
+
+
+def test_empty_primary_does_not_erase_replica_whose_agent_is_unreachable(version: str) -> None:
+    """One shard has no majority, so only the agents can promote the replica."""
+    with Pods(dataplane.spec_of(1, 1, formed=True), version) as pods:
+        cluster.form(pods)
+        keys = cluster.fill(pods, 0)
+        pods.pods[Member(0, 1)].kill_agent()
+        pods.pods[Member(0, 0)].kill_server()
+        time.sleep(DEFAULT_TIMEOUTS.absent_s + 8)
+        assert not pods.pods[Member(0, 0)].is_listening(), pods.logs()
+        pods.pods[Member(0, 1)].start_agent()
+        eventually(lambda: cluster.is_primary(pods, Member(0, 1)) and cluster.ready(pods), pods)
+        eventually(lambda: "cluster_state:ok" in str(pods.execute(Member(0, 1), "CLUSTER", "INFO")), pods)
+        assert cluster.has_keys(pods, Member(0, 1), keys)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import time
 from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 from unittest.mock import Mock
 
@@ -125,6 +126,7 @@ def test_empty_primary_waits_for_replica_promotion(tmp_path: Path) -> None:
 
 def test_wait_for_absent_member_times_out(tmp_path: Path) -> None:
     harness = Harness(tmp_path, primary_status())
+    harness.timeouts = Timeouts(absent_s=0.5, alive_s=0.5)
     with harness.running():
         began = time.monotonic()
         harness.request("t1")
@@ -138,7 +140,9 @@ def test_replica_with_newer_data_is_awaited_after_its_agent_stops_replying(
     tmp_path: Path, server: ProcessState
 ) -> None:
     """An agent may restart or be short of CPU after the wait for unreachable members has already run out."""
-    harness = Harness(tmp_path, primary_status(), {OTHER: replica_status(server=server)})
+    harness = Harness(
+        tmp_path, replace(primary_status(), data=DataState(DataKind.AOF)), {OTHER: replica_status(server=server)}
+    )
     with harness.running():
         harness.request("t1")
         time.sleep(1.5 * harness.timeouts.absent_s)

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.ranking import CandidateRanking, DataKind
+from valkeyctl.dataplane.ranking import AOF_KINDS, CandidateRanking, DataKind
 from valkeyctl.dataplane.view import Role
 
 PeerStatuses = Mapping[Member, MemberStatus]
@@ -35,7 +35,8 @@ class Timeouts:
         absent_s: Wait for a member whose agent does not answer. It is longer than a native election, so that the
             cluster can still promote a replica whose agent is down.
         stuck_s: Wait for a member whose server is down and that has newer data, or knows of a node that does.
-        alive_s: Wait for such a member whose server is serving and is about to be promoted.
+        alive_s: Wait for such a member whose server is serving and is about to be promoted. It also replaces
+            `absent_s` for a primary without an AOF, whose unreachable replica may be running with the only copy.
         loading_s: Wait for such a member whose server is loading, which takes longer the more data there is. It is
             shorter than the startup probe allows, because a restart by the kubelet would reset every wait.
         with_aof_s: Replaces `absent_s` for a primary that has its AOF and was not failed over. Others have little more.
@@ -184,6 +185,8 @@ def _decide_from_peers(
     unnamed = sum(1 for entry in me.shard_replicas if entry.primary_id == me.node_id and entry.member is None)
     missing = ", ".join([*map(str, silent), *(["a replica with an unknown hostname"] * unnamed)])
     timeout_s = timeouts.with_aof_s if _was_not_failed_over(me, peers) else timeouts.absent_s
+    if silent and me.data.kind not in AOF_KINDS:
+        timeout_s = max(timeout_s, timeouts.alive_s)
     if missing and waited_s < timeout_s:
         return Hold(f"no status yet from {missing}", timeout_s)
     if newer:
@@ -249,7 +252,7 @@ def _was_not_failed_over(me: MemberStatus, peers: PeerStatuses) -> bool:
     least one that answered would have voted. That voter either reports the new owner, which the caller handles, or
     missed the result and reports a current epoch that no slot owner has.
     """
-    if me.data.kind not in (DataKind.AOF, DataKind.COMPLETE_AOF):
+    if me.data.kind not in AOF_KINDS:
         return False
     newest_epoch = max(owner.config_epoch for status in (me, *peers.values()) for owner in status.claims)
     if any(status.current_epoch > max(newest_epoch, me.current_epoch) for status in peers.values()):

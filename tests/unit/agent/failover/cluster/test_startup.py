@@ -152,11 +152,17 @@ def test_own_newer_epoch_reported_by_peer_is_not_a_new_owner() -> None:
     assert isinstance(decide(primary(NOTHING), by_member(third_party, replica(live())), 0.0), Hold)
 
 
-def test_unresponsive_replica_is_awaited_and_named() -> None:
-    me = primary(rdb(), replicas=(R0, R0B))
-    decision = decide(me, by_member(replica(NOTHING)), DEFAULT_TIMEOUTS.absent_s - 0.1)
-    assert decision == Hold("no status yet from s0-2", DEFAULT_TIMEOUTS.absent_s)
-    late = decide(me, by_member(replica(NOTHING)), DEFAULT_TIMEOUTS.absent_s)
+@pytest.mark.parametrize(
+    ("data", "timeout_s"),
+    [(NOTHING, DEFAULT_TIMEOUTS.alive_s), (rdb(), DEFAULT_TIMEOUTS.alive_s), (aof(), DEFAULT_TIMEOUTS.absent_s)],
+    ids=str,
+)
+def test_unresponsive_replica_is_awaited_and_named(data: DataState, timeout_s: float) -> None:
+    """After a power loss, a primary may not reach its running replica at first, and must not erase it."""
+    me = primary(data, replicas=(R0, R0B))
+    decision = decide(me, by_member(replica(NOTHING)), timeout_s - 0.1)
+    assert decision == Hold("no status yet from s0-2", timeout_s)
+    late = decide(me, by_member(replica(NOTHING)), timeout_s)
     assert isinstance(late, Start)
     assert late.warning
     assert "s0-2" in late.reason

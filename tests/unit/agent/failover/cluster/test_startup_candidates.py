@@ -64,14 +64,13 @@ HOLDS_S: Mapping[KnownBy, Mapping[Successor, float]] = {
         Successor.UP: IMMEDIATELY,
         Successor.LOADING: DEFAULT_TIMEOUTS.loading_s,
         Successor.DOWN: DEFAULT_TIMEOUTS.stuck_s,
-        # Waiting for the stopped peer to start is sufficient.
-        Successor.UNREACHABLE: DEFAULT_TIMEOUTS.stuck_s,
+        Successor.UNREACHABLE: DEFAULT_TIMEOUTS.alive_s,
     },
     KnownBy.SUCCESSOR_ONLY: {
         Successor.UP: IMMEDIATELY,
         Successor.LOADING: DEFAULT_TIMEOUTS.loading_s,
         Successor.DOWN: DEFAULT_TIMEOUTS.stuck_s,
-        Successor.UNREACHABLE: DEFAULT_TIMEOUTS.absent_s,
+        Successor.UNREACHABLE: DEFAULT_TIMEOUTS.alive_s,
     },
 }
 

@@ -18,6 +18,8 @@ Pair = tuple[State, State]  # a shard's primary and its replica
 PAIRS: tuple[Pair, ...] = tuple(product(BASE_STATES, repeat=2))
 IN_TIME_S = DEFAULT_TIMEOUTS.absent_s + 8.0
 """Time for restarts, one wait for an absent member, and one long simulation step."""
+HELD = {(State.EMPTY, State.ABSENT), (State.RDB, State.ABSENT)}
+"""The shards whose primary waits for `alive_s`. Its vote then comes too late for an election in another shard."""
 
 
 def members(*shards: Pair, primary_ordinal: int = 0) -> Mapping[Member, State]:
@@ -36,7 +38,9 @@ def can_be_served(shard: int, shards: tuple[Pair, ...]) -> bool:
     it.
     """
     primary, replica = shards[shard]
-    others_vote = all(other[0] is not State.ABSENT for at, other in enumerate(shards) if at != shard)
+    others_vote = all(
+        other[0] is not State.ABSENT and other not in HELD for at, other in enumerate(shards) if at != shard
+    )
     return primary is not State.ABSENT or (replica is State.RUNNING and others_vote)
 
 
@@ -57,7 +61,8 @@ def check(world: World, shards: tuple[Pair, ...], *, slack: int = 0) -> None:
     assert not world.forks, describe(world, shards)
     assert not world.pairs, describe(world, shards)
     assert all(served.writes >= served.best - slack for served in world.served), describe(world, shards)
-    assert not world.is_whole or world.now <= IN_TIME_S, describe(world, shards)
+    in_time_s = IN_TIME_S + (DEFAULT_TIMEOUTS.alive_s if HELD & set(shards) else 0)
+    assert not world.is_whole or world.now <= in_time_s, describe(world, shards)
     if not world.is_whole:
         assert_served_once_absent_members_return(world)
 
