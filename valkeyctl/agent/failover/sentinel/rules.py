@@ -191,9 +191,8 @@ def _peer_timeout_s(state: StartupState) -> float:
     """Return the seconds that the reported primary waits for peers that do not answer."""
     if state.me.data.kind in (DataKind.AOF, DataKind.COMPLETE_AOF):
         return state.timeouts.with_aof_s
-    # If this volume was lost, a peer may have all the data, and a sync from this empty primary would erase it.
-    lost = state.persistent and state.me.data.kind is DataKind.NONE
-    return state.timeouts.alive_s if lost else state.timeouts.absent_s
+    # A peer may have all the data, and a sync from an empty or stale primary would erase it.
+    return state.timeouts.absent_s if state.me.data.kind is DataKind.IN_MEMORY else state.timeouts.alive_s
 
 
 def _pending_failover(state: StartupState) -> tuple[float, str] | None:

@@ -196,12 +196,12 @@ def test_primary_marked_down_starts_immediately_but_not_writable() -> None:
     assert isinstance(start_as(replace(late, peers=PEERS["a primary"])), DelayStart)
 
 
-def test_wait_for_unresponsive_peers_grows_with_down_after() -> None:
+def test_empty_primary_does_not_erase_unresponsive_peers() -> None:
     """A server with all the data may be running next to an unresponsive agent."""
     quorum, reported = QUORUMS["all report me"]
     alone = StartupState(down(data=NOTHING), {}, quorum, reported, ALL, waited_s=DEFAULT_TIMEOUTS.absent_s)
-    assert isinstance(start_as(alone), StartAs)
-    assert isinstance(start_as(replace(alone, down_after_s=30.0)), DelayStart)
+    assert isinstance(start_as(alone), DelayStart)
+    assert isinstance(start_as(replace(alone, waited_s=DEFAULT_TIMEOUTS.alive_s)), StartAs)
 
 
 def test_primary_with_lost_volume_waits_for_peers() -> None:
@@ -210,7 +210,6 @@ def test_primary_with_lost_volume_waits_for_peers() -> None:
         down(data=NOTHING), {}, quorum, reported, ALL, persistent=True, waited_s=DEFAULT_TIMEOUTS.stuck_s
     )
     assert isinstance(start_as(alone), DelayStart)
-    assert start_as(replace(alone, persistent=False)).writable, "without volumes no stopped peer has data"
     assert isinstance(start_as(replace(alone, peers={SECOND: empty(SECOND), THIRD: empty(THIRD)})), StartAs)
 
 
