@@ -305,8 +305,8 @@ def test_fault_tolerance(table: Table, sentinels: str, quorum: int, reason: str,
     [
         ("a1 a2 b1", 0, ""),
         ("a1 b1 c1", 1, ""),
-        ("a1 a2 b1", 1, "zone A has 2 of 3 members, and minReplicasToWrite needs 2"),
-        ("a1 a2", 1, "node a1 has 1 of 2 members, and minReplicasToWrite needs 2"),
+        ("a1 a2 b1", 1, "zone A has 2 of 3 members, and minReplicasToWrite needs 2 elsewhere"),
+        ("a1 a2", 1, "node a1 has 1 of 2 members, and minReplicasToWrite needs 2 elsewhere"),
     ],
 )
 def test_survivors_must_be_enough_to_accept_writes(nodes: str, min_replicas: int, message: str) -> None:

@@ -142,6 +142,11 @@ class ReconcileReporter(Operation):
         """Log an informational line."""
         self.context.local.log.info(SOURCE, text)
 
+    def announce(self, text: str) -> None:
+        """Log the reason for the next steps, and record it as an Event."""
+        self.progress(text)
+        self._events().step(text)
+
     @property
     def _observer(self) -> str:
         return f"agent {self.context.local.environment.pod}"

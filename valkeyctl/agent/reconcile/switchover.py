@@ -59,7 +59,7 @@ class MajorityGuard:
         if not self._check.admit_promotion(targets[0], time.monotonic()):
             return ReconcileResult(Outcome.POSTPONED, f"{targets[0]} was chosen {MAX_PROMOTIONS} times recently")
         domain, count = placement.critical_domains([Member(*primary) for primary in roles.primaries.items()])[0]
-        reporter.progress(f"switching over to {targets[0]}: {domain} has {count} of {len(roles.primaries)} primaries")
+        reporter.announce(f"switching over to {targets[0]}: {domain} has {count} of {len(roles.primaries)} primaries")
         return self._switch_over(targets[0])
 
     def _obstacle(self, target: Member, view: View, pods: Sequence[PodState]) -> str:

@@ -87,12 +87,12 @@ def _risks(
         (Risk.SENTINELS, "Sentinels", sentinels, max(quorum, len(sentinels) // 2 + 1)),
     ):
         for domain, count in placement.critical_domains(members, needed)[:1]:
-            yield risk, f"{domain} has {count} of {len(members)} {name}, and a failover needs {needed}"
+            yield risk, f"{domain} has {count} of {len(members)} {name}, and a failover needs {needed} elsewhere"
     if min_replicas:
         members, needed = shards[0], 1 + min_replicas
         for domain, count in placement.critical_domains(members, needed)[:1]:
             share = f"{domain} has {count} of {len(members)} members"
-            yield Risk.MIN_REPLICAS, f"{share}, and minReplicasToWrite needs {needed}"
+            yield Risk.MIN_REPLICAS, f"{share}, and minReplicasToWrite needs {needed} elsewhere"
 
 
 def tolerance_in(conditions: Iterable[Condition]) -> tuple[Condition, ...]:
