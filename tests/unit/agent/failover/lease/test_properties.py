@@ -89,6 +89,8 @@ def test_never_two_writable_primaries(
             world.run(wait_s)
         world.heal()
         world.run(10.0)
+        if not world.lease and world.primary is None:
+            return  # Only a primary or `pulumi up` recreates a deleted Lease (ADR 0015).
         world.assert_writes_resume()
         names = {fault for fault, *_ in faults}
         if not world.lossy and not names & {"cut pair", "cut off"}:
