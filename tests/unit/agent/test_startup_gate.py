@@ -126,7 +126,7 @@ def test_empty_primary_waits_for_replica_promotion(tmp_path: Path) -> None:
 
 def test_wait_for_absent_member_times_out(tmp_path: Path) -> None:
     harness = Harness(tmp_path, primary_status())
-    harness.timeouts = Timeouts(absent_s=0.5, alive_s=0.5)
+    harness.timeouts = Timeouts(absent_s=0.5, without_aof_s=0.5)
     with harness.running():
         began = time.monotonic()
         harness.request("t1")

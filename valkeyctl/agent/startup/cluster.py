@@ -22,6 +22,7 @@ from valkeyctl.agent.startup.membership import MembershipState, classify_members
 from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import AOF_KINDS
 from valkeyctl.dataplane.view import Role
 
 STATUS_MAX_AGE_S = 1.0
@@ -90,11 +91,15 @@ class ClusterStartPolicy(StartPolicy):
     def _evaluate(self, waited_s: float) -> Start | Hold:
         rules = self._local.files.startup_rules()
         try:
-            me = self._ranked_as(Role.PRIMARY, self._status.current())
+            on_disk = self._status.current()
         except (OSError, NodeTableError) as error:
             # An unreadable disk is not an empty one, and the next read may succeed.
             reason = f"cannot read the data directory ({error})"
             return Hold(reason, rules.disk_s) if waited_s < rules.disk_s else Start(f"{reason}; see the server's log")
+        me = self._ranked_as(Role.PRIMARY, on_disk)
+        if on_disk.data.kind in AOF_KINDS:
+            # A damaged AOF ranks as no data, but the server cannot start empty from it. Do not delay its repair.
+            rules = replace(rules, without_aof_s=rules.absent_s)
         statuses = self._query_peers(me, waited_s)
         with_cached = self._recent.with_cached(statuses)
         membership = classify_membership(me, statuses)

@@ -35,11 +35,11 @@ class Timeouts:
         absent_s: Wait for a member whose agent does not answer. It is longer than a native election, so that the
             cluster can still promote a replica whose agent is down.
         stuck_s: Wait for a member whose server is down and that has newer data, or knows of a node that does.
-        alive_s: Wait for such a member whose server is serving and is about to be promoted. It also replaces
-            `absent_s` for a primary without an AOF, whose unreachable replica may be running with the only copy.
+        alive_s: Wait for such a member whose server is serving and is about to be promoted.
         loading_s: Wait for such a member whose server is loading, which takes longer the more data there is. It is
             shorter than the startup probe allows, because a restart by the kubelet would reset every wait.
         with_aof_s: Replaces `absent_s` for a primary that has its AOF and was not failed over. Others have little more.
+        without_aof_s: Replaces `absent_s` for a primary without an AOF, whose replica may have the only copy.
         silent_s: Replaces `absent_s` for an in-sync replica that is about to take over.
         force_s: Time after which a forced election counts as failed.
         retry_s: Time after which a failed election is retried.
@@ -52,6 +52,7 @@ class Timeouts:
     alive_s: float = 600.0
     loading_s: float = 3000.0
     with_aof_s: float = 3.0
+    without_aof_s: float = 600.0
     silent_s: float = 1.0
     force_s: float = 2.0
     retry_s: float = 10.0
@@ -186,7 +187,7 @@ def _decide_from_peers(
     missing = ", ".join([*map(str, silent), *(["a replica with an unknown hostname"] * unnamed)])
     timeout_s = timeouts.with_aof_s if _was_not_failed_over(me, peers) else timeouts.absent_s
     if silent and me.data.kind not in AOF_KINDS:
-        timeout_s = max(timeout_s, timeouts.alive_s)
+        timeout_s = max(timeout_s, timeouts.without_aof_s)
     if missing and waited_s < timeout_s:
         return Hold(f"no status yet from {missing}", timeout_s)
     if newer:

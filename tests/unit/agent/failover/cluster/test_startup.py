@@ -154,7 +154,11 @@ def test_own_newer_epoch_reported_by_peer_is_not_a_new_owner() -> None:
 
 @pytest.mark.parametrize(
     ("data", "timeout_s"),
-    [(NOTHING, DEFAULT_TIMEOUTS.alive_s), (rdb(), DEFAULT_TIMEOUTS.alive_s), (aof(), DEFAULT_TIMEOUTS.absent_s)],
+    [
+        (NOTHING, DEFAULT_TIMEOUTS.without_aof_s),
+        (rdb(), DEFAULT_TIMEOUTS.without_aof_s),
+        (aof(), DEFAULT_TIMEOUTS.absent_s),
+    ],
     ids=str,
 )
 def test_unresponsive_replica_is_awaited_and_named(data: DataState, timeout_s: float) -> None:

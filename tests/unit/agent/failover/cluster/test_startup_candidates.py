@@ -64,13 +64,13 @@ HOLDS_S: Mapping[KnownBy, Mapping[Successor, float]] = {
         Successor.UP: IMMEDIATELY,
         Successor.LOADING: DEFAULT_TIMEOUTS.loading_s,
         Successor.DOWN: DEFAULT_TIMEOUTS.stuck_s,
-        Successor.UNREACHABLE: DEFAULT_TIMEOUTS.alive_s,
+        Successor.UNREACHABLE: DEFAULT_TIMEOUTS.without_aof_s,
     },
     KnownBy.SUCCESSOR_ONLY: {
         Successor.UP: IMMEDIATELY,
         Successor.LOADING: DEFAULT_TIMEOUTS.loading_s,
         Successor.DOWN: DEFAULT_TIMEOUTS.stuck_s,
-        Successor.UNREACHABLE: DEFAULT_TIMEOUTS.alive_s,
+        Successor.UNREACHABLE: DEFAULT_TIMEOUTS.without_aof_s,
     },
 }
 

@@ -19,7 +19,7 @@ PAIRS: tuple[Pair, ...] = tuple(product(BASE_STATES, repeat=2))
 IN_TIME_S = DEFAULT_TIMEOUTS.absent_s + 8.0
 """Time for restarts, one wait for an absent member, and one long simulation step."""
 HELD = {(State.EMPTY, State.ABSENT), (State.RDB, State.ABSENT)}
-"""The shards whose primary waits for `alive_s`. Its vote then comes too late for an election in another shard."""
+"""The shards whose primary waits for `without_aof_s`. Its vote comes too late for an election in another shard."""
 
 
 def members(*shards: Pair, primary_ordinal: int = 0) -> Mapping[Member, State]:
@@ -61,7 +61,7 @@ def check(world: World, shards: tuple[Pair, ...], *, slack: int = 0) -> None:
     assert not world.forks, describe(world, shards)
     assert not world.pairs, describe(world, shards)
     assert all(served.writes >= served.best - slack for served in world.served), describe(world, shards)
-    in_time_s = IN_TIME_S + (DEFAULT_TIMEOUTS.alive_s if HELD & set(shards) else 0)
+    in_time_s = IN_TIME_S + (DEFAULT_TIMEOUTS.without_aof_s if HELD & set(shards) else 0)
     assert not world.is_whole or world.now <= in_time_s, describe(world, shards)
     if not world.is_whole:
         assert_served_once_absent_members_return(world)
