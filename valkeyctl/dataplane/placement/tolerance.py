@@ -9,7 +9,7 @@ from enum import StrEnum
 from functools import cached_property
 
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.sentinel.model import Sentinel
+from valkeyctl.dataplane.sentinel.model import Sentinel, majority
 from valkeyctl.dataplane.view import Condition, Status, join_truncated
 
 FAULT_TOLERANT = "FaultTolerant"
@@ -55,7 +55,7 @@ class Placement:
             (f"{kind} {name}", count)
             for kind, names in (("node", nodes), ("zone", zones))
             for name, count in Counter(names).most_common(1)
-            if len(members) - count < (needed or len(members) // 2 + 1)
+            if len(members) - count < (needed or majority(len(members)))
         ]
 
 
@@ -82,9 +82,9 @@ def _risks(
         for domain, _ in placement.critical_domains(copies, 1)[:1]:
             yield Risk.COPIES, f"{domain} has every copy of {f'shard {shard}' if voters else 'the data'}"
     for risk, name, members, needed in (
-        (Risk.PRIMARIES, "primaries", voters, len(voters) // 2 + 1),
+        (Risk.PRIMARIES, "primaries", voters, majority(len(voters))),
         # The quorum detects a failure, and a majority authorizes the failover.
-        (Risk.SENTINELS, "Sentinels", sentinels, max(quorum, len(sentinels) // 2 + 1)),
+        (Risk.SENTINELS, "Sentinels", sentinels, max(quorum, majority(len(sentinels)))),
     ):
         for domain, count in placement.critical_domains(members, needed)[:1]:
             yield risk, f"{domain} has {count} of {len(members)} {name}, and a failover needs {needed} elsewhere"

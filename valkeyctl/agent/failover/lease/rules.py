@@ -71,6 +71,9 @@ def decide(state: LeaseState) -> Action:
 
 
 def _upstream_may_have_retired(state: LeaseState, lease: PrimaryLease) -> bool:
-    """Return whether the link to the primary has just broken. The NetworkPolicy blocks requests from a deleted Pod."""
+    """Return whether the link to the primary has just broken.
+
+    The replica must then query the primary's agent, because the NetworkPolicy blocks requests from a deleted Pod.
+    """
     primary = lease.previous_holder or lease.holder
     return state.own.just_lost_link and primary is not None and primary.member == state.upstream

@@ -20,7 +20,7 @@ from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum
 from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.ranking import CandidateRanking, DataKind
+from valkeyctl.dataplane.ranking import AOF_KINDS, CandidateRanking, DataKind
 from valkeyctl.dataplane.sentinel.model import majority
 
 QUORUM_TIMEOUT_S = 2.0
@@ -189,10 +189,10 @@ def _start_as_primary(state: StartupState) -> StartAs | DelayStart:
 
 def _peer_timeout_s(state: StartupState) -> float:
     """Return the seconds that the reported primary waits for peers that do not answer."""
-    if state.me.data.kind in (DataKind.AOF, DataKind.COMPLETE_AOF):
+    if state.me.data.kind in AOF_KINDS:
         return state.timeouts.with_aof_s
     # A peer may have all the data, and a sync from an empty or stale primary would erase it.
-    return state.timeouts.absent_s if state.me.data.kind is DataKind.IN_MEMORY else state.timeouts.alive_s
+    return state.timeouts.absent_s if state.me.data.kind is DataKind.IN_MEMORY else state.timeouts.without_aof_s
 
 
 def _pending_failover(state: StartupState) -> tuple[float, str] | None:
