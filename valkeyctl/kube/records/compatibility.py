@@ -10,7 +10,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 
 #: The minor version of this code. A test compares it with `valkeyctl.version`, which Pods do not have.
-RELEASE = "0.1"
+RELEASE = "0.2"
 #: The oldest minor version whose agents work together with those of `RELEASE`.
 UPGRADES_FROM = "0.1"
 RELEASE_KEY = "release"
