@@ -17,7 +17,6 @@ from .layout import (
     LOAD_BALANCERS,
     NODE_VOLUMES,
     SERVICES,
-    STORAGE_CLASS,
     VOLUME_PROVISIONER,
     Layout,
 )
@@ -222,7 +221,6 @@ def _volume_settings(layout: Layout) -> str:
     settings = {
         **_credentials(layout, "volumes"),
         "provisioner": VOLUME_PROVISIONER,
-        "storage_class": STORAGE_CLASS,
         "node_folder": NODE_VOLUMES,
         # A node's /var is the `var` subdirectory of its machine directory.
         "host_folders": {node.name: f"{layout.machine_folder(node.name)}{NODE_VOLUMES}" for node in layout.nodes},

@@ -1,4 +1,4 @@
-"""A dynamic provisioner that backs each `local-path` PVC with a directory on the node that the scheduler selected.
+"""A dynamic provisioner that backs the PVCs of its StorageClasses with directories on the selected nodes.
 
 It runs in the control plane as `volumes.py SETTINGS`, where SETTINGS is a JSON file with the fields of `Settings`. It
 uses only the standard library.
@@ -21,6 +21,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 SELECTED_NODE = "volume.kubernetes.io/selected-node"
+PROVISIONER = "volume.kubernetes.io/storage-provisioner"
 PROVISIONED_BY = "pv.kubernetes.io/provisioned-by"
 _WATCH_S = 300
 _RETRY_S = 1.0
@@ -40,7 +41,6 @@ class Credentials:
 @dataclass(frozen=True)
 class Settings(Credentials):
     provisioner: str
-    storage_class: str
     node_folder: str
     """The volume directory as seen inside a node."""
     host_folders: dict[str, str]
@@ -102,7 +102,7 @@ class Client:
 def needs_volume(claim: dict[str, Any], settings: Settings) -> bool:
     """Return whether a PVC is pending, supported by this provisioner, and has a selected node but no volume."""
     return (
-        claim["spec"].get("storageClassName") == settings.storage_class
+        claim["metadata"].get("annotations", {}).get(PROVISIONER) == settings.provisioner
         and not claim["spec"].get("volumeName")
         and claim["spec"].get("volumeMode", "Filesystem") == "Filesystem"
         and set(claim["spec"].get("accessModes", [])) <= {"ReadWriteOnce", "ReadWriteOncePod"}
@@ -136,7 +136,7 @@ def volume_for(claim: dict[str, Any], reclaim_policy: str, settings: Settings) -
             "local": {"path": f"{settings.node_folder}/{name}"},
             "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_this_node]}]}},
             "persistentVolumeReclaimPolicy": reclaim_policy,
-            "storageClassName": settings.storage_class,
+            "storageClassName": spec["storageClassName"],
             "volumeMode": "Filesystem",
         },
     }
@@ -151,7 +151,7 @@ def should_delete(volume: dict[str, Any], settings: Settings) -> bool:
 
 
 def provision(client: Client, claim: dict[str, Any], settings: Settings) -> None:
-    storage_class = client.call("GET", f"/apis/storage.k8s.io/v1/storageclasses/{settings.storage_class}")
+    storage_class = client.call("GET", f"/apis/storage.k8s.io/v1/storageclasses/{claim['spec']['storageClassName']}")
     volume = volume_for(claim, storage_class.get("reclaimPolicy", "Delete"), settings)
     name = volume["metadata"]["name"]
     folder = Path(settings.host_folders[claim["metadata"]["annotations"][SELECTED_NODE]]) / name

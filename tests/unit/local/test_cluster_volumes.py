@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from local.cluster.volumes import SELECTED_NODE, Settings, needs_volume, should_delete, volume_for
+from local.cluster.volumes import PROVISIONER, SELECTED_NODE, Settings, needs_volume, should_delete, volume_for
 
 SETTINGS = Settings(
     server="https://127.0.0.1:6443",
@@ -13,12 +13,12 @@ SETTINGS = Settings(
     cert="cert",
     key="key",
     provisioner="ours",
-    storage_class="local-path",
     node_folder="/var/lib/volumes",
     host_folders={"node1": "/state/node1/volumes"},
 )
+ANNOTATIONS = {SELECTED_NODE: "node1", PROVISIONER: "ours"}
 CLAIM: dict[str, Any] = {
-    "metadata": {"name": "data", "namespace": "ns", "uid": "u1", "annotations": {SELECTED_NODE: "node1"}},
+    "metadata": {"name": "data", "namespace": "ns", "uid": "u1", "annotations": ANNOTATIONS},
     "spec": {
         "storageClassName": "local-path",
         "accessModes": ["ReadWriteOnce"],
@@ -36,13 +36,13 @@ def test_pending_pvc_with_a_selected_node_needs_a_volume() -> None:
 @pytest.mark.parametrize(
     ("part", "change"),
     [
-        ("spec", {"storageClassName": "other"}),
+        ("metadata", {"annotations": {**ANNOTATIONS, PROVISIONER: "other"}}),
         ("spec", {"volumeName": "pvc-u1"}),
         ("spec", {"volumeMode": "Block"}),
         ("spec", {"accessModes": ["ReadWriteMany"]}),
         ("status", {"phase": "Bound"}),
         ("metadata", {"annotations": {}}),
-        ("metadata", {"annotations": {SELECTED_NODE: "node9"}}),
+        ("metadata", {"annotations": {**ANNOTATIONS, SELECTED_NODE: "node9"}}),
         ("metadata", {"deletionTimestamp": "now"}),
     ],
 )
