@@ -109,14 +109,14 @@ def test_maxmemory_above_pod_limit_is_postponed(env: SyncEnv) -> None:
 def test_maxmemory_follows_the_actual_limit_of_the_container(env: SyncEnv) -> None:
     """`memory.sh` records the limit, which admission lowers before the start, and a resize changes later."""
     limit_file = env.pod.folder / "run" / "memory-limit"
-    env.pod.spec_memory_limit = 400 << 20
+    env.pod.spec_memory_limit = 256 << 20
     limit_file.write_text(f"{100 << 20}\n")
-    env.start({"maxmemory": "300mb"})
+    env.start({"maxmemory": "150mb"})
     assert env.pod.config_in_file("maxmemory") == env.pod.config_get("maxmemory") == str(70 << 20)
     eventually(lambda: "up to date" in env.logs, lambda: env.logs)
     assert env.pod.config_get("maxmemory") == str(70 << 20)
-    limit_file.write_text(f"{400 << 20}\n")
-    eventually(lambda: env.pod.config_get("maxmemory") == str(300 << 20), lambda: env.logs)
+    limit_file.write_text(f"{256 << 20}\n")
+    eventually(lambda: env.pod.config_get("maxmemory") == str(150 << 20), lambda: env.logs)
     assert env.events() == [], "a resize is not a manual change"
 
 

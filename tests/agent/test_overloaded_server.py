@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import subprocess
+import time
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
@@ -20,6 +21,7 @@ from tests.core import core_on
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.config.files import LIVE
 from valkeyctl.agent.server.client import connect_authenticated
+from valkeyctl.agent.server.monitor import IDLE_POLL_S
 from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.observe import observe
@@ -108,6 +110,8 @@ def test_command_that_blocks_every_member_does_not_get_the_last_copy_restarted(v
         else:
             pods, keys = stack.enter_context(formed_group(version, topology, replicas=1))
         old, new = pods.pods[FIRST], pods.pods[SECOND]
+        # The first sync changed the primary's replication ID, by which its agent recognizes the successor.
+        time.sleep(2 * IDLE_POLL_S)
         old.freeze_server()
         if topology == MANUAL:
             eventually(lambda: passes_liveness_probe(old), pods)

@@ -331,6 +331,7 @@ def test_manual_promotion_survives_reenabling_lease_failover(env: GroupEnv) -> N
     """The old Lease would return the role to the former primary, which has stale data."""
     with Agents(env):
         env.create()
+        env.group.write(FIRST, "before")  # Replicas that have never received a write would wait for the primary.
     env.group.kill(FIRST)
     with pytest.raises(UpdateFailedError, match="s0-0"):
         env.update(automatic_failover_s=None, timeout_s=15.0)
