@@ -17,6 +17,7 @@ from .children.certificate import create_certificate
 from .children.context import Children
 from .children.jobs import create_jobs, create_upgrade_backup
 from .children.network import create_network_policy, create_services
+from .children.workloads import create_downtime
 from .provider import access_of
 from .servers import Args, Servers
 
@@ -71,6 +72,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         )
         self._servers = servers
         self._children = Children(self, inputs, access, servers.identity, preflight)
+        #: The `Downtime` resource, if `_create_prerequisites` has created one.
+        self._downtime: Sequence[pulumi.Resource] = ()
 
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
@@ -94,6 +97,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             instance=servers.instance,
             architecture=servers.architecture,
             timeout_s=servers.derive(lambda: servers.args.timeout_s),
+            allow_downtime=servers.args.may_stop_pods,
         )
 
     def _create_prerequisites(
@@ -105,19 +109,22 @@ class ValkeyInstance(pulumi.ComponentResource):
         secrets = [*children.passwords(servers.instance, generated, servers.derive(lambda: auth.rotate)), *certificate]
         resources = [
             *secrets,
-            children.config_map(servers.names.config_map, servers.derive(servers.files)),
             *(children.disruption_budget(name, labels) for name, labels in servers.budgets().items()),
             *create_services(children, servers),
             *create_network_policy(children, servers),
             *create_agent_resources(children, servers),
             *create_jobs(children, servers, secrets),
         ]
+        resources += [*create_upgrade_backup(children, servers, resources), *more]
+        self._downtime = create_downtime(children, servers, *resources)
+        # After the downtime has begun, because a Pod of the old template could not start with the new settings.
+        settings = children.config_map(servers.names.config_map, servers.derive(servers.files), *self._downtime)
         return PrerequisiteGuard(
             servers.instance,
             connection=children.access.connection,
             namespace=servers.args.namespace,
             instance=servers.instance,
-            opts=children.options(*resources, *create_upgrade_backup(children, servers, resources), *more),
+            opts=children.options(*resources, settings),
         )
 
     def _set_outputs(self, assignment: SlotAssignment | PrimaryAssignment) -> None:

@@ -89,11 +89,11 @@ class ValkeyFailover(ValkeyReplicationGroup):
         secret_name = self._failover.inputs.output(lambda: self._failover.sentinel_names.set_name)
         return {**super().summary, "sentinelSecretName": secret_name}
 
-    def _create_sentinels(self, certificate: Sequence[pulumi.Resource]) -> ValkeySentinel | None:
+    def _create_sentinels(self, after: Sequence[pulumi.Resource]) -> ValkeySentinel | None:
         servers, args = self._failover, self._failover.args
         if args.sentinel.reference is not None:
             return None
-        context = InstanceContext(self._children, args.paused, servers.derive(lambda: args.timeout_s), certificate)
+        context = InstanceContext(self._children, args.paused, servers.derive(lambda: args.timeout_s), after)
         return ValkeySentinel(servers.instance, servers.sentinel_args(), ResourceOptions(parent=self), context=context)
 
 

@@ -325,6 +325,7 @@ class ClusterArgsDict(TypedDict, total=False):
     restart: Input[str | None]
     paused: bool
     allow_data_loss: Input[bool]
+    allow_downtime: bool
     shards: int
     allow_few_shards: Input[bool]
     replicas: int
@@ -396,6 +397,7 @@ class FailoverArgsDict(TypedDict, total=False):
     restart: Input[str | None]
     paused: bool
     allow_data_loss: Input[bool]
+    allow_downtime: bool
     primary: Input[int | None]
     switchover: Input[replication.Switchover | SwitchoverDict | None]
     min_replicas_to_write: Input[int | None]
@@ -555,6 +557,7 @@ class ReplicaArgsDict(TypedDict, total=False):
     restart: Input[str | None]
     paused: bool
     allow_data_loss: Input[bool]
+    allow_downtime: bool
     primary: Input[int | None]
     switchover: Input[replication.Switchover | SwitchoverDict | None]
     min_replicas_to_write: Input[int | None]

@@ -61,7 +61,7 @@ class ValkeyReplicationGroup(ValkeyInstance):
         with children.preflight.collecting_objects():
             certificate = self._create_certificate()
             prerequisites = self._create_prerequisites(certificate, *create_role_services(children, servers))
-            self.sentinels = sentinels = self._create_sentinels(certificate)
+            self.sentinels = sentinels = self._create_sentinels([*certificate, *self._downtime])
             # The StatefulSets do not wait for each other's Pods. The dependency makes a pause stop the Sentinels first.
             workloads = create_workloads(
                 children, servers, SHARD, prerequisites, *([sentinels.workload] if sentinels else [])
@@ -79,8 +79,8 @@ class ValkeyReplicationGroup(ValkeyInstance):
         """All outputs, keyed by their stack export names. They include the password's Secret, never the password."""
         return {**super().summary, "primary": self.primary}
 
-    def _create_sentinels(self, certificate: Sequence[pulumi.Resource]) -> ValkeySentinel | None:  # noqa: ARG002
-        """Create the instance's own Sentinels, if it has any."""
+    def _create_sentinels(self, after: Sequence[pulumi.Resource]) -> ValkeySentinel | None:  # noqa: ARG002
+        """Create the instance's own Sentinels, if it has any. Their StatefulSet depends on `after`."""
         return None
 
 

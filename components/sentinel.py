@@ -49,13 +49,13 @@ class InstanceContext:
         children: The factory of the instance's children. Its `Preflight` also checks the objects of the Sentinels.
         paused: Whether the instance is paused, which also stops its Sentinels.
         timeout_s: Seconds for which an update of the instance may make no progress.
-        certificate: The resources that provide the instance's certificate, which its Sentinels share.
+        after: What the StatefulSet depends on: the certificate that the Sentinels share, and any `Downtime`.
     """
 
     children: Children
     paused: bool
     timeout_s: pulumi.Input[int]
-    certificate: Sequence[pulumi.Resource]
+    after: Sequence[pulumi.Resource]
 
 
 #: Seconds for which an update of a standalone set of Sentinels may make no progress.
@@ -177,7 +177,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             certificate = create_certificate(
                 children, args.tls, checked.tls, instance=name, architecture=SENTINEL, timeout_s=TIMEOUT_S
             )
-            self._create_children(InstanceContext(children, paused=False, timeout_s=TIMEOUT_S, certificate=certificate))
+            self._create_children(InstanceContext(children, paused=False, timeout_s=TIMEOUT_S, after=certificate))
 
     def _preflight_args(self) -> PreflightArgs:
         name, args, derive = self._names.set_name, self._args, self._derive
@@ -200,7 +200,7 @@ class ValkeySentinel(pulumi.ComponentResource):
     def _create_children(self, context: InstanceContext) -> None:
         name, args, identity, derive = self._names.set_name, self._args, self._identity, self._derive
         children = replace(context.children, component=self, identity=identity)
-        prerequisites = [*self._create_prerequisites(children), *context.certificate]
+        prerequisites = [*self._create_prerequisites(children), *context.after]
         template = derive(lambda: sentinel.pod_template(self._current_pods()))
         claim = args.persistence and statefulset.claim_spec(args.persistence, derive)
         self.workload = kubernetes.apps.v1.StatefulSet(

@@ -176,6 +176,7 @@ class Servers(Generic[ArgsT_co]):
             replicas=args.replicas,
             workload_revision=derive(self.revision),
             allow_data_loss=derive(lambda: args.allow_data_loss),
+            allow_downtime=args.may_stop_pods,
             credentials=self.credentials,
             client_secret=derive(lambda: {"secretName": self.password.name, "key": self.password.key}),
             paused=args.paused,

@@ -359,6 +359,18 @@ class InstanceSettings(PodSettings):
         "member that may have the newest data, to replace Pods that hold the only copy, or to restore in place. The "
         "preview and `pulumi up` report when it is required. Set it for that one run, and then remove it.",
     )
+    allow_downtime: Plain[bool] = Field(
+        default=False,
+        description="Permits `pulumi up` to stop all Pods and start them again, for a change that no rolling update "
+        "can make: adding or removing `networking.tls`, a certificate from an untrusted CA, or another "
+        "`networking.clusterDomain`. Requires `persistence`, and loses no acknowledged write. The preview reports when "
+        "it is required. Set it for that one run, and then remove it.",
+    )
+
+    @property
+    def may_stop_pods(self) -> bool:
+        """Whether an update may pause the instance and resume it. With `paused`, no Pod starts again."""
+        return self.allow_downtime and not self.paused
 
     @property
     def tls(self) -> Tls | None:

@@ -207,8 +207,8 @@ class Networking(Model):
 
     tls: Tls | None = Field(
         default=None,
-        description="Makes servers and Sentinels accept only TLS. If omitted, traffic is not encrypted. Can be added "
-        "or removed only while the instance is paused.",
+        description="Makes servers and Sentinels accept only TLS. If omitted, traffic is not encrypted. Adding or "
+        "removing it on a running instance requires `allowDowntime`.",
     )
     policy: NetworkPolicy = Field(
         default=NetworkPolicy(),
@@ -219,7 +219,7 @@ class Networking(Model):
         default=None,
         description="DNS domain of the Kubernetes cluster, usually `cluster.local`. Makes the host names that servers "
         "and Sentinels announce, and those in the outputs, fully qualified. If omitted, they end in `.svc` and depend "
-        "on the client's DNS search path. Can be changed only while the instance is paused.",
+        "on the client's DNS search path. Changing it on a running instance requires `allowDowntime`.",
         examples=["cluster.local"],
     )
     access: Access = Field(

@@ -9,7 +9,7 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 
 from valkeyctl.kube.labels import CERT_MANAGER_API
-from valkeyctl.providers import IssuedCertificate
+from valkeyctl.providers.certificate import IssuedCertificate, IssuedCertificateArgs
 
 from ..args.networking import Tls
 from ..manifests.metadata import NO_WAIT
@@ -25,10 +25,11 @@ def create_certificate(
     instance: str,
     architecture: str,
     timeout_s: pulumi.Input[int],
+    allow_downtime: bool = False,
 ) -> list[pulumi.Resource]:
     """Create a cert-manager Certificate if `tls` has an issuer, and return what the Pods must wait for.
 
-    `tls_input` is the result of `preflight_input`. See `IssuedCertificate` for the keyword arguments.
+    `tls_input` is the result of `preflight_input`. See `IssuedCertificateArgs` for the keyword arguments.
     """
     if tls is None or tls.certificate.issuer_ref is None:
         return []
@@ -40,14 +41,12 @@ def create_certificate(
     )
     # cert-manager would overwrite a foreign Secret, and never deletes its own. `Preflight` prevents both.
     children.preflight.add_object("v1", "Secret", name)
-    issued = IssuedCertificate(
-        name,
-        connection=children.access.connection,
+    args = IssuedCertificateArgs(
         namespace=namespace,
         instance=instance,
         architecture=architecture,
         tls=tls_input,
         timeout_s=timeout_s,
-        opts=children.options(certificate),
+        allow_downtime=allow_downtime,
     )
-    return [issued]
+    return [IssuedCertificate(name, children.access.connection, args, children.options(certificate))]

@@ -65,10 +65,10 @@ class Children:
         metadata = cast("Mapping[str, Any]", args.props["metadata"])
         self.preflight.add_object(api_version.removeprefix("core/"), kind, metadata["name"])
 
-    def config_map(self, name: str, data: pulumi.Input[Mapping[str, str]]) -> pulumi.Resource:
-        """Create a ConfigMap."""
+    def config_map(self, name: str, data: pulumi.Input[Mapping[str, str]], *after: pulumi.Resource) -> pulumi.Resource:
+        """Create a ConfigMap that depends on `after`, by default on `Preflight`."""
         return kubernetes.core.v1.ConfigMap(
-            name, metadata=self.identity.metadata(name), data=data, opts=self.object_options()
+            name, metadata=self.identity.metadata(name), data=data, opts=self.object_options(*after)
         )
 
     def service(

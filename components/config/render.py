@@ -13,7 +13,7 @@ from typing import Any
 from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget
-from valkeyctl.dataplane.settings import directive, loadmodule_directive
+from valkeyctl.dataplane.settings import directive, loadmodule_directive, paused_directives
 
 from ..args.cluster import ClusterSettings
 from ..args.modules import is_module_setting
@@ -339,9 +339,9 @@ def _reserved_live(args: Settings) -> dict[str, str]:
     reserved = {
         **_RESERVED_COMMON,
         **_min_replicas_settings(args),
-        # The agent completes any switchover before the server receives SIGTERM. Without AOF, a paused instance needs a
-        # final RDB snapshot, regardless of `save`.
-        "shutdown-on-sigterm": "save" if args.paused and _effective_settings(args)["appendonly"] == "no" else "default",
+        # The agent completes any switchover before the server receives SIGTERM.
+        "shutdown-on-sigterm": "default",
+        **_paused_settings(args),
     }
     return dict(sorted(reserved.items()))
 
@@ -399,18 +399,11 @@ def _reserved_cluster(args: ClusterSettings) -> dict[str, str]:
         reserved[SAVE_BEHAVIOR] = "best-effort"
     # The fallback if the preStop hook has not switched over. Servers before 9.0 would refuse to start with this value.
     reserved["shutdown-on-sigterm"] = "failover" if is_9_or_newer(args.server_image) else "default"
-    return {**reserved, **(_paused_settings(args) if args.paused else {})}
+    return {**reserved, **_paused_settings(args)}
 
 
-def _paused_settings(args: ClusterSettings) -> dict[str, str]:
-    """Return the overrides for a paused cluster, whose nodes stop together with equal data and must not fail over.
-
-    `pulumi up` applies them to the running servers before the Pods stop. They are also in the file so that the agents
-    do not revert them.
-    """
-    uses_aof = _effective_settings(args)["appendonly"] == "yes"
-    return {
-        "cluster-replica-no-failover": "yes",
-        # Without AOF, the data needs a final RDB snapshot, regardless of `save`.
-        "shutdown-on-sigterm": "default" if uses_aof else "save",
-    }
+def _paused_settings(args: Settings) -> dict[str, str]:
+    """Return the overrides of a paused instance, which `pulumi up` applies to the servers before the Pods stop."""
+    if not args.paused:
+        return {}
+    return paused_directives(cluster=args.cluster_mode, uses_aof=_effective_settings(args)["appendonly"] == "yes")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import threading
 import time
 from collections.abc import Iterator
@@ -20,6 +21,7 @@ from valkeyctl.agent.config import render
 from valkeyctl.agent.config.live import MIN_REPLICAS
 from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.auth.acl import REPLICATION
+from valkeyctl.kube.records.desired_state import KEY
 
 POLICY = "maxmemory-policy"
 
@@ -93,6 +95,24 @@ def test_manual_change_to_managed_setting_is_reverted(env: SyncEnv) -> None:
     eventually(lambda: all(name in str(env.events()) for name in (POLICY, "primaryauth")), env.events)
     assert {(event["type"], event["reason"]) for event in env.events()} == {("Warning", "DriftReverted")}
     assert SYSTEM_PASSWORDS[REPLICATION] not in env.logs + str(env.events())
+
+
+def test_directives_of_a_pause_are_kept_until_it_ends(env: SyncEnv) -> None:
+    def publish(*, paused: bool) -> None:
+        data = {KEY: json.dumps({"paused": paused})}
+        env.fake.put(f"/api/v1/namespaces/{NAMESPACE}/configmaps/sessions-declared", {"metadata": {}, "data": data})
+
+    publish(paused=True)
+    env.start({})
+    eventually(lambda: "settings are up to date" in env.logs)
+    for _ in range(3):  # Each repair of `primaryauth` proves one more drift check.
+        with env.pod.admin() as client:
+            client.config_set("primaryauth", "wrong")
+            client.config_set("cluster-replica-no-failover", "yes")
+        eventually(lambda: env.pod.config_get("primaryauth") != "wrong", lambda: env.logs)
+        assert env.pod.config_get("cluster-replica-no-failover") == "yes"
+    publish(paused=False)
+    eventually(lambda: env.pod.config_get("cluster-replica-no-failover") == "no", lambda: env.logs)
 
 
 def test_maxmemory_above_pod_limit_is_postponed(env: SyncEnv) -> None:

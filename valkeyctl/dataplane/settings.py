@@ -73,3 +73,12 @@ _NORMALIZERS: dict[str, Callable[[str], object]] = {
     "latency-tracking-info-percentiles": _parse_numbers,
     "save": _parse_numbers,
 }
+
+
+def paused_directives(*, cluster: bool, uses_aof: bool) -> dict[str, str]:
+    """Return the directives for servers that stop together with equal data, and must not fail over (ADR 18)."""
+    return {
+        **({"cluster-replica-no-failover": "yes"} if cluster else {}),
+        # Without AOF, the data needs a final RDB snapshot, regardless of `save`.
+        "shutdown-on-sigterm": "default" if uses_aof else "save",
+    }

@@ -1,6 +1,6 @@
 """The steps before an instance's Pods stop for a pause, and before they resume (ADR 18).
 
-Pulumi scales all StatefulSets to zero at once, and their Pods stop in any order. Writes are therefore paused first, and
+All StatefulSets are scaled to zero at once, and their Pods stop in any order. Writes are therefore paused first, and
 all replicas catch up. After that the order does not matter, no failover is needed, and every volume has all the data of
 its shard.
 """
@@ -36,10 +36,11 @@ from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import Role, View
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import DesiredStateError
+from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state, write_desired_state
@@ -96,7 +97,7 @@ _WRITE_PAUSE_ATTEMPTS = 3
 _API_RETRY_S = 20.0
 """Seconds for which requests are retried while the API server is unavailable."""
 _SHUTDOWN_DIRECTIVES = ("cluster-replica-no-failover", "shutdown-on-sigterm")
-"""Directives applied before the Pods stop, so that no shutdown causes a failover. The ConfigMap is updated to match."""
+"""Directives applied before the Pods stop, so that no shutdown causes a failover. See `paused_directives`."""
 _PREPARING = "preparing to pause: "
 _CANNOT_PAUSE = "cannot pause without risking data loss"
 
@@ -161,7 +162,8 @@ def pause(ref: InstanceRef, desired: PauseSpec, engine: Engine) -> None:
         # A Pod that its StatefulSet does not select would keep running and accepting writes.
         for step in restore_selector_labels(live.api, read_pod_states(live.discovery, sorted(instance.members))):
             engine.info(step.message)
-        in_sync = _await_in_sync(instance, engine)
+        published = read_published_state(live.api, ref)
+        in_sync = _await_in_sync(instance, engine, persistent=bool(published and published.persistent))
         lease = stack.enter_context(hold_update_lease(live.api, ref, engine))
         _publish_paused(live.api, ref, paused=True)
         try:
@@ -194,11 +196,11 @@ def resume(ref: InstanceRef, desired: PauseSpec, engine: Engine) -> None:
             unpause_writes(live.dialer, live.discovery())
 
 
-def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine) -> frozenset[Member]:
+def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine, *, persistent: bool) -> frozenset[Member]:
     """Wait up to `SYNC_TIMEOUT_S` seconds for all members to be in sync, and return those that are.
 
     This runs without the Lease, because the agents may need it for repairs. Raises BlockedError if a shard has running
-    servers but no reachable primary, because their data may not be on any volume.
+    servers but no reachable primary, because their data may not be on any volume. `persistent` is as in `DesiredState`.
     """
     try:
         instance.wait_for_sync(
@@ -211,17 +213,33 @@ def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine) -> frozenset
         view = instance.observe()
         shards = instance.shards_without_primary(view)
         pods = read_pod_states(instance.live.discovery, sorted(m for m in instance.members if m.shard in shards))
-        if running := [pod.pod for pod in pods if pod.server_running or pod.missing_labels]:
+        safe = _safe_to_stop(instance.live, view) if persistent else ()
+        running = [pod.pod for pod in pods if pod.missing_labels or (pod.server_running and pod.member not in safe)]
+        if running:
             raise BlockedError(
                 _CANNOT_PAUSE,
                 where=instance.live.spec.instance,
                 cause=f"no primary is reachable for the running Pods {', '.join(running)}, so their data may not be "
                 "on disk",
-                remedy="Check `valkeyctl status`, and run `pulumi up` without `paused` until the instance is Ready.",
+                remedy="Check `valkeyctl status`. Revert the change, and run `pulumi up` until the instance is Ready.",
             ) from error
         engine.warn(f"pausing although some members are not in sync: {error.pending}")
         return instance.members & instance.in_sync(view)
     return instance.members
+
+
+def _safe_to_stop(live: LiveInstance | LiveGroup, view: View | ReplicationView) -> set[Member | None]:
+    """Return the members that accept no writes: responding replicas, and servers before their startup probe has passed.
+
+    A change that keeps the new Pods from electing a primary can therefore be reverted.
+    """
+    starting = (
+        live.discovery.member_of(pod)
+        for pod in live.discovery.pods()
+        for container in pod["status"].get("containerStatuses") or ()
+        if container["name"] == SERVER_CONTAINER and container.get("started") is False
+    )
+    return {*starting, *(member for member, node in view.nodes.items() if node.role is Role.REPLICA)}
 
 
 def _quiesce(
@@ -305,7 +323,7 @@ def _refuse_on_problems(
         raise BlockedError(_CANNOT_PAUSE, cause=cause, remedy=remedy)
 
 
-ViewT = TypeVar("ViewT")
+ViewT = TypeVar("ViewT", bound=View | ReplicationView)
 
 
 class _PauseTopology(Protocol[ViewT]):

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 
 from valkeyctl.dataplane.connection.client import Client, Credentials
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
@@ -17,13 +18,13 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.api.objects import path_of
-from valkeyctl.kube.endpointslices import pods_in, slice_path
+from valkeyctl.kube.endpointslices import DesiredEndpoints, pods_in, slice_path, write_endpoints
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, primary_service_name, selector, status_name
 from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.ownership import ObjectRef, find_objects
 from valkeyctl.kube.pods.discovery import member_of
 from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig, read_desired_state
-from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, read_status
+from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, read_status, write_status
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.output.engine import Engine
@@ -274,6 +275,20 @@ def read_retained_state(api: Api, namespace: str, claims: Sequence[str]) -> Mapp
         with suppress(KeyError, ValueError):
             return {key: str(value) for key, value in json.loads(claim_annotations[RETAINED_STATE_ANNOTATION]).items()}
     return {}
+
+
+def clear_endpoints(api: Api, ref: InstanceRef, status: InstanceStatus) -> InstanceStatus:
+    """Empty the EndpointSlices of a group whose Pods are gone, and return the status with its last primary. Idempotent.
+
+    Other Pods may reuse the old addresses, and clients would send them their password. The primary is recorded first,
+    because the EndpointSlice may be the only record of it, and resuming needs it. Raises KubeError.
+    """
+    if primary := last_primary(api, ref.namespace, ref.instance):
+        status = replace(status, primaries={"s0": primary})
+        write_status(api, ref.namespace, ref.instance, ref.owner, status)
+    with suppress(ApiNotFoundError):  # An instance that was created paused has no EndpointSlices yet.
+        write_endpoints(api, ref.namespace, ref.instance, DesiredEndpoints(rw=(), ro=()))
+    return status
 
 
 def last_primary(api: Api, namespace: str, instance: str) -> str:

@@ -10,6 +10,7 @@ from typing import Any
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import join_names, pluralize
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.placement.tolerance import tolerance_in, tolerance_warning
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status, View
@@ -273,7 +274,7 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
     _record_new_warnings(recorder, previous.desired if previous else None, spec)
     _publish(topology.desired, api, formed=context.formed)
     try:
-        _await_pods_gone(context, discovery, spec.shards)
+        await_pods_gone(discovery, spec.shards, context.reporter.deadline, context)
     except UpdateFailedError as error:
         with suppress(KubeError):  # A failed status write must not hide the original error.
             write(replace(status, phase=str(Phase.DEGRADED), failure=error.problem, failed_process=status.observer))
@@ -293,10 +294,10 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
     }
 
 
-def _await_pods_gone(context: UpdateContext, discovery: MemberDiscovery, shards: int) -> None:
+def await_pods_gone(discovery: MemberDiscovery, shards: int, deadline: Deadline, operation: Operation) -> None:
     """Wait for the Pods of the desired shards. Pulumi deletes leftover Pods of removed shards only after this step."""
-    deadline, pods = context.reporter.deadline, list[Object]()
-    poll = Poll("the Pods to stop", deadline, _POLL_INTERVAL_S, context)
+    pods = list[Object]()
+    poll = Poll("the Pods to stop", deadline, _POLL_INTERVAL_S, operation)
     for _ in poll:
         pods = [pod for pod in discovery.pods() if (member := discovery.member_of(pod)) and member.shard < shards]
         if not pods:

@@ -5,6 +5,7 @@ from valkeyctl.providers.base import Connection
 from valkeyctl.providers.certificate import IssuedCertificate
 from valkeyctl.providers.code import PodCode
 from valkeyctl.providers.destination import BackupDestination
+from valkeyctl.providers.downtime import Downtime
 from valkeyctl.providers.namespace import Namespace
 from valkeyctl.providers.password import Password, SystemPasswords
 from valkeyctl.providers.preflight import Preflight
@@ -15,6 +16,7 @@ from valkeyctl.providers.upgrade_backup import UpgradeBackup
 __all__ = [
     "BackupDestination",
     "Connection",
+    "Downtime",
     "IssuedCertificate",
     "Namespace",
     "Password",

@@ -37,6 +37,7 @@ from valkeyctl.operations.props import (
     parse_inputs,
 )
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.downtime import has_downtime
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
 
 if TYPE_CHECKING:
@@ -88,7 +89,7 @@ class AssignmentProvider(Provider):
         if not engine().in_refresh:
             _refuse_newer_state(olds)
         replaces = changed(olds, news, ("namespace", "instance"))
-        if replaces or is_unknown([news.get(key) for key in input_keys()]):
+        if replaces or is_unknown([news.get(key) for key in input_keys()]) or has_downtime.get(news["owner"]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         for describe in (
             preview.describe_config_changes,

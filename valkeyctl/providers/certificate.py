@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import dataclass
 from typing import Any
 
 import pulumi
@@ -39,46 +40,40 @@ class IssuedCertificateProvider(Provider):
 
         Raises CertificateNotIssuedError, ChangeRefusedError, SecretMissingError, or API errors.
         """
-        from valkeyctl.operations.preflight import checks  # noqa: PLC0415
+        from valkeyctl.operations.preflight import conflicts  # noqa: PLC0415
         from valkeyctl.operations.preflight.cert_manager import wait_until_issued  # noqa: PLC0415
         from valkeyctl.operations.preflight.tls import check_certificates  # noqa: PLC0415
 
         ref = instance_ref_of(news)
         wait_until_issued(ref, str(news["tls"]["secretName"]), engine(), timeout_s=float(news["timeout_s"]))
         check_certificates(ref, news["tls"], engine(), planning=False)
-        checks.check_tls_change(news, checks.running_pods(news))
+        if not news.get("allow_downtime"):  # Otherwise `Downtime` stops the Pods that do not trust the CA.
+            pods = conflicts.read_existing_pods(news)
+            if conflict := conflicts.find_conflict({**news, "cluster_domain": news["tls"].get("clusterDomain")}, pods):
+                raise conflicts.refusal(conflict, pods)
         return dict(news)
+
+
+@dataclass(frozen=True, kw_only=True)
+class IssuedCertificateArgs:
+    """The certificate to wait for. The fields are as for `Preflight`, and the Certificate has the name of its Secret.
+
+    Attributes:
+        timeout_s: Seconds to wait for cert-manager.
+    """
+
+    namespace: pulumi.Input[str]
+    instance: str
+    architecture: str
+    tls: pulumi.Input[Mapping[str, Any] | None]
+    timeout_s: pulumi.Input[float]
+    allow_downtime: bool
 
 
 class IssuedCertificate(dynamic.Resource, module="valkey", name="IssuedCertificate"):
     """The result of a cert-manager Certificate: a Secret that is ready for use. The workloads depend on it."""
 
     def __init__(
-        self,
-        name: str,
-        *,
-        connection: Connection,
-        namespace: pulumi.Input[str],
-        instance: str,
-        architecture: str,
-        tls: pulumi.Input[Mapping[str, Any] | None],
-        timeout_s: pulumi.Input[float],
-        opts: pulumi.ResourceOptions | None = None,
+        self, name: str, connection: Connection, args: IssuedCertificateArgs, opts: pulumi.ResourceOptions
     ) -> None:
-        """Declare the wait.
-
-        Args:
-            instance: As for `Preflight`.
-            architecture: As for `Preflight`.
-            tls: As for `Preflight`. The Certificate has the same name as its Secret.
-            timeout_s: Seconds to wait for cert-manager.
-        """
-        props: dict[str, Any] = {
-            **connection.props(),
-            "namespace": namespace,
-            "instance": instance,
-            "architecture": architecture,
-            "tls": tls,
-            "timeout_s": timeout_s,
-        }
-        super().__init__(IssuedCertificateProvider(), name, props, with_secret_outputs(opts))
+        super().__init__(IssuedCertificateProvider(), name, connection.props() | vars(args), with_secret_outputs(opts))

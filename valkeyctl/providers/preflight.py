@@ -17,6 +17,7 @@ from valkeyctl.operations.output.preview import describe_changes
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError, owners, refuse_access_change, refuse_move
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, urns, with_secret_outputs
+from valkeyctl.providers.downtime import has_downtime
 from valkeyctl.providers.pulumi_compat import OutputState, engine, output_of, requested_urn, state_of
 from valkeyctl.providers.replace_guard import refuse_kubernetes_cluster_change, refuse_replaced_provider
 
@@ -60,6 +61,7 @@ class PreflightProvider(Provider):
         """
         from valkeyctl.operations.memory.check import check_lower_memory  # noqa: PLC0415
         from valkeyctl.operations.preflight import checks, desired, orphans, pod_templates, source, storage, users  # noqa: PLC0415
+        from valkeyctl.operations.preflight.conflicts import DOWNTIME_KEY, as_pause, check_conflicts  # noqa: PLC0415
 
         refuse_move(olds, news)
         refuse_replaced_provider(olds, news)
@@ -73,21 +75,22 @@ class PreflightProvider(Provider):
             if olds and not found:
                 refuse_kubernetes_cluster_change(olds, inputs)
             running = checks.running_pods(inputs)
-            checks.check_tls_change(inputs, running)  # Before the checks that `allow_data_loss` can override.
-            checks.check_cluster_domain(inputs, running)
+            checks.check_issuer_change(inputs, running)
+            inputs |= check_conflicts(olds, inputs, engine())  # Before the checks that `allow_data_loss` can override.
+            has_downtime[inputs["owner"]] = DOWNTIME_KEY in inputs
             if desired.has_servers(inputs):
                 checks.check_architecture(inputs)  # Before the volume checks, whose fix would not help.
             # Before the checks that treat orphaned Pods as missing.
-            orphans.refuse_orphan_removal(olds, inputs, engine())
+            orphans.refuse_orphan_removal(olds, as_pause(inputs), engine())
             if not olds:
                 checks.check_existing_volumes(inputs, found)
                 if not urns.is_in_state(requested_urn()):
                     checks.warn_of_adoption(inputs, found, engine())
             if desired.has_servers(inputs):
                 source.check_source(olds, inputs)
-                checks.refuse_unsafe_changes(olds, inputs, running)
+                checks.refuse_unsafe_changes(olds, as_pause(inputs), running)
                 checks.check_version_change(olds, inputs)
-                if (olds or running) and (line := check_lower_memory(olds, inputs)):
+                if (olds or running) and (line := check_lower_memory(olds, as_pause(inputs))):
                     engine().log_planned(line, warn=True)
             checks.check_certificate(inputs, engine(), planning=True)
             users.check_user_secrets(inputs, engine(), planning=True)
@@ -160,6 +163,7 @@ class PreflightProvider(Provider):
         are updated next, and they stop Pods regardless of role.
         """
         from valkeyctl.operations.preflight import checks, desired, steps, users  # noqa: PLC0415
+        from valkeyctl.operations.preflight.conflicts import as_pause  # noqa: PLC0415
 
         if olds.get(_LOST) is False and steps.is_lost(news):
             raise ChangeRefusedError(
@@ -173,9 +177,9 @@ class PreflightProvider(Provider):
         checks.check_certificate(news, engine())
         steps.wait_for_terminating(news, found, engine())
         steps.delete_replaced_budgets(olds, news)
-        steps.dry_run_config(olds, news, engine())
+        steps.dry_run_config(olds, as_pause(news), engine())
         steps.dry_run_sentinel_image(olds, news, engine())
-        steps.check_capacity(news, engine())
+        steps.check_capacity(as_pause(news), engine())
         steps.resize_claims(olds, news, engine())
         if not desired.has_servers(news):
             return dict(news)
@@ -258,6 +262,7 @@ class ServerInputs:
     replicas: pulumi.Input[int] | None = None
     workload_revision: pulumi.Input[str | None] = None
     allow_data_loss: pulumi.Input[bool] = False
+    allow_downtime: bool = False
     port: int = CLIENT_PORT
     credentials: pulumi.Input[Mapping[str, pulumi.Input[str] | None] | None] = None
     client_secret: pulumi.Input[Mapping[str, str] | None] = None

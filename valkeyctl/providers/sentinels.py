@@ -10,6 +10,7 @@ from pulumi import dynamic
 
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.downtime import has_downtime
 from valkeyctl.providers.pulumi_compat import engine
 
 
@@ -50,10 +51,10 @@ class SentinelMonitorProvider(Provider):
         from valkeyctl.operations.rollout.sentinels import preview_sentinel_rollout  # noqa: PLC0415
 
         replaces = changed(olds, news, ("namespace", "set_name"))
-        if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]):
+        if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]) or has_downtime.get(news["owner"]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         spec_changed = bool(changed(olds, news, DECLARED_KEYS))
-        lines = preview_sentinel_rollout(news)
+        lines = [] if olds.get("paused") else preview_sentinel_rollout(news)  # `Preflight` previews a resume.
         for line in lines:
             engine().log_planned(line)
         return dynamic.DiffResult(changes=spec_changed or bool(lines), replaces=replaces)

@@ -1,58 +1,106 @@
-"""Enabling TLS on a paused instance with data, followed by slot migration (Valkey 8.1) or failover over TLS."""
+"""Enabling and disabling TLS on running instances of all three topologies, each time with one `pulumi up`."""
 
+from collections.abc import Generator, Mapping
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 
-from tests.e2e.harness import probe, replication
+from tests.e2e.harness import probe, replication, replication_probe
 from tests.e2e.harness.certificates import SECRET, TlsSecret
-from tests.e2e.harness.client import service
+from tests.e2e.harness.client import Client, sentinels, service
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
+from tests.e2e.harness.program import Stack
+from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.storage.test_pause import PAUSE_TIMEOUT_S, VOLUMES
 
 pytestmark = pytest.mark.timeout(900)
+CONSENT = {"allowDowntime": True}
 TLS = {"networking": {"tls": {"certificate": {"secretName": SECRET}}}}
+SPECS = {
+    "sessions": tiny(shards=2, **VOLUMES),
+    # Without an AOF, the data survives only in the RDB files that the servers write when they stop.
+    "cache": replication.small(
+        replication.REPLICA, replicas=1, config={"appendonly": False, "save": "3600 1"}, **VOLUMES
+    ),
+    "orders": replication.small(replication.FAILOVER, replicas=1, **VOLUMES),
+}
 
 
-def test_paused_cluster_enables_tls_and_migrates_keys(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:
-    TlsSecret(sandbox, kube, tmp_path)
-    config = tiny(version="8.1", shards=2, **VOLUMES)
-    stack = sandbox.stack(config=config)
-    stack.up()
-    plain = sandbox.client(stack, name="plain")
-    written = plain.write(INSTANCE, 1000)
-    stack.configure({INSTANCE: {**config, "paused": True}})
-    stack.up(timeout_s=PAUSE_TIMEOUT_S)
+class Instances:
+    """The three instances, a client of each with and without TLS, and the writes that they have acknowledged."""
 
-    stack.configure({INSTANCE: {**config, **TLS}})
-    stack.up(timeout_s=PAUSE_TIMEOUT_S)
-    probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
-    client = sandbox.client(stack, tls=SECRET)
-    assert client.lost(INSTANCE, written) == []
-    with client.writing(INSTANCE) as record:
-        stack.configure({INSTANCE: {**config, **TLS, "shards": 3, "allowFewShards": False, "restart": "today"}})
+    def __init__(self, sandbox: Sandbox) -> None:
+        self.kube, self.namespace, self.stack = sandbox.kube, sandbox.namespace, sandbox.stack()
+        self.configure()
+        self.stack.up(timeout_s=PAUSE_TIMEOUT_S)
+        self.plain, self.secure = (
+            {
+                name: replication.client_of(sandbox, self.stack, instance=name, name=f"{name}-{suffix}", tls=secret)
+                for name in SPECS
+            }
+            for suffix, secret in (("plain", None), ("secure", SECRET))
+        )
+        via_sentinels = sentinels("orders-sentinel", f"{self.namespace}.orders")
+        self._hosts = {"sessions": "sessions", "cache": service("cache-rw"), "orders": via_sentinels}
+        self._written = {name: self.plain[name].write(host, 500) for name, host in self._hosts.items()}
+
+    def configure(self, **changes: Any) -> None:
+        self.stack.configure({name: {**spec, **changes} for name, spec in SPECS.items()})
+
+    @contextmanager
+    def writing(self, clients: Mapping[str, Client]) -> Generator[None]:
+        with ExitStack() as writers:
+            records = {
+                name: writers.enter_context(clients[name].writing(host, every_ms=50, max_gap_ms=None))
+                for name, host in self._hosts.items()
+            }
+            yield
+        for name, record in records.items():
+            self._written[name] += record.acknowledged
+
+    def assert_ready_with_all_writes(self, clients: Mapping[str, Client]) -> None:
+        probe.assert_ready(self.kube, self.namespace, "sessions", shards=2)
+        replication_probe.assert_ready(self.kube, self.namespace, "cache", 1)
+        replication_probe.assert_ready(self.kube, self.namespace, "orders", 1, 3)
+        for name, host in self._hosts.items():
+            assert clients[name].lost(host, self._written[name]) == [], name
+
+
+def kill_up_at(stack: Stack, mark: str) -> None:
+    running = stack.start("up", "--yes", "--skip-preview")
+    running.until(lambda text: text.startswith(mark), timeout_s=PAUSE_TIMEOUT_S)
+    running.kill_all()
+    stack.cancel()
+
+
+def test_tls_is_enabled_and_disabled_in_one_update(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:
+    TlsSecret(sandbox, kube, tmp_path, instances=list(SPECS))
+    instances = Instances(sandbox)
+    stack = instances.stack
+
+    instances.configure(**TLS)
+    assert "`allowDowntime: true`" in stack.run("preview", expect=-1).output
+    instances.configure(**TLS, **CONSENT)
+    preview = stack.run("preview").output
+    assert preview.count("accept DOWNTIME") == len(SPECS)
+    assert "to do: replace" not in preview
+
+    with instances.writing(instances.plain):
+        kill_up_at(stack, "say Downtime orders: paused writes")
+        kill_up_at(stack, "end update StatefulSet sessions-s0")
         stack.up(timeout_s=PAUSE_TIMEOUT_S)
-        probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=3)
-    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
+    instances.assert_ready_with_all_writes(instances.secure)
+
+    # Disabling is reverted after the Pods have stopped, and then completed together with a new cluster domain.
+    with instances.writing(instances.secure):
+        instances.configure(**CONSENT)
+        kill_up_at(stack, "end update Downtime orders")
+        instances.configure(**TLS, **CONSENT)
+        stack.up(timeout_s=PAUSE_TIMEOUT_S)
+        instances.assert_ready_with_all_writes(instances.secure)
+        instances.configure(**CONSENT, networking={"clusterDomain": "cluster.local"})
+        stack.up(timeout_s=PAUSE_TIMEOUT_S)
+    instances.assert_ready_with_all_writes(instances.plain)
     stack.run("preview", "--expect-no-changes")
-
-
-def test_paused_group_enables_tls_and_fails_over(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:
-    TlsSecret(sandbox, kube, tmp_path)
-    config = replication.small(replication.REPLICA, **VOLUMES)
-    stack = sandbox.stack(config=config)
-    stack.up()
-    written = replication.client_of(sandbox, stack, name="plain").write(service(f"{INSTANCE}-rw"), 1000)
-    stack.configure({INSTANCE: {**config, "paused": True}})
-    stack.up(timeout_s=PAUSE_TIMEOUT_S)
-
-    stack.configure({INSTANCE: {**config, **TLS}})
-    stack.up(timeout_s=PAUSE_TIMEOUT_S)
-    client, primary = replication.client_of(sandbox, stack, tls=SECRET), stack.outputs()[INSTANCE]["primary"]
-    with client.writing(service(f"{INSTANCE}-rw")) as record:
-        kube.delete("pods", sandbox.namespace, primary, grace_s=0)
-        stack.configure({INSTANCE: {**config, **TLS, "restart": "today"}})
-        stack.up(timeout_s=PAUSE_TIMEOUT_S)
-    lost = client.lost(service(f"{INSTANCE}-rw"), [*written, *record.acknowledged])
-    assert len(lost) <= replication.IN_FLIGHT

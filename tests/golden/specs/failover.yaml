@@ -9,6 +9,7 @@ valkey:instances:
       clusterDomain: cluster.local
     bootstrap:
       source: {host: redis.legacy.svc, port: 6380, passwordSecret: {name: legacy}, tls: {caSecret: {name: legacy-ca}}}
+    allowDowntime: true
     minReplicasToWrite: 1
     sentinel:
       downAfterMilliseconds: 2000

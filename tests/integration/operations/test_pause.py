@@ -298,6 +298,20 @@ def test_pause_is_blocked_by_shard_without_reachable_primary(
     assert takes_writes(env, Member(0, int(outs["primaries"]["s0"][-1])))
 
 
+def test_shard_whose_primary_never_started_does_not_block_pause(
+    formed: tuple[ClusterEnv, dict[str, Any]], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise a change that broke the new Pods could not be reverted."""
+    env, outs = formed
+    monkeypatch.setattr(pause, "SYNC_TIMEOUT_S", 1.0)
+    primary = Member(2, int(outs["primaries"]["s2"][-1]))
+    env.fleet.execute(Member(2, 1 - primary.ordinal), "CONFIG", "SET", "cluster-replica-no-failover", "yes")
+    env.fleet.stop(primary)
+    env.fake.objects[f"{PODS}/sessions-{primary}"]["status"]["containerStatuses"][0]["started"] = False
+    assert run_preflight(env, paused=True)
+    assert stored_desired_state(env).paused
+
+
 def test_failed_catch_up_cancels_pause(
     formed: tuple[ClusterEnv, dict[str, Any]], monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -422,6 +422,18 @@ def test_sentinel_set_diff_reports_template_label_and_password_changes(
         assert connections.servers_rejecting_password() == ["sessions-s0-1", "sessions-s0-2"]
 
 
+def test_sentinel_set_that_an_unfinished_pause_stopped_is_started(env: GroupEnv, sentinels: Sentinels) -> None:
+    """Without a refresh, Pulumi does not write the StatefulSet, because its inputs are unchanged."""
+    assert len(sentinels.servers) == 3
+    current, spec = monitor_inputs(env), env.fake.objects[f"{SETS}/sessions-sentinel"]["spec"]
+    spec["replicas"] = 0
+    stopped = {path: env.fake.objects.pop(path) for path in (f"{PODS}/sessions-sentinel-{n}" for n in range(3))}
+    assert SentinelMonitorProvider().diff("id", current, current).changes is True
+    env.fake.objects |= stopped
+    SentinelMonitorProvider().update("id", current, current)
+    assert env.fake.objects[f"{SETS}/sessions-sentinel"]["spec"]["replicas"] == 3
+
+
 def test_running_sentinels_block_enabling_tls(env: GroupEnv, sentinels: Sentinels) -> None:
     """The first update started only the Sentinels. With `tls` enabled, no update could connect to them."""
     for member in (FIRST, SECOND, THIRD):

@@ -85,6 +85,17 @@ def test_all_pods_wait_for_one_issued_certificate(architecture: str) -> None:
         assert [volume["secret"]["secretName"] for volume in volumes if volume["name"] == "tls"] == [name]
 
 
+@pytest.mark.parametrize("architecture", ARCHITECTURES)
+def test_downtime_follows_the_certificate_and_precedes_the_new_settings_and_pods(architecture: str) -> None:
+    spec = {"architecture": architecture, "networking": {"tls": ISSUED}, "persistence": {"size": "1Gi"}}
+    instance = INSTANCE_MODELS[architecture].model_validate({**spec, "allowDowntime": True})
+    stack = record(lambda: dict(create_instance("sessions", to_args(instance)).summary))
+    assert "IssuedCertificate sessions-cert" in stack.below("Downtime sessions")
+    for label in ("ConfigMap sessions-config", *(workload.label for workload in stack.of("StatefulSet"))):
+        assert "Downtime sessions" in stack.below(label)
+    assert declare(architecture, tls=ISSUED).of("Downtime") == []
+
+
 def test_certificate_covers_short_qualified_and_additional_names() -> None:
     tls = {"certificate": {**ISSUED["certificate"], "dnsNames": ["cache.example.com"]}}
     (certificate,) = declare("cluster", tls=tls, clusterDomain="k8s.example").of("Certificate")

@@ -33,6 +33,7 @@ PROVIDERS = {
     "pulumi-python:dynamic/valkey:SlotAssignment": "valkeyctl.providers.assignment.SlotAssignmentProvider",
     "pulumi-python:dynamic/valkey:SystemPasswords": "valkeyctl.providers.password.SystemPasswordsProvider",
     "pulumi-python:dynamic/valkey:BackupDestination": "valkeyctl.providers.destination.BackupDestinationProvider",
+    "pulumi-python:dynamic/valkey:Downtime": "valkeyctl.providers.downtime.DowntimeProvider",
     "pulumi-python:dynamic/valkey:UpgradeBackup": "valkeyctl.providers.upgrade_backup.UpgradeBackupProvider",
 }
 #: Base classes, which are never stored in state.

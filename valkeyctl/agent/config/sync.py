@@ -50,6 +50,7 @@ from valkeyctl.kube.labels import (
     desired_state_name,
     system_secret_name,
 )
+from valkeyctl.kube.records.desired_state import published_paused
 
 SOURCE = "config"
 INTERVAL_S = 0.5
@@ -115,7 +116,7 @@ class ConfigSync:
         self._certificates = CertificateReloader()
         self._tried: dict[str, str] | None = None
         self._tried_at = self._checked_at = float("-inf")
-        self._drifted = self._needs_full_sync = False
+        self._drifted = self._needs_full_sync = self._paused = False
         self._awaited_replicas = 0  # See `DesiredConfig.awaited_replicas`.
         self._process: tuple[str, int | None] | None = None  # The server's `run_id` and memory limit.
         self._last_logged: dict[str, str] = {}
@@ -151,7 +152,7 @@ class ConfigSync:
         namespace, instance = self._environment.namespace, self._environment.instance
         objects: list[tuple[str, str, Callable[[dict[str, Any] | None], None]]] = [
             ("configmaps", config_name(instance), self._on_config_map),
-            ("configmaps", desired_state_name(instance), self._users.set_lockout),
+            ("configmaps", desired_state_name(instance), self._on_desired_state),
             ("secrets", system_secret_name(instance), self._on_system_secret),
         ]
         if self._secret:
@@ -176,6 +177,10 @@ class ConfigSync:
             self._config_map = data
             self._users.set_desired(data.get(USERS))
             self._changed.set()
+
+    def _on_desired_state(self, resource: dict[str, Any] | None) -> None:
+        self._users.set_lockout(resource)
+        self._paused = published_paused(resource)
 
     def _on_secret(self, resource: dict[str, Any] | None) -> None:
         if password := decode_data(resource).get(self._key):
@@ -210,7 +215,7 @@ class ConfigSync:
                     if spec_changed or retry:
                         self._tried_at = now
                         self._apply_directives(link, in_sync)
-                    elif check_due:
+                    elif check_due and not self._paused:  # A pause sets directives that the ConfigMap may lack.
                         self._revert_drift(link)
                         self._resync_if_needed(link)
                     if check_due:

@@ -453,6 +453,11 @@ def published_formed(config_map: Object | None) -> bool:
     return bool((_document(config_map) or {}).get("formed"))
 
 
+def published_paused(config_map: Object | None) -> bool:
+    """Return whether a desired-state ConfigMap of any format marks the instance as paused."""
+    return bool((_document(config_map) or {}).get("paused"))
+
+
 def published_release(config_map: Object | None) -> str:
     """Return the release in a desired-state ConfigMap of any format, or "" if it has none."""
     return str((_document(config_map) or {}).get("release") or "")

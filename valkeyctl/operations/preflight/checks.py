@@ -28,7 +28,7 @@ from valkeyctl.kube.labels import (
     status_name,
 )
 from valkeyctl.kube.ownership import ObjectRef, check_ownership, find_objects
-from valkeyctl.kube.pods.discovery import SentinelDiscovery, cluster_domain_of
+from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.pods.workloads import kind_of
 from valkeyctl.kube.records.desired_state import desired_state_path, published_architecture
 from valkeyctl.kube.records.status import InstanceStatus, parse_status, read_status
@@ -51,7 +51,6 @@ from valkeyctl.operations.preflight.desired import (
     has_servers,
     is_replication_group,
     objects_of,
-    sentinels_of,
     shards_of,
     workload_kind_of,
     workloads_of_other_kind,
@@ -70,7 +69,7 @@ from valkeyctl.operations.preflight.storage import (
     refuse_without_last_primaries,
     with_accepted_sizes,
 )
-from valkeyctl.operations.preflight.tls import PAUSE_FIRST_REMEDY, PodGroup, check_certificates, refuse_incompatible_tls
+from valkeyctl.operations.preflight.tls import check_certificates
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, is_unknown
 from valkeyctl.operations.release import check_release
 from valkeyctl.operations.rollout.plan import VersionedServer, nodes_blocking_downgrade
@@ -184,43 +183,14 @@ def running_pods(props: Props) -> Sequence[Object]:
     ref = instance_ref_of(props)
     if has_servers(props):
         return running_servers(kube_client(ref), ref.namespace, ref.instance)
-    return _running_sentinels(ref, ref.instance)
+    return list(filter(is_pod_running, SentinelDiscovery(kube_client(ref), ref.namespace, ref.instance).pods()))
 
 
-def _running_sentinels(ref: InstanceRef, name: str) -> Sequence[Object]:
-    """Return the running Pods of a set of Sentinels. The other Pods can safely be replaced with any spec."""
-    return [pod for pod in SentinelDiscovery(kube_client(ref), ref.namespace, name).pods() if is_pod_running(pod)]
-
-
-def check_tls_change(props: Props, running: Sequence[Object]) -> None:
-    """Reject enabling or disabling TLS, or changing the CA or the issuer, while servers or Sentinels are running."""
-    ref, secret = instance_ref_of(props), str((props.get("tls") or {}).get("secretName") or "")
-    refuse_incompatible_tls(ref, secret, running, PodGroup.SERVERS if has_servers(props) else PodGroup.SHARED_SENTINELS)
-    if (sentinels := sentinels_of(props)) is not None and sentinels.own and sentinels.set_name:
-        refuse_incompatible_tls(ref, secret, _running_sentinels(ref, sentinels.set_name), PodGroup.OWN_SENTINELS)
-    issuer = (props.get("tls") or {}).get("issuerRef")
-    if issuer and secret in map(mounted_certificates, running):
-        refuse_issuer_change(ref, secret, issuer)
-
-
-def check_cluster_domain(props: Props, running: Sequence[Object]) -> None:
-    """Reject a cluster domain other than that of the running servers and of their own or shared Sentinels."""
-    sentinels, desired = sentinels_of(props), props.get("cluster_domain")
-    monitors = (
-        _running_sentinels(instance_ref_of(props), sentinels.set_name) if sentinels and sentinels.set_name else ()
-    )
-    for pod in (*running, *monitors):
-        if (current := cluster_domain_of(pod)) != desired:
-            is_shared = not has_servers(props) or (pod in monitors and sentinels is not None and not sentinels.own)
-            raise ChangeRefusedError(
-                f"cannot use {desired or 'no domain'} while Pod {pod['metadata']['name']} runs with "
-                f"{current or 'no domain'}",
-                where="networking.clusterDomain",
-                cause="servers and Sentinels identify each other by their host names",
-                remedy="Use the same value for a set of Sentinels and its instances. To change it, create a new set."
-                if is_shared
-                else PAUSE_FIRST_REMEDY,
-            )
+def check_issuer_change(props: Props, running: Sequence[Object]) -> None:
+    """Reject another issuer for the certificate that running servers or Sentinels use."""
+    tls: Props = props.get("tls") or {}
+    if tls.get("issuerRef") and tls["secretName"] in map(mounted_certificates, running):
+        refuse_issuer_change(instance_ref_of(props), tls["secretName"], tls["issuerRef"])
 
 
 def check_version_change(olds: Props, props: Props) -> None:

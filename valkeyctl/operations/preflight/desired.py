@@ -12,6 +12,7 @@ from valkeyctl.kube.ownership import ObjectRef
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of
 from valkeyctl.kube.records.desired_state import SentinelConfig
+from valkeyctl.operations.pause import PauseSpec
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, parse_sentinel_config
 from valkeyctl.operations.session import kube_client
 
@@ -54,6 +55,17 @@ def settings_of(values: Mapping[str, Any]) -> dict[str, str]:
 def sentinels_of(props: Props) -> SentinelConfig | None:
     """Return the settings of the Sentinels that monitor the instance, or None if there are none."""
     return parse_sentinel_config(props.get("sentinels"), instance_ref_of(props).namespace)
+
+
+def pause_spec_of(props: Props) -> PauseSpec:
+    """Return what a pause or a resume needs to reach and prepare the servers."""
+    return PauseSpec(
+        settings=settings_of(props),
+        port=int(props.get("port") or 6379),
+        credentials=props.get("credentials"),
+        shards=shards_of(props),
+        is_cluster=not is_replication_group(props),
+    )
 
 
 def workloads_of(api: Api, ref: InstanceRef) -> set[ObjectRef]:

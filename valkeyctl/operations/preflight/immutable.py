@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _RECREATED_EMPTY = "Pulumi would delete the instance with its data and create an empty one"
 _RECREATE_REMEDY = "Revert the change, or create a new instance with this setting and copy the data."
-_CHANGE_BEFORE_PAUSE_REMEDY = "Apply this change first, and set `paused: true` in a later `pulumi up`."
+_CHANGE_BEFORE_PAUSE_REMEDY = "Apply this change first, and pause the instance in a later `pulumi up`."
 
 #: The inputs whose change causes switchovers or Pod replacements. A preview queries the servers to list those.
 ROLLOUT_KEYS = (

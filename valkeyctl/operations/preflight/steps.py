@@ -20,13 +20,15 @@ from valkeyctl.kube.records.desired_state import ensure_desired_state, layout_of
 from valkeyctl.kube.records.status import ORIGINAL_STATUS, ensure_status, read_status
 from valkeyctl.operations.config.dry_run import ConfigUnderTest, dry_run
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.pause import PauseSpec, describe_pause, pause, resume
+from valkeyctl.operations.pause import describe_pause, pause, resume
 from valkeyctl.operations.preflight import storage
+from valkeyctl.operations.preflight.conflicts import DOWNTIME_KEY
 from valkeyctl.operations.preflight.desired import (
     architecture_of,
     claims_of,
     is_replication_group,
     objects_of,
+    pause_spec_of,
     sentinels_of,
     settings_of,
     shards_of,
@@ -60,6 +62,8 @@ def preview_scale_in(props: Props) -> list[str]:
 
 def preview_pause(props: Props) -> list[str]:
     """Return the preview line for a pending pause or resume, if there is one."""
+    if props.get(DOWNTIME_KEY):  # `check` has previewed both.
+        return []
     sentinels = sentinels_of(props)
     suffix = f" and their {sentinels.replicas} Sentinels" if sentinels is not None and sentinels.own else ""
     line = describe_pause(
@@ -236,13 +240,10 @@ def _replica_scale_in(props: Props) -> ReplicaScaleIn:
 
 
 def pause_or_resume(props: Props, engine: Engine) -> None:
-    """Prepare the members to stop without losing writes if `paused` is set, and otherwise to resume. Idempotent."""
-    spec = PauseSpec(
-        settings=settings_of(props),
-        port=int(props.get("port") or 6379),
-        credentials=props.get("credentials"),
-        shards=shards_of(props),
-        is_cluster=not is_replication_group(props),
-    )
-    action = pause if props.get("paused") else resume
-    action(instance_ref_of(props), spec, engine)
+    """Prepare the members to stop without losing writes if `paused` is set, and otherwise to resume. Idempotent.
+
+    With `allow_downtime`, `Downtime` resumes instead, because the pause may be an unfinished one of its own.
+    """
+    if not props.get("allow_downtime"):
+        action = pause if props.get("paused") else resume
+        action(instance_ref_of(props), pause_spec_of(props), engine)

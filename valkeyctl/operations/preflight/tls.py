@@ -1,17 +1,14 @@
-"""TLS checks: validity of the certificates, and changes of TLS mode or CA while servers run."""
+"""TLS checks: the validity of a certificate, and the mutual trust of two."""
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Sequence
-from contextlib import suppress
-from enum import StrEnum
+from collections.abc import Sequence
 
 from valkeyctl.dataplane.connection.tls import Certificates, verify_certificates
 from valkeyctl.dataplane.view import join_truncated
 from valkeyctl.kube.api.errors import SecretMissingError
-from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import service_host
-from valkeyctl.kube.secrets import mounted_certificates, read_certificates
+from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import InstanceRef, Props
@@ -80,80 +77,21 @@ def _wildcard_names(names: Sequence[str]) -> list[str]:
     return list(dict.fromkeys(f"*.{name.partition('.')[2]}" for name in names))
 
 
-PAUSE_FIRST_REMEDY = (
-    "Revert the change. If the instance has `persistence`, apply `paused: true` first, and then make the change "
-    "and resume in a later `pulumi up`. If it was never Ready, remove it from the program for one `pulumi up`. "
-    "Otherwise create a new instance and copy the data."
-)
-_NEW_SET_REMEDY = (
-    "Revert the change. Create a new set of Sentinels, and reference it from each instance when you change its `tls`."
-)
+def trust_problem(current: Certificates, desired: Certificates, name: str) -> str:
+    """Return why the current and the desired certificates are not trusted by each other's CA, or "". Pure.
 
-
-class PodGroup(StrEnum):
-    """The running Pods that a TLS change affects. The values are for display; compare with the members."""
-
-    SERVERS = "the servers"
-    OWN_SENTINELS = "the instance's Sentinels"
-    SHARED_SENTINELS = "the Sentinels"
-
-
-def refuse_incompatible_tls(ref: InstanceRef, secret: str, running: Iterable[Object], group: PodGroup) -> None:
-    """Refuse to enable or disable TLS, or to switch to an untrusted CA, while Pods are running.
-
-    `secret` is the desired certificate Secret, or "" for no TLS. `running` are the running Pods of `group`.
-    Raises ChangeRefusedError or KubeError.
-
-    Servers can reach each other, and `pulumi up` can reach them, only if all or none use TLS and their certificates are
-    mutually trusted. A rollout that changed either would cut some of them off. The checks use the running Pods, because
-    the previous update may have been interrupted.
-    """
-    api = kube_client(ref)
-    mounted = {mounted_certificates(pod) for pod in running}
-    refuse_tls_toggle(mounted, secret, group)
-    for old_secret in mounted - {secret}:
-        with suppress(SecretMissingError):  # A missing Secret is reported elsewhere.
-            current, desired = (read_certificates(api, ref.namespace, name) for name in (old_secret, secret))
-            refuse_untrusted_ca(current, desired, old_secret, group)
-
-
-def refuse_tls_toggle(current: Collection[str], secret: str, group: PodGroup) -> None:
-    """Raise ChangeRefusedError if TLS is enabled or disabled.
-
-    `current` are the mounted Secrets, with "" for none. Pure.
-    """
-    if any(bool(old_secret) != bool(secret) for old_secret in current):
-        raise ChangeRefusedError(
-            f"cannot {'enable' if secret else 'disable'} TLS while {group} are running",
-            cause="Pods with and without TLS cannot connect to each other during a rolling update",
-            where="networking.tls",
-            remedy=_NEW_SET_REMEDY if group is PodGroup.SHARED_SENTINELS else PAUSE_FIRST_REMEDY,
-        )
-
-
-def refuse_untrusted_ca(
-    current: Certificates, desired: Certificates, name: str, group: PodGroup = PodGroup.SERVERS
-) -> None:
-    """Raise ChangeRefusedError unless the current and the desired certificates are trusted by each other's CA. Pure.
-
-    `name` is the Secret that holds the `current` certificates.
+    Raises ChangeRefusedError if the `current` ones, which are in the Secret `name`, are not usable any more.
     """
     if verify_certificates(desired).problem:
-        return  # `check_certificates` reports this.
+        return ""  # `check_certificates` reports this.
     if problem := verify_certificates(current).problem:
         raise ChangeRefusedError(
-            f"{group} use the certificate in Secret '{name}', which is no longer usable",
+            f"the running Pods use the certificate in Secret '{name}', which is no longer usable",
             where=CONFIG_PATH,
             cause=problem,
             remedy="Renew the certificate in that Secret first, and wait two minutes for the Pods to load it.",
         )
     for verifier, peer in ((current, desired), (desired, current)):
-        problem = verify_certificates(Certificates(verifier.ca_bundle, peer.certificate, peer.key)).problem
-        if problem:
-            raise ChangeRefusedError(
-                f"the new certificate and the one that {group} use, in Secret '{name}', do not trust each other",
-                where=CONFIG_PATH,
-                cause=problem,
-                remedy="Add both CAs to `ca.crt` in both Secrets first, and wait two minutes for the Pods to load "
-                "them.",
-            )
+        if problem := verify_certificates(Certificates(verifier.ca_bundle, peer.certificate, peer.key)).problem:
+            return problem
+    return ""

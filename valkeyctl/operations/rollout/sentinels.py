@@ -24,8 +24,8 @@ from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import PASSWORD_KEY, system_credentials
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes, with_pod_problems
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
-from valkeyctl.kube.pods.state import PodState, read_pod_states
-from valkeyctl.kube.pods.workloads import is_observed
+from valkeyctl.kube.pods.state import SCALED_DOWN, PodState, read_pod_states
+from valkeyctl.kube.pods.workloads import is_observed, replicas_of, scale
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.output.engine import Engine
@@ -167,6 +167,8 @@ def preview_sentinel_rollout(props: Props) -> list[str]:
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
         sentinels = sentinel_set_of(props)
         pods = sentinels.pods()
+        if all(pod.reason == SCALED_DOWN for pod in pods):
+            return [f"start all {len(pods)} Sentinels"]
         lines += [
             f"restore selector labels of Pod {pod.pod}: {' '.join(pod.missing_labels)}"
             for pod in pods
@@ -196,6 +198,10 @@ def roll_out_sentinels(props: Props, engine: Engine) -> None:
         return
     sentinels = sentinel_set_of(props)
     discovery = sentinels.discovery
+    # After an unfinished pause, Pulumi does not write a StatefulSet whose inputs equal those in its state.
+    if (workload := discovery.workload()) is not None and not replicas_of(workload):
+        scale(discovery.api, discovery.namespace, workload, sentinels.replicas)
+        engine.info(f"scaled StatefulSet {discovery.set_name} from 0 back to {sentinels.replicas} Pods")
     for step in restore_selector_labels(discovery.api, sentinels.pods()):
         engine.info(step.message)
     evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name)

@@ -12,13 +12,12 @@ from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiNotFoundError, SecretMissingError
-from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
+from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import PodState, read_pod_states
-from valkeyctl.kube.records.status import InstanceStatus, write_status
+from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.kube.replication import ReplicationObservation
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
 from valkeyctl.operations.output.engine import Engine
@@ -26,7 +25,7 @@ from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoin
 from valkeyctl.operations.rollout.model import ObservedGroup, rollout_pods
 from valkeyctl.operations.rollout.plan import preview_rollout
 from valkeyctl.operations.session import ReplicationSession, kube_client, open_session
-from valkeyctl.operations.teardown import last_primary, leave_shared_sentinels, recorded_sentinels
+from valkeyctl.operations.teardown import clear_endpoints, leave_shared_sentinels, recorded_sentinels
 from valkeyctl.operations.topology.base import DriftQuery, Observation, UpdateContext, data_loss_blocker, health_outputs
 from valkeyctl.operations.topology.replication_update import ReplicationUpdater, best_replica, observe_group
 
@@ -130,21 +129,15 @@ class ReplicationTopology:
     def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:
         """Remove the group from its shared Sentinels, record the last primary, and empty the EndpointSlices.
 
-        Other Pods may reuse the old addresses. Clients would send them their password, and the Sentinels would fail
-        over a server of another monitored instance. The primary is recorded first because the EndpointSlice may be the
-        only record of it, and resuming needs it. Resuming also registers the group with the Sentinels again.
+        Other Pods may reuse the old addresses, and the Sentinels would then fail over a server of another monitored
+        instance. Resuming registers the group with the Sentinels again.
         """
         ref = self.desired.ref
         try:
             leave_shared_sentinels(recorded_sentinels(status, ref), self.desired, api)
         except ValkeyctlError as error:
             engine.warn(f"the Sentinels still monitor {ref.instance}, which is paused: {error}")
-        if primary := last_primary(api, ref.namespace, ref.instance):
-            status = replace(status, primaries={"s0": primary})
-            write_status(api, ref.namespace, ref.instance, ref.owner, status)
-        with suppress(ApiNotFoundError):  # An instance that was created paused has no EndpointSlices yet.
-            write_endpoints(api, ref.namespace, ref.instance, DesiredEndpoints(rw=(), ro=()))
-        return status
+        return clear_endpoints(api, ref, status)
 
     def paused_outputs(self, status: InstanceStatus) -> dict[str, Any]:
         """Return the last known primary."""

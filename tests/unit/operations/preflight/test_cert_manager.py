@@ -1,4 +1,4 @@
-"""Tests of the wait for a cert-manager Certificate, and of the checks of the issuer and the cluster domain."""
+"""Tests of the wait for a cert-manager Certificate, and of the checks of its issuer."""
 
 from pathlib import Path
 from typing import Any
@@ -7,9 +7,10 @@ import pytest
 
 from tests.certificates import Authority
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import pod, store
 from tests.unit.providers.test_providers import NAMESPACE, props
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.operations.preflight.checks import check_cluster_domain, check_tls_change
+from valkeyctl.operations.preflight.checks import check_issuer_change
 from valkeyctl.providers.certificate import IssuedCertificateProvider
 
 Object = dict[str, Any]
@@ -67,26 +68,23 @@ def test_failed_attempt_ends_the_wait(fake: FakeApi) -> None:
     assert "denied by policy" in failure(fake, timeout_s=600)
 
 
-def running_pod(**environment: str) -> Object:
-    container = {"name": "server", "env": [{"name": name, "value": value} for name, value in environment.items()]}
-    volumes = [{"name": "tls", "secret": {"secretName": "sessions-cert"}}]
-    return {"metadata": {"name": "sessions-s0-0"}, "spec": {"containers": [container], "volumes": volumes}}
-
-
 def test_issuer_can_change_only_without_running_pods(fake: FakeApi) -> None:
     put_certificate(fake, READY)
-    check_tls_change(props(fake, tls=TLS), [running_pod()])
+    running = [{"spec": {"volumes": [{"name": "tls", "secret": {"secretName": "sessions-cert"}}]}}]
+    check_issuer_change(props(fake, tls=TLS), running)
     changed = props(fake, tls={**TLS, "issuerRef": {**ISSUER, "kind": "ClusterIssuer"}})
-    check_tls_change(changed, [])
+    check_issuer_change(changed, [])
     with pytest.raises(ValkeyctlError, match="from Issuer ca to ClusterIssuer ca"):
-        check_tls_change(changed, [running_pod()])
+        check_issuer_change(changed, running)
 
 
-def test_cluster_domain_can_change_only_without_running_pods(fake: FakeApi) -> None:
-    inputs = props(fake, cluster_domain="cluster.local")
-    check_cluster_domain(inputs, [])
-    check_cluster_domain(inputs, [running_pod(CLUSTER_DOMAIN="cluster.local")])
-    with pytest.raises(ValkeyctlError) as raised:
-        check_cluster_domain(inputs, [running_pod()])
-    for fact in ("networking.clusterDomain", "sessions-s0-0", "paused: true"):
-        assert fact in raised.value.render()
+def test_issued_certificate_of_an_untrusted_ca_needs_consent_to_downtime(fake: FakeApi, tmp_path: Path) -> None:
+    put_certificate(fake, READY)
+    for name in ("old", "sessions-cert"):
+        data = Authority(tmp_path / name).secret("*.sessions-headless.valkey.svc")
+        fake.put(f"{NAMESPACE}/secrets/{name}", {"stringData": data})
+    server = pod(0)
+    server["spec"]["volumes"].append({"name": "tls", "secret": {"secretName": "old"}})
+    store(fake, server)
+    assert "`allowDowntime: true`" in failure(fake)
+    IssuedCertificateProvider().on_update({}, props(fake, tls=TLS, timeout_s=0, allow_downtime=True))

@@ -1,0 +1,235 @@
+"""Changes that no rolling update can make, because old and new Pods could not connect to each other (ADR 18).
+
+They are the TLS mode, an untrusted CA, and the cluster domain. With `allowDowntime`, the update pauses the instance and
+resumes it. The checks use the existing Pods instead of the previous inputs, because an update may have been killed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from valkeyctl.dataplane.model import Member, join_names, pluralize
+from valkeyctl.kube.api.errors import SecretMissingError
+from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.labels import DATA_VOLUME, INSTANCE_LABEL, selector
+from valkeyctl.kube.pods.discovery import SentinelDiscovery, cluster_domain_of
+from valkeyctl.kube.pods.state import NODE_LOST, pod_state_of
+from valkeyctl.kube.records.compatibility import is_newer
+from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.secrets import is_pod_running, mounted_certificates, read_certificates
+from valkeyctl.operations.auth.pods import servers_using
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.pause import read_published_state
+from valkeyctl.operations.preflight.desired import has_servers, sentinels_of
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.preflight.tls import CONFIG_PATH, trust_problem
+from valkeyctl.operations.props import Props, changed, instance_ref_of
+from valkeyctl.operations.session import kube_client
+
+#: The input that `Preflight` computes for an update with downtime: the credentials that the running servers accept.
+DOWNTIME_KEY = "credentials_until_downtime"
+#: The first release whose agents keep the shutdown directives of a pause that the ConfigMap does not have.
+_MIN_RELEASE = "0.2"
+#: The inputs that must not change together with the downtime, and their config paths. `refuse_unsafe` has the others.
+_FIXED_INPUTS = {"storage": "persistence", "sentinel_storage": "sentinel.persistence", "version": "version"}
+_CONSENT_REMEDY = "Set `allowDowntime: true` for this `pulumi up`, which then stops all Pods and starts them again."
+_NEW_SET_REMEDY = (
+    "Revert the change, and create a new set of Sentinels with the new setting. Apply `paused: true` to each instance, "
+    "and then change the setting, reference the new set and resume in a later `pulumi up`."
+)
+
+
+@dataclass(frozen=True)
+class Conflict:
+    """A change that the existing Pods could not connect to.
+
+    Attributes:
+        change: The change as a verb phrase, such as "enable TLS".
+        alternative: A way to make the change without downtime, or "".
+    """
+
+    change: str
+    where: str
+    cause: str
+    alternative: str = ""
+
+
+@dataclass(frozen=True)
+class ExistingPods:
+    """The Pods that the Pods of the desired templates would have to connect to."""
+
+    servers: Sequence[Object]
+    own_sentinels: Sequence[Object] = ()
+    shared_sentinels: Sequence[Object] = ()
+
+    @property
+    def own(self) -> Sequence[Object]:
+        """The Pods that a pause stops."""
+        return [*self.servers, *self.own_sentinels]
+
+    def credentials(self, desired: Mapping[str, str | None] | None) -> dict[str, str | None]:
+        """Return the `desired` reference with the certificate Secret of the running servers, or else of any server."""
+        running = [pod for pod in self.servers if is_pod_running(pod)]
+        secrets = [mounted_certificates(pod) for pod in running or self.servers]
+        return {**(desired or {}), "tls": max(secrets, key=secrets.count, default="")}
+
+
+def read_existing_pods(props: Props) -> ExistingPods:
+    """Return the running Pods. Raises KubeError.
+
+    With `allow_downtime`, Pods that are about to run count too, and so do those that an unfinished pause is stopping.
+    """
+    ref, sentinels = instance_ref_of(props), sentinels_of(props)
+    api, consent = kube_client(ref), bool(props.get("allow_downtime"))
+    published = read_published_state(api, ref) if consent else None
+
+    def counts(pod: Object) -> bool:
+        return (not terminating(pod) or bool(published and published.paused)) if consent else is_pod_running(pod)
+
+    if not has_servers(props):
+        members = SentinelDiscovery(api, ref.namespace, ref.instance).pods()
+        return ExistingPods((), shared_sentinels=list(filter(is_pod_running, members)))
+    listed = api.items(path_of("v1", "pods", ref.namespace), {"labelSelector": selector(ref.instance)})
+    servers = list(filter(counts, listed))
+    if sentinels is None or not sentinels.set_name:
+        return ExistingPods(servers)
+    members = SentinelDiscovery(api, ref.namespace, sentinels.set_name).pods()
+    if sentinels.own:
+        return ExistingPods(servers, own_sentinels=list(filter(counts, members)))
+    return ExistingPods(servers, shared_sentinels=list(filter(is_pod_running, members)))
+
+
+def find_conflict(props: Props, pods: ExistingPods) -> Conflict | None:
+    """Return the first change that conflicts with `pods`, or None. Raises like `trust_problem`, or KubeError."""
+    # The owner of a shared set checks its certificate.
+    mounted = set(map(mounted_certificates, pods.own if has_servers(props) else pods.shared_sentinels))
+    secret, domain = str((props.get("tls") or {}).get("secretName") or ""), props.get("cluster_domain")
+    if any(bool(old_secret) != bool(secret) for old_secret in mounted):
+        change = "enable TLS" if secret else "disable TLS"
+        return Conflict(change, "networking.tls", "Pods with and without TLS cannot connect to each other")
+    for pod in (*pods.own, *pods.shared_sentinels):
+        if (current := cluster_domain_of(pod)) != domain:
+            return Conflict(
+                f"change the cluster domain to {domain}" if domain else "remove the cluster domain",
+                "networking.clusterDomain",
+                f"servers and Sentinels identify each other by their host names, and Pod {pod['metadata']['name']} "
+                f"has {current or 'no domain'}",
+            )
+    return next(filter(None, (_untrusted_ca(props, old, secret) for old in sorted(mounted - {secret}))), None)
+
+
+def _untrusted_ca(props: Props, old_secret: str, secret: str) -> Conflict | None:
+    """Compare two certificate Secrets. Other checks report a missing one."""
+    ref, change = instance_ref_of(props), f"switch to the certificate in Secret '{secret}'"
+    try:
+        desired = read_certificates(kube_client(ref), ref.namespace, secret)
+    except SecretMissingError:
+        # The update may create it, and a preview must not omit a downtime that would follow.
+        unknown = Conflict(f"{change}, unless its CA is trusted", CONFIG_PATH, "the Secret does not exist yet")
+        return unknown if props.get("allow_downtime") else None
+    with suppress(SecretMissingError):
+        current = read_certificates(kube_client(ref), ref.namespace, old_secret)
+        if problem := trust_problem(current, desired, old_secret):
+            return Conflict(
+                change,
+                CONFIG_PATH,
+                f"that certificate and the one in Secret '{old_secret}' do not trust each other: {problem}",
+                "To avoid downtime, add both CAs to `ca.crt` in both Secrets first, and wait two minutes for the Pods "
+                "to load them.",
+            )
+    return None
+
+
+def check_conflicts(olds: Props, news: Props, engine: Engine) -> dict[str, Any]:
+    """Preview the downtime that the inputs of `Preflight` need, and return `DOWNTIME_KEY` if they need one. Read-only.
+
+    Raises like `find_conflict` and `require_downtime`.
+    """
+    pods = read_existing_pods(news)
+    conflict = find_conflict(news, pods)
+    if conflict is None:
+        return {}
+    require_downtime(olds, news, pods, conflict)
+    engine.log_planned(
+        f"accept DOWNTIME because `allowDowntime` is set: pause and resume the instance to {conflict.change}. "
+        f"No client is served while its {pluralize(len(pods.own), 'Pod')} stop, start and load the data",
+        warn=True,
+    )
+    return {DOWNTIME_KEY: pods.credentials(news.get("credentials"))}
+
+
+def require_downtime(olds: Props, news: Props, pods: ExistingPods, conflict: Conflict) -> None:
+    """Raise ChangeRefusedError unless the update can and may pause and resume the instance. Also raises KubeError."""
+    remedy = next(_obstacles(olds, news, pods), "")
+    if remedy or not news.get("allow_downtime"):
+        raise refusal(conflict, pods, remedy or _CONSENT_REMEDY)
+
+
+def as_pause(props: Props) -> Props:
+    """Return the inputs of `Preflight` as those of a pause of the running servers, if the update has a downtime."""
+    return {**props, "paused": True, "credentials": props[DOWNTIME_KEY]} if props.get(DOWNTIME_KEY) else props
+
+
+def refusal(conflict: Conflict, pods: ExistingPods, remedy: str = _CONSENT_REMEDY) -> ChangeRefusedError:
+    """Return the error for a conflict that the update may not resolve with a downtime."""
+    group = "the servers" if pods.servers else "the instance's Sentinels" if pods.own else "the Sentinels"
+    return ChangeRefusedError(
+        f"cannot {conflict.change} while {group} are running",
+        where=conflict.where,
+        cause=conflict.cause,
+        remedy=f"{remedy if pods.own else _NEW_SET_REMEDY} {conflict.alternative}".rstrip(),
+    )
+
+
+def _obstacles(olds: Props, news: Props, pods: ExistingPods) -> Iterator[str]:
+    """Yield the remedy for each reason why this update cannot pause and resume the instance."""
+    ref = instance_ref_of(news)
+    published = read_published_state(kube_client(ref), ref)
+    if not pods.own or _shares_sentinels(news, published):
+        yield _NEW_SET_REMEDY
+    if news.get("paused"):
+        yield "Apply `paused: true` first, and this change in a later `pulumi up`."
+    if news.get("source") or (published and published.source):
+        yield "Cut over from `bootstrap.source` first, and make this change in a later `pulumi up`."
+    is_persistent = (published is None or published.persistent) and all(map(_has_pvc, pods.servers))
+    if not (is_persistent and news.get("persistent")):
+        yield (
+            "All Pods must stop for this change, and would lose their data. Add `persistence` first, in an earlier "
+            "`pulumi up`, and keep `appendonly` or `save` enabled. If the instance was never Ready, remove it from the "
+            "program for one `pulumi up` instead."
+        )
+    for path in _fixed_changes(olds, news, published):
+        yield f"All Pods must stop for this change. Change `{path}` in a separate `pulumi up`."
+    if published and is_newer(_MIN_RELEASE, published.release):
+        yield "Run `pulumi up` without this change first, to upgrade the agents to this release."
+    states = (pod_state_of(Member(0, 0), pod, None) for pod in pods.own)
+    if stuck := [state.pod for state in states if state.reason == NODE_LOST or state.stuck_terminating]:
+        yield (
+            f"All Pods must stop for this change, but Kubernetes cannot stop {join_names(stuck)}. Restore or delete "
+            "the Kubernetes node first."
+        )
+
+
+def _shares_sentinels(news: Props, published: DesiredState | None) -> bool:
+    """Return whether the instance uses the Sentinels of another owner, or other instances use its own."""
+    ref, desired = instance_ref_of(news), sentinels_of(news)
+    if any(config and not config.own for config in (desired, published and published.sentinel_config)):
+        return True
+    monitored = servers_using(kube_client(ref), ref.namespace, desired.set_name) if desired and desired.set_name else ()
+    return any(pod["metadata"]["labels"][INSTANCE_LABEL] != ref.instance for pod in monitored)
+
+
+def _fixed_changes(olds: Props, news: Props, published: DesiredState | None) -> Iterator[str]:
+    """Yield the config path of each change that needs running servers, or that could keep all Pods from starting."""
+    yield from (_FIXED_INPUTS[key] for key in (changed(olds, news, _FIXED_INPUTS) if olds else ()))
+    before, after = published and published.sentinel_config, sentinels_of(news)
+    if before and after and before.replicas != after.replicas:
+        yield "sentinel.replicas"
+
+
+def _has_pvc(pod: Object) -> bool:
+    volumes: list[Object] = pod["spec"].get("volumes") or []
+    return any(volume["name"] == DATA_VOLUME and "persistentVolumeClaim" in volume for volume in volumes)
