@@ -77,7 +77,7 @@ class PreflightProvider(Provider):
             running = checks.running_pods(inputs)
             checks.check_issuer_change(inputs, running)
             inputs |= check_conflicts(olds, inputs, engine())  # Before the checks that `allow_data_loss` can override.
-            has_downtime[inputs["owner"]] = DOWNTIME_KEY in inputs
+            has_downtime[news["owner"]] = DOWNTIME_KEY in inputs
             if desired.has_servers(inputs):
                 checks.check_architecture(inputs)  # Before the volume checks, whose fix would not help.
             # Before the checks that treat orphaned Pods as missing.
