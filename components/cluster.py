@@ -106,7 +106,7 @@ class ClusterServers(Servers[ClusterArgs]):
         return agent_rules(
             self.instance,
             shards=self.args.shards,
-            replicas=self.args.replicas,
+            replicas=self.max_replicas,
             kind=self.workload_kind,
             config_map=self.names.config_map,
             secret=self.password.name,

@@ -100,7 +100,7 @@ class GroupServers(Servers[GroupArgsT_co]):
         """Return the RBAC rules of the agent."""
         return replication_rules(
             self.instance,
-            replicas=self.args.replicas,
+            replicas=self.max_replicas,
             config_map=self.names.config_map,
             secret=self.password.name,
         )

@@ -28,7 +28,7 @@ from .config.versions import is_official_release, version_label
 from .input_types import SentinelArgsDict
 from .inputs import Inputs
 from .manifests import sentinel
-from .manifests.metadata import NO_WAIT, selector, template_labels
+from .manifests.metadata import selector, template_labels
 from .manifests.network.policy import sentinel_policy_spec
 from .manifests.network.tls import CertificateNames, credentials_with_tls, preflight_input
 from .manifests.pod import exporter
@@ -205,7 +205,7 @@ class ValkeySentinel(pulumi.ComponentResource):
         claim = args.persistence and statefulset.claim_spec(args.persistence, derive)
         self.workload = kubernetes.apps.v1.StatefulSet(
             name,
-            metadata=identity.metadata(name, NO_WAIT),
+            metadata=identity.metadata(name, statefulset.workload_annotations(args.persistence, derive)),
             spec=sentinel.workload_spec(
                 identity, template, replicas=0 if context.paused else args.replicas, claim=claim
             ),
@@ -223,6 +223,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             workload_revision=derive(lambda: self._current_pods().revision),
             paused=context.paused,
             timeout_s=context.timeout_s,
+            volumes=derive(lambda: statefulset.volumes_of(args.persistence)),
         )
         self.monitor = SentinelMonitor(name, children.access.connection, desired, children.options(self.workload))
         # Sentinels have no agents, so only exporters can be scraped.
@@ -248,7 +249,7 @@ class ValkeySentinel(pulumi.ComponentResource):
                 yield children.service(f"{name}-{ordinal}", spec, access)
         if args.persistence is not None:
             for claim in map(self._names.claim, range(args.replicas)):
-                metadata = identity.metadata(claim, statefulset.claim_annotations(args.persistence))
+                metadata = identity.metadata(claim, statefulset.claim_annotations(args.persistence, derive))
                 yield children.claim(claim, metadata, args.persistence)
 
 

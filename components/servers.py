@@ -114,6 +114,19 @@ class Servers(Generic[ArgsT_co]):
         return [Member(shard, ordinal) for ordinal in range(self.args.replicas + 1)]
 
     @property
+    def max_replicas(self) -> int:
+        """The most replicas that a shard has at any time, including a temporary one."""
+        return self.args.replicas or int(self.workload_kind is WorkloadKind.STATEFULSET)
+
+    def _may_add_replica(self) -> bool:
+        """Return whether a rollout adds a temporary replica. Outside clients could not follow a redirection to one."""
+        args = self.args
+        is_exposed = str(Member(0, 0)) in args.exposed_services
+        return self.max_replicas > args.replicas and not (
+            is_exposed or args.paused or args.allow_downtime or args.followed_source
+        )
+
+    @property
     def users(self) -> tuple[UserSpec, ...]:
         """The ACL users in the spec."""
         return user_specs(self.instance, self.args.users)
@@ -180,6 +193,8 @@ class Servers(Generic[ArgsT_co]):
             credentials=self.credentials,
             client_secret=derive(lambda: {"secretName": self.password.name, "key": self.password.key}),
             paused=args.paused,
+            may_add_replica=derive(self._may_add_replica),
+            timeout_s=derive(lambda: args.timeout_s),
             has_bootstrap=args.bootstrap_job is not None,
             access=derive(lambda: access_input(args.networking.access, args.exposed_services)),
         )
@@ -204,6 +219,8 @@ class Servers(Generic[ArgsT_co]):
             "warnings": derive(lambda: configuration_warnings(args) or None),
             "users": derive(lambda: encode(self.users)),
             "workload_revision": derive(self.revision),
+            "volumes": derive(lambda: statefulset.volumes_of(args.persistence)),
+            "may_add_replica": derive(self._may_add_replica),
             "version": derive(lambda: version_label(args.server_image)),
             "paused": args.paused,
             "access": derive(lambda: access_input(args.networking.access, args.exposed_services)),
@@ -249,10 +266,10 @@ class Servers(Generic[ArgsT_co]):
                 self._agent_mounts(),
                 announces_node_ports=args.cluster_mode and is_9_or_newer(args.server_image),
                 aof_checks_acl=args.persistence is not None and aof_checks_acl(args.server_image),
+                has_volume=args.persistence is not None,
                 memory_limit=args.resources.limits.memory,
             ),
             config_hash=start_hash(self.files()),
-            persistent=args.persistence is not None,
             grace_s=grace_period_s(args),
             settings=args,
             restart=args.restart,

@@ -22,6 +22,7 @@ from . import pulumi_compat
 from .evaluate import evaluate, evaluate_stack
 from .model import Context, Resource, Rule, Violation
 from .parsing import as_str, at
+from .pods import with_desired_storage
 from .profile import profile_errors
 from .rules import RULES
 from .state import PreviousState, StateUnavailableError
@@ -74,7 +75,7 @@ class Evaluator:
 
     def observe(self, resource: Resource) -> None:
         """Record the inputs of a resource that the engine is about to validate, replacing any earlier ones."""
-        self._inputs[resource.urn] = resource
+        self._inputs[resource.urn] = with_desired_storage(resource)
 
     def _validate_resource(self, rule: Rule, args: ResourceValidationArgs, report: Report) -> None:
         if rule.needs_previous_state:

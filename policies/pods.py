@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from .model import UNKNOWN, Params, Resource, Violation
@@ -52,6 +53,21 @@ def pod_template(resource: Resource) -> Any:
     # A resource may have no properties before it exists, so a missing template is unknown.
     template = at(resource.props, *path) if path else resource.props
     return UNKNOWN if template is None else template
+
+
+def with_desired_storage(resource: Resource) -> Resource:
+    """Return a component's StatefulSet or PVC with the volume that its spec asks for, and other resources unchanged.
+
+    The components ignore changes to these fields, so the engine passes their old values. An annotation has the spec.
+    """
+    annotation = at(resource.props, "metadata", "annotations", "valkeyctl/storage")
+    is_own = resource.is_from_component and resource.kind in ("StatefulSet", "PersistentVolumeClaim")
+    if annotation is None or not is_own or not isinstance(resource.props.get("spec"), Mapping):
+        return resource
+    desired = {"storageClassName": UNKNOWN} if annotation is UNKNOWN else json.loads(annotation)
+    if resource.kind == "StatefulSet":
+        desired = {"volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": desired}] if desired else []}
+    return replace(resource, props={**resource.props, "spec": {**resource.props["spec"], **desired}})
 
 
 def pod_spec(resource: Resource) -> Any:

@@ -306,8 +306,7 @@ RULES: tuple[Rule, ...] = (
         "persistence-retained",
         "Data must be stored on persistent volumes that are retained.",
         "in-memory data is lost with the last Pod, and a volume that is deleted with its PVC cannot be recovered",
-        "set `persistence` with `reclaimPolicy: Retain`. Volumes cannot be added to a running instance: create a new "
-        "instance, or add this one to `exempt` in the profile",
+        "set `persistence` with `reclaimPolicy: Retain`, or add the instance to `exempt` in the profile",
         check=data.retained,
         stack_check=data.persistence_disabled,
         includes_related=True,
@@ -328,8 +327,7 @@ RULES: tuple[Rule, ...] = (
         "approved-storage-classes",
         "Volumes must use an approved StorageClass.",
         "an unreviewed StorageClass may be slow, or may lack backups or volume expansion",
-        "set `persistence.storageClassName` to an approved class (it cannot be changed later), or add this class to "
-        "`classes` in the profile",
+        "set `persistence.storageClassName` to an approved class, or add this class to `classes` in the profile",
         check=data.storage_classes,
         includes_related=True,
         parameters={"classes": _strings([], "The names of the approved classes. An empty list allows any class.")},

@@ -3,7 +3,7 @@
 # `make test` runs these, always all of them and in this order.
 SUITES := unit core journeys node-loss
 # `make test-full` runs these. Together they contain every test that is not in `make test`.
-E2E_PARTS := deployment config rollouts scaling storage kills recovery replication security customization monitoring backup memory upgrade
+E2E_PARTS := deployment config rollouts scaling storage changes kills recovery replication security customization monitoring backup memory upgrade
 EXCLUSIVE_PARTS := chaos outages platform
 PARTS := properties integration dataplane dataplane-large agent agent-faults versions clients $(E2E_PARTS) $(EXCLUSIVE_PARTS)
 

@@ -212,19 +212,20 @@ class Persistence(Model):
     """A PVC for each Pod. For servers, it also enables AOF by default."""
 
     size: VolumeSize = Field(
-        description="Size of each Pod's volume. It can be increased in place, but not reduced. A PVC that was "
-        "expanded by hand or by an autoscaler keeps its larger size.",
+        description="Size of each Pod's volume. A larger size expands the volumes in place, and a smaller one replaces "
+        "them in a rolling update. Otherwise, a PVC that was expanded by hand or by an autoscaler keeps its size.",
         examples=["10Gi"],
     )
     storage_class_name: ObjectName | None = Field(
         default=None,
-        description="StorageClass of the volumes. Defaults to the cluster's default class. Immutable.",
+        description="StorageClass of the volumes. Defaults to the cluster's default class. A change replaces the "
+        "volumes in a rolling update.",
         examples=["fast"],
     )
     reclaim_policy: Plain[Literal["Retain", "Delete"]] = Field(
         default="Retain",
-        description="Whether `pulumi destroy` keeps the PVCs and their namespace. The value from the last `pulumi "
-        "up` applies.",
+        description="Whether `pulumi destroy` keeps the PVCs and their namespace; the value from the last `pulumi "
+        "up` applies. `Retain` also keeps the PersistentVolume of a PVC that is replaced.",
         examples=["Retain"],
     )
 
@@ -356,15 +357,17 @@ class InstanceSettings(PodSettings):
     allow_data_loss: bool = Field(
         default=False,
         description="Permits `pulumi up` to lose data: to continue after every copy is lost, to continue without a "
-        "member that may have the newest data, to replace Pods that hold the only copy, or to restore in place. The "
-        "preview and `pulumi up` report when it is required. Set it for that one run, and then remove it.",
+        "member that may have the newest data, to replace Pods that hold the only copy, to remove `persistence`, or to "
+        "restore in place. The preview and `pulumi up` report when it is required. "
+        "Set it for that one run, and then remove it.",
     )
     allow_downtime: Plain[bool] = Field(
         default=False,
         description="Permits `pulumi up` to stop all Pods and start them again, for a change that no rolling update "
         "can make: adding or removing `networking.tls`, a certificate from an untrusted CA, or another "
-        "`networking.clusterDomain`. Requires `persistence`, and loses no acknowledged write. The preview reports when "
-        "it is required. Set it for that one run, and then remove it.",
+        "`networking.clusterDomain`. Requires `persistence`, and loses no acknowledged write. With `replicas: 0`, it "
+        "also makes a rollout restart each Pod in place, without a temporary replica. The preview reports when it is "
+        "required. Set it for that one run, and then remove it.",
     )
 
     @property

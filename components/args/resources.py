@@ -7,7 +7,7 @@ from typing import Annotated, ClassVar, Self
 
 from pydantic import Field, PlainValidator, model_validator
 
-from valkeyctl.operations.memory.quantity import quantity
+from valkeyctl.kube.api.quantity import quantity
 
 from ..config.validate import MIN_SERVER_MEMORY
 from .validation import MAX_MEMORY, MIN_BYTES, Model, Problem, fail, raise_problems, size_bytes

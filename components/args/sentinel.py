@@ -108,7 +108,7 @@ class SentinelSettings(PodSettings):
         default=None,
         description="Volume on which each Sentinel stores its votes. Defaults to a small volume if the instance has "
         "`persistence`. With `null`, a replaced Sentinel keeps its ID and relearns the remaining state from its "
-        "peers. Immutable.",
+        "peers.",
         examples=[{"size": "64Mi"}],
     )
     anonymous_discovery: bool = Field(

@@ -15,7 +15,7 @@ from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Fie
 from pydantic.alias_generators import to_camel
 from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError
 
-from valkeyctl.operations.memory.quantity import quantity
+from valkeyctl.kube.api.quantity import quantity
 
 from ..names import object_name_problem
 from .deferred import DeferrableModel

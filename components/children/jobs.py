@@ -8,6 +8,7 @@ from typing import Any
 import pulumi
 import pulumi_kubernetes as kubernetes
 
+from valkeyctl.dataplane.model import Member
 from valkeyctl.providers import BackupDestination, UpgradeBackup
 from valkeyctl.providers.upgrade_backup import UpgradeBackupArgs
 
@@ -56,7 +57,8 @@ def _create_shared_objects(children: Children, servers: Servers[Args]) -> list[p
         "annotations",
         lambda: {key: value for job in jobs for key, value in (job.service_account_annotations or {}).items()},
     )
-    rules = rbac.job_rules(servers.instance, servers.all_members, servers.workload_kind)
+    members = [Member(shard, ordinal) for shard in range(servers.shards) for ordinal in range(servers.max_replicas + 1)]
+    rules = rbac.job_rules(servers.instance, members, servers.workload_kind)
     resources = [
         children.code(name, lambda: job_code(servers.names)),
         kubernetes.core.v1.ServiceAccount(

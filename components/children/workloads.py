@@ -72,7 +72,8 @@ def _create_statefulset(servers: Servers[Args], shard: int, opts: ResourceOption
     spec = statefulset.statefulset_spec(
         servers.names, shard, template, replicas=args.replicas, claim=claim, paused=args.paused
     )
-    metadata = servers.identity.metadata(name, shard=shard, annotations=NO_WAIT)
+    annotations = statefulset.workload_annotations(args.persistence, servers.derive)
+    metadata = servers.identity.metadata(name, shard=shard, annotations=annotations)
     return kubernetes.apps.v1.StatefulSet(name, metadata=metadata, spec=spec, opts=opts)
 
 
@@ -82,5 +83,6 @@ def _create_claims(children: Children, servers: Servers[Args], shard: int) -> li
     if persistence is None:
         return []
     names = (servers.names.claim(shard, member.ordinal) for member in servers.members(shard))
-    metadata = partial(servers.identity.metadata, shard=shard, annotations=statefulset.claim_annotations(persistence))
+    annotations = statefulset.claim_annotations(persistence, servers.derive)
+    metadata = partial(servers.identity.metadata, shard=shard, annotations=annotations)
     return [children.claim(name, metadata(name), persistence) for name in names]

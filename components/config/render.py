@@ -10,7 +10,7 @@ from itertools import chain
 from pathlib import PurePosixPath
 from typing import Any
 
-from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER
+from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER, VOLUME
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget
 from valkeyctl.dataplane.settings import directive, loadmodule_directive, paused_directives
@@ -66,6 +66,7 @@ def config_data(args: Settings) -> dict[str, str]:
         DEFAULTS: json.dumps(_server_defaults(args), sort_keys=True),
         NEWER: json.dumps(_unsupported_by_older_versions(args), sort_keys=True),
         MEMORY: str(size_bytes(limit)) if limit else "",
+        **({VOLUME: "yes"} if args.persistence else {}),
     }
 
 

@@ -318,9 +318,9 @@ def _volumes(pods: SentinelPods) -> list[VolumeArgsDict]:
     ]
     if pods.tls is not None:
         volumes.append(volume(pods.tls))
-    if pods.settings.persistence is None:
-        # In memory, because Sentinel writes its file synchronously: a 2 s disk stall would cause 30 s of TILT mode.
-        volumes.append({"name": DATA_VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "16Mi"}})
+    # In memory, because Sentinel writes its file synchronously: a 2 s disk stall would cause 30 s of TILT mode. A claim
+    # template of the same name takes precedence.
+    volumes.append({"name": DATA_VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "16Mi"}})
     return volumes
 
 

@@ -47,7 +47,7 @@ def replicas(resource: Resource, params: Params, _: Context) -> Iterator[Violati
     A workload with zero Pods is paused, and is checked when it is scaled up again.
     """
     is_whole_shard = _has_data(resource) and not _role(resource) and member_ordinal(resource) is None
-    if is_whole_shard and at(resource.props, "spec", "replicas") is not None:
+    if is_whole_shard and (resource.is_from_component or at(resource.props, "spec", "replicas") is not None):
         yield from _too_few_replicas(resource, pod_count(resource), params)
 
 

@@ -30,6 +30,10 @@ ZONE_LABEL = "topology.kubernetes.io/zone"
 OWNER_ANNOTATION = "valkeyctl/owner"
 #: On a PVC: `Retain` or `Delete`, which determines what happens to it when the instance is deleted.
 RECLAIM_ANNOTATION = "valkeyctl/reclaim-policy"
+#: On a PVC: it belongs to an earlier `persistence` setting. A rollout replaces it, and no new member may start on it.
+OUTDATED_ANNOTATION = "valkeyctl/outdated"
+#: On a StatefulSet or PVC: the desired StorageClass as JSON, for the policy pack. Pulumi ignores the fields themselves.
+STORAGE_ANNOTATION = "valkeyctl/storage"
 
 #: On Pods: opt out of service mesh proxies. Members connect to each other on ports that no Service lists, which a mesh
 #: with mutual TLS treats as foreign traffic. The second label is for Istio's ambient mode, whose tunnel the

@@ -23,6 +23,8 @@ from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.bootstrap.plan import describe_withdrawal
 from valkeyctl.operations.props import endpoint_outputs
 from valkeyctl.operations.release import release_after_update
+from valkeyctl.operations.rollout.interim import has_temporary_replica, with_temporary_replica
+from valkeyctl.operations.scale_in.replicas import departing_members
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.topology.base import DriftQuery, Observation, Topology, health_outputs
 from valkeyctl.operations.topology.external import with_external_addresses
@@ -73,6 +75,10 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
             published = current == replace(topology.desired.published(formed=query.formed), release=release)
         # An update may have been killed after it canceled a bootstrap, and before it admitted the clients.
         published &= topology.desired.paused or not parse_lockout(config_map)
+        if not topology.desired.replicas and has_temporary_replica(status):
+            topology, published = topology.with_desired(with_temporary_replica(topology.desired)), False
+        elif not topology.desired.replicas:  # Pulumi does not set the size of these StatefulSets.
+            published &= not departing_members(ref, 0)
         observation = _compare_paused(topology, api) if topology.desired.paused else topology.compare(status, query)
     except ValkeyctlError as error:
         # All other outputs keep their last known values.

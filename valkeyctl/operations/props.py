@@ -19,6 +19,7 @@ from valkeyctl.kube.records.desired_state import (
     SourceConfig,
 )
 from valkeyctl.kube.records.serialization import decode, json_key
+from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.bootstrap.spec import NAMESPACE_REFERENCE, BootstrapSpec
 
 Props = Mapping[str, Any]
@@ -131,6 +132,8 @@ class AssignmentInputs(DesiredState):
         modules: The paths of the modules that every server must have loaded.
         users: All ACL users except the system users. The agents read them from the ConfigMap with the settings.
         workload_revision: Any string that changes when the Pod templates do.
+        volumes: The members' volumes, or None in the state of release 0.1.
+        may_add_replica: Whether the only member of a shard gets a temporary replica before its Pod is replaced.
         code_version: The value of `CODE_ANNOTATION` in a cluster's Pod templates.
         version: The Valkey version according to the image, or "" if it is unknown.
         migration: A cluster's slot migration settings.
@@ -159,6 +162,8 @@ class AssignmentInputs(DesiredState):
     modules: Sequence[str] = ()
     users: tuple[UserSpec, ...] = ()
     workload_revision: str = ""
+    volumes: Storage | None = None
+    may_add_replica: bool = False
     code_version: str = ""
     version: str = ""
     migration: Migration = field(default_factory=Migration)

@@ -9,7 +9,7 @@ from typing import Any
 
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import join_names, pluralize
+from valkeyctl.dataplane.model import Member, join_names, pluralize, pod_name
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.placement.tolerance import tolerance_in, tolerance_warning
 from valkeyctl.dataplane.replication.model import ReplicationView
@@ -54,6 +54,15 @@ from valkeyctl.operations.pods.watch import wait_for_sidecars
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.release import read_release, release_after_update
 from valkeyctl.operations.rollout.canary import Canary
+from valkeyctl.operations.rollout.interim import (
+    await_aofs,
+    create_temporary_claims,
+    delete_temporary_claims,
+    has_temporary_replica,
+    interim_spec,
+    with_temporary_replica,
+)
+from valkeyctl.operations.scale_in.replicas import ReplicaScaleIn, move_primaries
 from valkeyctl.operations.session import hold_update_lease, kube_client
 from valkeyctl.operations.topology.base import AnyUpdater, Topology, UpdateContext, health_outputs
 from valkeyctl.operations.topology.external import await_external_addresses, release_node_ports
@@ -106,7 +115,11 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
             cleanup=cleanup,
             egress=cleanup.enter_context(EgressWatch(discovery, desired.members, formed=formed_before)),
         )
-        outputs = _pause(topology, context, discovery) if desired.paused else _reconcile(topology, context)
+        if desired.paused:
+            outputs = _pause(topology, context, discovery)
+        else:
+            _pass_through_interim_spec(topology, context, discovery)
+            outputs = _reconcile(topology, context)
         # Only now have the members stopped redirecting clients to these ports.
         release_node_ports(desired, api)
     for family in (agent_name(ref.instance), backup_name(ref.instance)):
@@ -139,30 +152,72 @@ def _has_finished(status: InstanceStatus | None) -> bool:
     return status is not None and status.finished and not status.destroying
 
 
-def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
-    updater, reporter, engine = topology.start_update(context), context.reporter, context.engine
-    session, previous, spec = updater.session, context.previous, topology.desired.published(formed=False)
+def _pass_through_interim_spec(topology: Topology, context: UpdateContext, discovery: MemberDiscovery) -> None:
+    """Roll out under the interim spec, if there is one, and switch back from any temporary replicas."""
+    desired = topology.desired
+    interim = interim_spec(desired, discovery, context.previous, formed=context.formed)
+    keeps_replicas = desired.replicas or (interim is not None and interim.has_temporary_replica)
+    if has_temporary_replica(context.previous) and not keeps_replicas:
+        _run_interim(topology.with_desired(with_temporary_replica(desired)), context, rolls_out=False)
+    if interim is not None:
+        _run_interim(topology.with_desired(interim), context, rolls_out=True)
+
+
+def _run_interim(topology: Topology, context: UpdateContext, *, rolls_out: bool) -> None:
+    desired, updater, reporter = topology.desired, topology.start_update(context), context.reporter
+    _begin(updater, context)
+    try:
+        if rolls_out:
+            _roll_out(updater, BootstrapPhase(desired, context), context)
+            await_aofs(updater.session, reporter.deadline, context)
+        if desired.has_temporary_replica:
+            scale_in = ReplicaScaleIn(0, desired.port, desired.credentials, is_cluster=desired.cluster is not None)
+            move_primaries(desired.ref, scale_in, updater)
+            first = {f"s{shard}": pod_name(desired.instance, Member(shard, 0)) for shard in range(desired.shards)}
+            reporter.write(replace(reporter.status, primaries=first))
+    except ValkeyctlError as error:
+        raise _report_failure(error, updater, reporter) from error
+    context.previous = read_status(context.api, desired.namespace, desired.instance)
+
+
+def _begin(updater: AnyUpdater, context: UpdateContext) -> None:
     # Keep the previous spec in the status until `prepare` has passed: a cluster's capacity check may refuse the change,
     # and a replication group must first leave the Sentinels that this spec names.
-    previous_spec = previous.desired if previous else None
-    reporter.begin(previous, previous_spec or spec, formed=context.formed, finished=context.finished)
-    bootstrap = BootstrapPhase(topology.desired, context)
+    previous = context.previous
+    spec = (previous and previous.desired) or updater.session.desired.published(formed=False)
+    context.reporter.begin(previous, spec, formed=context.formed, finished=context.finished)
+
+
+def _roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateContext) -> str:
+    """Publish the updater's spec, reconcile the servers and replace the outdated Pods. Return the recorded release."""
+    session, reporter, desired = updater.session, context.reporter, updater.session.desired
+    if desired.backup_location:
+        record_kubernetes_cluster(context.api, session.ref.namespace, session.ref.instance)
+    updater.prepare()
+    bootstrap.prepare(updater)
+    if reporter.status.desired != (spec := desired.published(formed=False)):
+        reporter.write(replace(reporter.status, desired=spec))
+    _record_new_warnings(reporter.recorder, context.previous.desired if context.previous else None, spec)
+    release = _publish(desired, context.api, formed=context.formed)
+    prune_stale_managed_fields(context.api, session.ref.namespace, session.discovery.workloads())
+    create_temporary_claims(desired, session.discovery)
+    reporter.record_steps(restore_replica_counts(session.discovery, session.spec.members))
+    reporter.record_steps(
+        restore_selector_labels(context.api, read_pod_states(session.discovery, session.spec.all_members))
+    )
+    prepare_lower_limit(session, context)
+    updater.reconcile()
+    return release
+
+
+def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
+    updater, reporter, engine = topology.start_update(context), context.reporter, context.engine
+    session, bootstrap = updater.session, BootstrapPhase(topology.desired, context)
+    _begin(updater, context)
     try:
-        if topology.desired.backup_location:
-            record_kubernetes_cluster(context.api, session.ref.namespace, session.ref.instance)
-        updater.prepare()
-        bootstrap.prepare(updater)
-        if reporter.status.desired != spec:
-            reporter.write(replace(reporter.status, desired=spec))
-        _record_new_warnings(reporter.recorder, previous_spec, spec)
-        release = _publish(topology.desired, context.api, formed=context.formed)
-        prune_stale_managed_fields(context.api, session.ref.namespace, session.discovery.workloads())
-        reporter.record_steps(restore_replica_counts(session.discovery, session.spec.members))
-        reporter.record_steps(
-            restore_selector_labels(context.api, read_pod_states(session.discovery, session.spec.all_members))
-        )
-        prepare_lower_limit(session, context)
-        updater.reconcile()
+        release = _roll_out(updater, bootstrap, context)
+        if not topology.desired.replicas:
+            delete_temporary_claims(context.api, session.ref.namespace, session.ref.instance)
         for warning in verify_config(session, reporter.deadline, updater, locked=bootstrap.is_locked):
             engine.warn(warning)
         verify_modules(session, topology.desired.modules)

@@ -55,8 +55,8 @@ class PreflightProvider(Provider):
     def on_check(self, olds: Props, news: Props) -> Props:
         """Reject unsupported or unsafe changes, as early as the preview.
 
-        These include a new namespace or name, storage changes, downgrades, objects of other owners, and changes that
-        the running instance does not allow. If a later resource rejected them, they would already be partly applied.
+        These include a new namespace or name, downgrades, objects of other owners, and changes that the running
+        instance does not allow. If a later resource rejected them, they would already be partly applied.
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
         from valkeyctl.operations.memory.check import check_lower_memory  # noqa: PLC0415
@@ -66,7 +66,6 @@ class PreflightProvider(Provider):
         refuse_move(olds, news)
         refuse_replaced_provider(olds, news)
         checks.check_workload_kind(olds, news)
-        checks.check_storage(olds, news)
         refuse_access_change(olds, news)
         inputs = {**news, "former_owners": owners(olds, news)[1:]}
         inputs.pop("provider_id", None)
@@ -86,6 +85,7 @@ class PreflightProvider(Provider):
                 checks.check_existing_volumes(inputs, found)
                 if not urns.is_in_state(requested_urn()):
                     checks.warn_of_adoption(inputs, found, engine())
+            checks.check_volumes(olds, as_pause(inputs), found, running, engine())
             if desired.has_servers(inputs):
                 source.check_source(olds, inputs)
                 checks.refuse_unsafe_changes(olds, as_pause(inputs), running)
@@ -112,7 +112,7 @@ class PreflightProvider(Provider):
         replaces = [key for key in changed(olds, news, ("namespace", "instance")) if not is_unknown(news[key])]
         differs = bool(changed(olds, news, (*_UPDATE_KEYS, "namespace")))
         if not replaces and not is_unknown(news):
-            changes, pending = list[str](), steps.preview_resize(olds, news)
+            changes, pending = list[str](), steps.preview_volumes(olds, news)
             if desired.has_servers(news):
                 changes += describe_changes(olds, news)
                 pending += [*steps.preview_scale_in(news), *steps.preview_pause(news)]
@@ -180,6 +180,7 @@ class PreflightProvider(Provider):
         steps.dry_run_config(olds, as_pause(news), engine())
         steps.dry_run_sentinel_image(olds, news, engine())
         steps.check_capacity(as_pause(news), engine())
+        steps.prepare_volumes(olds, news, engine())
         steps.resize_claims(olds, news, engine())
         if not desired.has_servers(news):
             return dict(news)
@@ -223,7 +224,7 @@ class PreflightArgs:
     Attributes:
         pod_templates: The fields of a `PodTemplate` for each kind of Pod, which the API server validates in a dry
             run.
-        storage: `{"size", "bytes", "storageClassName"}` of each Pod's PVC, or None without PVCs.
+        storage: `{"size", "storageClassName", "retain"}` of each Pod's PVC, or None without PVCs.
         start: `{"image", "settings", "modules"}` with what requires a restart, or None if an official image runs
             with the defaults. If it changes, or no running server can test the live settings, a temporary server
             tests the image and all settings.
@@ -269,6 +270,8 @@ class ServerInputs:
     access: pulumi.Input[Mapping[str, Any] | None] = None
     paused: bool = False
     has_bootstrap: bool = False
+    may_add_replica: pulumi.Input[bool] = False
+    timeout_s: pulumi.Input[float] | None = None
 
 
 @dataclass(frozen=True, kw_only=True)

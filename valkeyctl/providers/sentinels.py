@@ -24,6 +24,7 @@ class SentinelMonitorArgs:
         timeout_s: Seconds for which an update of the set may make no progress.
         workload_revision: Any string that changes when the Pod template does.
         paused: Whether the set is scaled to zero, in which case nothing is awaited.
+        volumes: The encoded `Storage` of the Pods.
     """
 
     owner: pulumi.Input[str]
@@ -35,6 +36,7 @@ class SentinelMonitorArgs:
     timeout_s: pulumi.Input[float]
     workload_revision: pulumi.Input[str]
     paused: pulumi.Input[bool]
+    volumes: pulumi.Input[Mapping[str, object]]
 
 
 #: Inputs whose change requires an update.

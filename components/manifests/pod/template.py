@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.env import AGENT_PORT, AOF_ACL_VARIABLE, METRICS_PORT
+from valkeyctl.agent.env import AGENT_PORT, AOF_ACL_VARIABLE, METRICS_PORT, VOLUME_VARIABLE
 from valkeyctl.dataplane.model import CLIENT_PORT, Member, pod_name
 from valkeyctl.kube.labels import (
     AGENT_CONTAINER,
@@ -131,7 +131,7 @@ class PodAgent:
     `code` is what the agent installs, for itself and for the server container. `environment` and `mounts` are the
     additions for the topology and TLS. `announces_node_ports` is whether the server is able to announce a node port to
     clients, whether or not it is exposed, so that exposing it replaces no Pod. `memory_limit` is the server's.
-    `aof_checks_acl` is as in the agent's `Environment`.
+    `aof_checks_acl` and `has_volume` are as in the agent's `Environment`.
     """
 
     names: Names
@@ -143,6 +143,7 @@ class PodAgent:
     announces_node_ports: bool = False
     memory_limit: str | None = None
     aof_checks_acl: bool = False
+    has_volume: bool = False
 
 
 def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
@@ -152,7 +153,8 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
     startup probe, which would delay the server container by a second; the start script waits for the agent anyway. It
     is the only container with credentials for the API server. `hostname` is as for `pod_environment`.
     """
-    aof_checks_acl: EnvVarArgsDict = {"name": AOF_ACL_VARIABLE, "value": "yes"}
+    flags = {AOF_ACL_VARIABLE: agent.aof_checks_acl, VOLUME_VARIABLE: agent.has_volume}
+    set_flags: list[EnvVarArgsDict] = [{"name": name, "value": "yes"} for name, is_set in flags.items() if is_set]
     return {
         "name": AGENT_CONTAINER,
         "image": agent.settings.image,
@@ -163,7 +165,7 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
             *pod_environment(agent.names, agent.environment, hostname),
             from_field("NODE_NAME", "spec.nodeName"),
             *([from_field("NODE_IP", "status.hostIP")] if agent.announces_node_ports else []),
-            *([aof_checks_acl] if agent.aof_checks_acl else []),
+            *set_flags,
             {"name": "INSTANCE", "value": agent.names.instance},
             {"name": "AGENT_LOG", "value": agent.settings.log},
             # A reference instead of the value, so that the agent reads a new password from the API within seconds.
@@ -248,7 +250,6 @@ class ServerPod:
 
     Attributes:
         config_hash: Hash of the files that require a server restart.
-        persistent: Whether the `data` volume is a PVC instead of an emptyDir.
         grace_s: Termination grace period in seconds.
         restart: Arbitrary string. A new value replaces the Pods.
         sidecars: Containers that follow the server container.
@@ -270,7 +271,6 @@ class ServerPod:
     password: SecretKey
     agent: PodAgent
     config_hash: str
-    persistent: bool
     grace_s: int
     settings: PodSettings = field(default=PodSettings(), hash=False)
     restart: str | None = None
@@ -398,7 +398,7 @@ def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
         # On disk, to keep the Pod's last settings across a reboot of its Kubernetes node. By then the ConfigMap may
         # hold settings for a newer server version.
         {"name": SAVED_CONFIG_VOLUME, "empty_dir": {}},
+        # A claim template of the same name takes precedence. The Pod template is thus valid with and without one.
+        {"name": DATA_VOLUME, "empty_dir": {}},
     ]
-    if not pod.persistent:
-        volumes.append({"name": DATA_VOLUME, "empty_dir": {}})
     return [*volumes, *pod.agent.code.volumes, *agent_volumes(pod.names), *pod.volumes]

@@ -2,16 +2,18 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from pulumi import Input
 
-from valkeyctl.kube.labels import DATA_VOLUME, RECLAIM_ANNOTATION
+from valkeyctl.kube.labels import DATA_VOLUME, RECLAIM_ANNOTATION, STORAGE_ANNOTATION
+from valkeyctl.kube.records.serialization import encode
+from valkeyctl.kube.records.storage import storage_from
 
 from ...args.deferred import Derive
 from ...args.instance import Persistence
-from ...args.validation import size_bytes
 from ...names import Names
 from ..metadata import NO_WAIT, selector
 
@@ -29,17 +31,23 @@ IGNORED_CLAIM_CHANGES = [
 ]
 
 
-def claim_annotations(persistence: Persistence) -> dict[str, str]:
+def claim_annotations(persistence: Persistence, derive: Derive) -> dict[str, Any]:
     """Return the additional annotations of a PVC.
 
     The reclaim policy would otherwise exist only as a Pulumi resource option. The policy pack and the preview messages
     read it from this annotation.
     """
-    return {**NO_WAIT, RECLAIM_ANNOTATION: persistence.reclaim_policy}
+    return {**workload_annotations(persistence, derive), RECLAIM_ANNOTATION: persistence.reclaim_policy}
+
+
+def workload_annotations(persistence: Persistence | None, derive: Derive) -> dict[str, Any]:
+    """Return the additional annotations of a StatefulSet. The policy pack cannot see changes to ignored fields."""
+    desired = derive(lambda: json.dumps(persistence and {"storageClassName": persistence.storage_class_name}))
+    return {**NO_WAIT, STORAGE_ANNOTATION: desired}
 
 
 def claim_spec(persistence: Persistence, derive: Derive) -> PersistentVolumeClaimSpecArgsDict:
-    """Return the PVC spec. Only the size can change later, and it can only grow."""
+    """Return the PVC spec. Any change but a larger size makes a rollout replace the PVC (ADR 32)."""
     spec: PersistentVolumeClaimSpecArgsDict = {
         "access_modes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": derive(lambda: persistence.size)}},
@@ -50,15 +58,20 @@ def claim_spec(persistence: Persistence, derive: Derive) -> PersistentVolumeClai
 
 
 def storage_of(persistence: Persistence | None) -> dict[str, Any] | None:
-    """Return the `storage` input of `Preflight`, which rejects unsupported changes to it. None without persistence."""
+    """Return the `storage` input of `Preflight`, or None without persistence."""
     if persistence is None:
         return None
-    size = persistence.size
-    return {"size": size, "bytes": size_bytes(size), "storageClassName": persistence.storage_class_name}
+    retain = persistence.reclaim_policy == "Retain"
+    return {"size": persistence.size, "storageClassName": persistence.storage_class_name, "retain": retain}
 
 
-#: A change to these fields would make Pulumi replace the StatefulSet and all its Pods at once. The claim template
-#: changes when volumes grow, although only the PVCs need to. The history limit may have been edited with kubectl.
+def volumes_of(persistence: Persistence | None) -> dict[str, Any]:
+    """Return the `volumes` input of a resource that replaces Pods."""
+    return encode(storage_from(storage_of(persistence)))
+
+
+#: A change to these fields would make Pulumi replace the StatefulSet and all its Pods at once. A rollout changes
+#: the claim template instead (ADR 32). The history limit may have been edited with kubectl.
 IGNORED_CHANGES = ["spec.volumeClaimTemplates", "spec.revisionHistoryLimit"]
 
 
@@ -78,7 +91,6 @@ def statefulset_spec(
     """
     spec: StatefulSetSpecArgsDict = {
         "service_name": names.headless,
-        "replicas": 0 if paused else 1 + replicas,
         "selector": {"match_labels": selector(names.instance, shard)},
         # No member needs to wait for another one to be ready.
         "pod_management_policy": "Parallel",
@@ -87,6 +99,9 @@ def statefulset_spec(
         "revision_history_limit": 10,
         "template": template,
     }
+    # One Pod is the default. Without this field, a resumed update does not remove a temporary replica (ADR 32).
+    if paused or replicas:
+        spec["replicas"] = 0 if paused else 1 + replicas
     if claim is not None:
         spec["volume_claim_templates"] = [{"metadata": {"name": DATA_VOLUME}, "spec": claim}]
     return spec

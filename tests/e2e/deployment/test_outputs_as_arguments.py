@@ -95,11 +95,11 @@ def test_unknown_values_replace_nothing_and_are_checked_by_up(sandbox: Sandbox, 
     assert "not known yet: namespace, image" in preview.output
     assert instance_changes(stack.up()) == {}
 
-    # The preview of this command cannot refuse the smaller volumes, so the update must.
-    use("unsafe change", size="64Mi", policy="allkeys-lru", token="second")  # noqa: S106
+    # The preview of this command cannot refuse the downgrade, so the update must.
+    use("unsafe change", image="valkey/valkey:8.1.8", policy="allkeys-lru", token="second")  # noqa: S106
     refused = stack.run("up", "--yes", expect=-1)
     assert "not known yet" in refused.output
-    assert "cannot shrink the volumes from 128Mi to 64Mi" in refused.output
+    assert "cannot downgrade from Valkey 9.1" in refused.output
 
     use("invalid value", policy="allkeys-lur")
     invalid = stack.up(expect=-1)

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.e2e.changes.steps import lossless, volumes
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube, eventually
@@ -31,7 +32,11 @@ MISTAKES: dict[str, tuple[dict[str, Any], str, str]] = {
 #: The refused spec, and facts that the error must contain.
 UNSAFE_CHANGES: dict[str, tuple[dict[str, Any], tuple[str, ...]]] = {
     "other-architecture": ({"architecture": "replica"}, ("cluster", "replica", "copy the data")),
-    "restart-of-the-only-copy": ({**SPEC, "restart": "now"}, ("only copy", "allowDataLoss")),
+    "restart-of-the-only-copy": ({**SPEC, "restart": "now", "allowDowntime": True}, ("only copy", "allowDataLoss")),
+    "no-room-for-a-temporary-replica": (
+        {**SPEC, "resources": {"requests": {"cpu": "100"}}, "timeoutSeconds": 10},
+        ("temporary replica s0-1", "Insufficient cpu", "allowDowntime"),
+    ),
     "image-without-valkey": (
         {**SPEC, "image": "localhost/python:unversioned", "allowDataLoss": True},
         ("not a supported Valkey", "no valkey-server"),
@@ -68,7 +73,7 @@ def unchanged(deployment: Deployment[Cluster], kube: Kube) -> Generator[None]:
             steps.process_ids(deployment),
             steps.config_values(deployment, "maxmemory-policy"),
             # Kubernetes deletes the Pod of a dry-run Job in the background.
-            {name: uid for name, uid in uids.items() if "-dry-run-" not in name},
+            {name: uid for name, uid in uids.items() if "-dry-run-" not in name and "-trial-" not in name},
             [item["spec"] for item in kube.items("statefulsets", namespace)],
             (kube.get("configmaps", namespace, f"{INSTANCE}-config") or {})["data"],
         )
@@ -147,9 +152,15 @@ def test_replacing_the_dynamic_resources_deletes_nothing(deployment: Deployment[
     assert list(result.changes().values()).count("delete-replaced") == len(urns) > 0
 
 
+def test_only_copy_gets_a_volume_through_a_temporary_replica(deployment: Deployment[Cluster]) -> None:
+    with lossless(deployment):
+        deployment.apply(persistence={"size": "256Mi", "reclaimPolicy": "Delete"})
+    assert volumes(deployment) == {("local-path", "256Mi")}
+
+
 def test_data_loss_is_accepted_with_consent_and_reported(deployment: Deployment[Cluster]) -> None:
     (cluster,), before = deployment.instances, deployment.pod_uids()
-    deployment.change(restart="now", allowDataLoss=True)
+    deployment.change(persistence=None, allowDowntime=True, allowDataLoss=True)
     # With these flags the engine passes extra arguments to the provider process, which must still report progress.
     result = deployment.stack.up("--logflow", "-v=9", "--logtostderr")
     assert any(mark.text.startswith("say SlotAssignment") and "s0-0" in mark.text for mark in result.log.marks)

@@ -141,21 +141,6 @@ def test_stuck_rollout_stops_at_first_pod_and_is_fixed(sandbox: Sandbox, kube: K
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
 
 
-def test_replacing_only_copy_requires_allow_data_loss(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=tiny(replicas=0))
-    stack.up()
-    before = uids(kube, sandbox.namespace)
-    stack.configure({INSTANCE: tiny(replicas=0, restart="now")})
-    refused = stack.run("preview", expect=-1)
-    assert "holds the only copy of its data" in refused.output
-    assert "allowDataLoss: true" in refused.output
-    assert uids(kube, sandbox.namespace) == before
-    result = roll_out(stack, tiny(replicas=0, restart="now", allowDataLoss=True))
-    assert "had the only copy of its data" in result.output
-    probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1, replicas=0)
-    assert not set(uids(kube, sandbox.namespace).values()) & set(before.values())
-
-
 def test_replica_scale_in_switches_over_first(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack(config=tiny(shards=2, replicas=2, primaries={0: 2, 1: 1}))
     stack.up()

@@ -1,7 +1,5 @@
 """Storage problems that need operator action: lost Pulumi state, lost volumes, and a mistyped StorageClass."""
 
-import re
-
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny, without_healing
@@ -39,19 +37,15 @@ def test_recreation_with_lost_volumes_requires_allow_data_loss(sandbox: Sandbox,
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
 
 
-def test_mistyped_storage_class_is_fixed_by_suggested_command(sandbox: Sandbox, kube: Kube) -> None:
-    """Run the command that the error suggests, because Pulumi cannot delete or replace protected resources."""
+def test_mistyped_storage_class_can_be_corrected(sandbox: Sandbox, kube: Kube) -> None:
+    """The resources are protected, so Pulumi could neither delete nor replace them."""
     kept = {"size": "64Mi", "reclaimPolicy": "Retain"}
     mistyped = {**kept, "storageClassName": "mistyped"}
     stack = sandbox.stack(config=tiny(persistence=mistyped, protect=True, timeoutSeconds=15))
     assert "has no StorageClass 'mistyped' (available: local-path" in stack.run("preview").output
     assert "to an existing StorageClass" in stack.up(expect=-1).output
     stack.configure({INSTANCE: tiny(persistence=kept, protect=True)})
-    refused = stack.run("preview", expect=-1).output
-    command = re.search(rf"`kubectl -n {sandbox.namespace} (delete [^`]+)`", refused)
-    assert command, refused
-    kube.kubectl(sandbox.namespace, *command[1].split())
-    stack.up("--refresh")
+    stack.up()
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
     stack.configure({INSTANCE: tiny(persistence=kept)})
     stack.up()

@@ -5,6 +5,7 @@ import json
 import re
 from collections import Counter
 from collections.abc import Callable
+from dataclasses import replace
 from functools import cache
 from pathlib import Path
 from typing import Any
@@ -14,8 +15,10 @@ import yaml
 
 from components import create_instance
 from policies.checks.network import COMPONENT_BUS_PORTS
+from policies.checks.resources import is_persistent
 from policies.evaluate import evaluate, evaluate_stack
 from policies.model import Context, Resource
+from policies.pods import with_desired_storage
 from policies.rules import BY_NAME
 from policies.server_config import server_settings
 from policies.servers import is_sentinel
@@ -112,6 +115,25 @@ def test_stack_passes_its_profile_without_warnings(environment: str, monkeypatch
     _record_resources.cache_clear()  # Only a program that runs logs its warnings.
     assert violations_of(environment, config_of(environment)) == []
     assert warnings == []
+
+
+def test_rules_see_the_desired_storage_in_fields_that_pulumi_ignores() -> None:
+    def first_of_each_kind(persistence: Config | None) -> list[Resource]:
+        instance = {"architecture": "replica", **({"persistence": persistence} if persistence else {})}
+        found = resources_of({**config_of("dev"), "valkey:instances": {"cache": instance}})
+        return [one for one in found if one.name in ("cache-s0", "data-cache-s0-0")]
+
+    def as_engine_passes(new: Resource, old: Resource) -> Resource:
+        return with_desired_storage(replace(new, props={**new.props, "spec": old.props["spec"]}))
+
+    (memory,), (old_claim, old_set) = (
+        first_of_each_kind(None),
+        sorted(first_of_each_kind({"size": "1Gi"}), key=lambda one: one.kind),
+    )
+    claim, workload = sorted(first_of_each_kind({"size": "1Gi", "storageClassName": "fast"}), key=lambda one: one.kind)
+    assert is_persistent(as_engine_passes(workload, memory))
+    assert not is_persistent(as_engine_passes(memory, old_set))
+    assert as_engine_passes(claim, old_claim).props["spec"]["storageClassName"] == "fast"
 
 
 def with_architecture(environment: str, architecture: str, **overrides: Any) -> Config:

@@ -67,6 +67,8 @@ Attributes:
     NEWER: A map from minor version to the space-separated LIVE directives that the version does not support.
     MEMORY: The memory limit in bytes that the directives assume, or "" for no limit.
 """
+VOLUME = "has-volume"
+"""The key of the ConfigMap that exists if the directives assume a PVC."""
 USERS = "users.json"
 """The key of the ConfigMap that lists the ACL users, as `UserSpec` records."""
 

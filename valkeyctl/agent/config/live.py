@@ -82,6 +82,7 @@ def desired_config(
     new_memory_limit: int = 0,
     too_new: Collection[str] = (),
     in_sync: float = math.inf,
+    awaits_volume: bool = False,
 ) -> DesiredConfig:
     """Compute the directives that this Pod can apply from the spec. Pure.
 
@@ -97,6 +98,8 @@ def desired_config(
         too_new: The directives to postpone until the Pod has a newer server.
         in_sync: The result of `count_in_sync_replicas`. An increase of `min-replicas-to-write` is postponed until
             enough replicas are in sync, because the primary would refuse all writes meanwhile.
+        awaits_volume: Whether only a new Pod has a PVC. Otherwise every member would fork at once, and fill the disk of
+            its Kubernetes node.
     """
     desired, before = read_directives(text), read_directives(applied)
     removed = {name: defaults[name] for name in before if name not in desired and name in defaults}
@@ -107,6 +110,9 @@ def desired_config(
         for name, value in desired.items()
         if name in too_new
     }
+    for name in ("appendonly", "save") if awaits_volume else ():
+        if desired.get(name) != before.get(name):
+            postponed[name] = "it needs a volume; it applies when the Pod is replaced"
     maxmemory = settings.get(MAXMEMORY, "")
     if memory_limit is not None and maxmemory.isdigit():
         limit_grows = new_memory_limit > memory_limit

@@ -16,7 +16,7 @@ from typing import Any
 
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.certificates import CertificateReloader
-from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, AppliedConfig
+from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, VOLUME, AppliedConfig
 from valkeyctl.agent.config.live import (
     ConfigSetError,
     DesiredConfig,
@@ -246,6 +246,7 @@ class ConfigSync:
             new_memory_limit=int(data.get(MEMORY) or 0),
             too_new=unsupported_directives(version_of(link), _parse_string_map(data.get(NEWER, ""))),
             in_sync=in_sync,
+            awaits_volume=VOLUME in data and not self._environment.has_volume,
         )
         try:
             changed = config_set(link, self._applied.fit(desired.settings))

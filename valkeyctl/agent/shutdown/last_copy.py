@@ -27,8 +27,9 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member, pod_name
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.kube.labels import DATA_VOLUME, FAILOVER, STILL_SERVING_ANNOTATION
+from valkeyctl.kube.labels import FAILOVER, STILL_SERVING_ANNOTATION
 from valkeyctl.kube.records.desired_state import read_desired_state
+from valkeyctl.kube.records.storage import has_claim
 
 if TYPE_CHECKING:
     from valkeyctl.kube.api.client import Api
@@ -183,7 +184,7 @@ class LastCopyGuard:
             peer["status"].get("podIP") for peer in surviving.values()
         }
         names |= {address.host for member, address in (state.announced if state else {}).items() if member in surviving}
-        if _has_volume(own_pod):
+        if has_claim(own_pod):
             # The rest of the grace period is needed for saving the data.
             return ShardPods(min(PRESTOP_WAIT_S, grace_s - RESERVE_S), bool(others), frozenset(names))
         leaving = [peer for peer in others.values() if peer is not None and terminating(peer)]
@@ -206,9 +207,3 @@ class LastCopyGuard:
                 with suppress(ApiForbiddenError):  # A scale-in has already revoked access to this Pod.
                     others[member] = next(iter(env.discovery(api, [member]).pods()), None)
         return others
-
-
-def _has_volume(pod: Object) -> bool:
-    """Return whether a Pod's data directory outlives it."""
-    volumes: list[Object] = pod["spec"].get("volumes", [])
-    return any(volume["name"] == DATA_VOLUME and "persistentVolumeClaim" in volume for volume in volumes)

@@ -142,9 +142,13 @@ class Api:
             "PATCH", f"{path}?fieldManager={quote(manager, safe='')}", body, "application/apply-patch+yaml"
         )
 
-    def delete(self, path: str, *, uid: str | None = None) -> bool:
-        """Delete an object, only if it has `uid` when that is given. Returns False if it does not exist. Idempotent."""
-        body: Object = {"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": "Background"}
+    def delete(self, path: str, *, uid: str | None = None, orphan: bool = False) -> bool:
+        """Delete an object, only if it has `uid` when that is given. Returns False if it does not exist. Idempotent.
+
+        With `orphan`, its dependents are kept.
+        """
+        policy = "Orphan" if orphan else "Background"
+        body: Object = {"apiVersion": "v1", "kind": "DeleteOptions", "propagationPolicy": policy}
         try:
             self._send("DELETE", path, {**body, "preconditions": {"uid": uid}} if uid else body)
         except ApiNotFoundError:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from enum import Enum, auto
 from typing import Any, NamedTuple
 
 from valkeyctl.dataplane.cluster.state import ClusterState
@@ -33,8 +34,10 @@ from valkeyctl.kube.pods.workloads import (
     replicas_of,
     requested_members,
     revision_of,
+    storage_of,
     template_of,
 )
+from valkeyctl.kube.records.storage import Storage, has_claim
 
 NO_STATEFULSET, NO_DEPLOYMENT = "NoStatefulSet", "NoDeployment"
 #: The reasons for a member whose workload does not exist.
@@ -90,6 +93,15 @@ _RESTART_SETTLE_S = 10.0
 """Seconds for which a restarted sidecar must run to count as ready. A crash-looping one is ready for a moment."""
 
 
+class VolumeChange(Enum):
+    """What must happen to a Pod's volume for it to match the spec. An unbound PVC holds no data."""
+
+    ADD = auto()
+    REMOVE = auto()
+    REPLACE = auto()
+    REPLACE_UNBOUND = auto()
+
+
 @dataclass(frozen=True)
 class PodState:
     """The state of one member's Pod according to Kubernetes.
@@ -119,6 +131,9 @@ class PodState:
         held_by: The Deployment that keeps the Pod on an old template until it is resumed, or "".
         unready_sidecars: The names of the containers other than `CORE_CONTAINERS` that are not ready.
         data_on: The Pod of another member that serves this member's data, or "" if unknown. See `mark_served_data`.
+        has_claim: The Pod's data directory is on a PVC.
+        workload: The name of the member's workload, or "" if that does not exist. `workload_storage` is its storage.
+        volume_change: Set only by `VolumeReplacer`, which knows the spec.
     """
 
     member: Member
@@ -152,6 +167,10 @@ class PodState:
     held_by: str = ""
     unready_sidecars: tuple[str, ...] = ()
     data_on: str = ""
+    has_claim: bool = False
+    workload: str = field(default="", compare=False)
+    workload_storage: Storage | None = field(default=None, compare=False)
+    volume_change: VolumeChange | None = None
 
     @property
     def stuck(self) -> bool:
@@ -170,7 +189,8 @@ def read_pod_states(discovery: PodDiscovery[M], members: Iterable[M]) -> list[Po
     for member in members:
         name = discovery.workload_of(member, kind)
         workload, pod = workloads.get(name), pods.get(member)
-        states.append(missing.state_of(member, name, workload) if pod is None else pod_state_of(member, pod, workload))
+        state = missing.state_of(member, name, workload) if pod is None else pod_state_of(member, pod, workload)
+        states.append(replace(state, workload=name, workload_storage=storage_of(workload)) if workload else state)
     return states
 
 
@@ -223,6 +243,7 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         workload_kind=kind,
         held_by=name_of(workload) if workload and outdated and kind is WorkloadKind.DEPLOYMENT else "",
         unready_sidecars=tuple(str(container.get("name")) for container in sidecars if not _is_settled(container)),
+        has_claim=has_claim(pod),
     )
 
 
@@ -354,7 +375,7 @@ class _MissingPods:
             message = f"the Pod lacks its StatefulSet's selector labels {' '.join(lacks)}"
             return replace(absent, reason=NOT_SELECTED, message=message, missing_labels=lacks)
         if name not in self._creation_errors:
-            self._creation_errors[name] = _creation_error(self.api, self.namespace, name)
+            self._creation_errors[name] = creation_error(self.api, self.namespace, "StatefulSet", name)
         error = self._creation_errors[name]
         return replace(absent, reason="FailedCreate" if error else "", message=error)
 
@@ -381,14 +402,14 @@ def _missing_labels(api: Api, namespace: str, name: str, workload: Object) -> tu
     return tuple(f"{label}={value}" for label, value in match_labels.items() if labels.get(label) != value)
 
 
-def _creation_error(api: Api, namespace: str, workload: str) -> str:
-    """Return the message of the StatefulSet's latest FailedCreate Event, or "" if there is none.
+def creation_error(api: Api, namespace: str, kind: str, workload: str) -> str:
+    """Return the message of a StatefulSet's or Job's latest FailedCreate Event, or "" if there is none.
 
     Only Events show that a quota, Pod Security or a webhook rejects the Pods. Also returns "" to callers that may not
     list Events, such as agents.
     """
     path = path_of("v1", "events", namespace)
-    query = {"fieldSelector": f"involvedObject.kind=StatefulSet,involvedObject.name={workload},reason=FailedCreate"}
+    query = {"fieldSelector": f"involvedObject.kind={kind},involvedObject.name={workload},reason=FailedCreate"}
     try:
         events = sorted(api.items(path, query), key=lambda e: str(e.get("lastTimestamp") or ""))
     except ApiForbiddenError:

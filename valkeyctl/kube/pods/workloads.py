@@ -16,7 +16,14 @@ from typing import NamedTuple
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, annotation_of, path_of, terminating
-from valkeyctl.kube.labels import INSTANCE_LABEL, ORDINAL_LABEL, REVISION_ANNOTATION, SHARD_LABEL, WorkloadKind
+from valkeyctl.kube.labels import (
+    INSTANCE_LABEL,
+    ORDINAL_LABEL,
+    REVISION_ANNOTATION,
+    SHARD_LABEL,
+    WorkloadKind,
+)
+from valkeyctl.kube.records.storage import NO_STORAGE, Storage
 
 
 def workload_path(kind: WorkloadKind, namespace: str | None, name: str | None = None) -> str:
@@ -86,6 +93,12 @@ def revision_of(item: Object) -> str:
 def template_of(workload: Object) -> Object:
     """Return the Pod template of a workload."""
     return (workload.get("spec") or {}).get("template") or {}
+
+
+def storage_of(workload: Object) -> Storage:
+    """Return the storage in a workload's claim template."""
+    templates: list[Object] = (workload.get("spec") or {}).get("volumeClaimTemplates") or []
+    return Storage.from_claim_spec(templates[0]["spec"]) if templates else NO_STORAGE
 
 
 def is_outdated(pod: Object, workload: Object) -> bool:

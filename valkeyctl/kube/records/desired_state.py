@@ -213,6 +213,7 @@ class DesiredState:
         paused: No member should run. Agents do not heal, even while the last Pods are still stopping.
         warnings: The settings that are honored although they are unsafe, as a map from condition reason to message.
         formed: The instance has been Ready before.
+        has_temporary_replica: `replicas` is 1 only for the duration of a rollout. The spec has none.
         release: The last release whose rollout completed, or "" if unknown. A feature that needs the agents of release
             X must stay off while `is_newer(X, release)`.
         external: The addresses of the Services for outside clients, by the Service's name without the instance prefix,
@@ -232,6 +233,7 @@ class DesiredState:
     paused: bool = False
     warnings: Mapping[str, str] = field(default_factory=dict[str, str])
     formed: bool = field(default=False, metadata=COMPUTED)
+    has_temporary_replica: bool = field(default=False, metadata=COMPUTED)
     release: str = field(default="", metadata=COMPUTED)
     external: Mapping[str, ExternalAddress] | None = field(default=None, metadata=COMPUTED)
     cluster: ClusterSection | None = field(default=None, metadata=COMPUTED)
@@ -287,6 +289,11 @@ class DesiredState:
     def members(self) -> tuple[Member, ...]:
         """The desired members, ordered by shard and ordinal."""
         return tuple(Member(shard, ordinal) for shard in range(self.shards) for ordinal in range(self.replicas + 1))
+
+    @property
+    def temporary_members(self) -> tuple[Member, ...]:
+        """The temporary replicas among `members`."""
+        return tuple(member for member in self.members if self.has_temporary_replica and member.ordinal)
 
     @property
     def external_members(self) -> Mapping[Member, ExternalAddress]:

@@ -86,7 +86,7 @@ def run_dry_run_job(api: Api, job: DryRun, operation: Operation) -> DryRunResult
     name = f"{job.instance}-dry-run-{secrets.token_hex(3)}"
     jobs = path_of("batch/v1", "jobs", job.namespace)
     try:
-        api.create(jobs, _job(name, job))
+        api.create(jobs, job_manifest(name, job.instance, job.owner, _pod(job)))
     except KubeError as error:
         return DryRunResult(skip_reason=error.problem)
     try:
@@ -133,20 +133,21 @@ def outcome_of(pod: Object) -> DryRunResult | None:
     return None
 
 
-def _job(name: str, job: DryRun) -> Object:
+def job_manifest(name: str, instance: str, owner: str, pod: Object, *, ttl_s: int = _JOB_TTL_S) -> Object:
+    """Return a Job with the Pod spec `pod`. Kubernetes stops it after `ttl_s` seconds, and then deletes it."""
     # A different name label keeps the instance's Services, PodDisruptionBudget and NetworkPolicy from selecting it.
-    labels = {**instance_labels(job.instance, "dry-run"), NAME_LABEL: "valkey-dry-run"}
+    labels = {**instance_labels(instance, "dry-run"), NAME_LABEL: "valkey-dry-run"}
     return {
         "apiVersion": "batch/v1",
         "kind": "Job",
-        "metadata": {"name": name, "labels": labels, "annotations": {OWNER_ANNOTATION: job.owner}},
+        "metadata": {"name": name, "labels": labels, "annotations": {OWNER_ANNOTATION: owner}},
         "spec": {
             "backoffLimit": 0,
-            "activeDeadlineSeconds": _JOB_TTL_S,
+            "activeDeadlineSeconds": ttl_s,
             "ttlSecondsAfterFinished": _JOB_TTL_S,
             "template": {
                 "metadata": {"labels": labels | NO_MESH_LABELS, "annotations": NO_MESH_ANNOTATIONS},
-                "spec": _pod(job),
+                "spec": pod,
             },
         },
     }

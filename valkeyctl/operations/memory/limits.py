@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, fit_to_limit
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import AGENT_CONTAINER, MEMORY_LIMIT_VARIABLE, SERVER_CONTAINER
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import revision_of
-from valkeyctl.operations.memory.quantity import quantity
 
 
 @dataclass(frozen=True)

@@ -44,16 +44,17 @@ def restore_replica_counts(discovery: MemberDiscovery, members: Collection[Membe
     """Scale the workloads of the desired shards to run `members`, and return one step for each. Idempotent.
 
     Pulumi updates the workloads before this runs, but only if they differ from its state. After an interrupted pause or
-    a `kubectl scale`, that state is stale until the next refresh. Only Deployments are scaled down: Pulumi deletes
-    those of removed replicas after the update, which in turn waits until their servers have stopped.
+    a `kubectl scale`, that state is stale until the next refresh. Two kinds are scaled down: a StatefulSet without
+    replicas, whose size Pulumi does not set, and the Deployments of removed replicas. Pulumi deletes those after the
+    update, which in turn waits until their servers have stopped.
     """
     steps: list[CompletedStep] = []
     for workload in discovery.workloads():
         kind, name, current = kind_of(workload), name_of(workload), replicas_of(workload)
         in_shard = [member for member in members if member.shard == shard_of(name, discovery.instance)]
         desired = sum(discovery.workload_of(member, kind) == name for member in in_shard)
-        if current < desired or (in_shard and current > desired and kind is WorkloadKind.DEPLOYMENT):
-            change = f"from {current} back to {pluralize(desired, 'Pod')}" if desired else "to 0: its member is removed"
+        if current < desired or (in_shard and current > desired and (kind is WorkloadKind.DEPLOYMENT or desired == 1)):
+            change = f"from {current} to {pluralize(desired, 'Pod')}" if desired else "to 0: its member is removed"
             steps.append(_scale(discovery, workload, desired, change))
     return steps
 

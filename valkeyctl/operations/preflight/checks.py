@@ -43,6 +43,7 @@ from valkeyctl.kube.secrets import (
 )
 from valkeyctl.operations.live_instance import SecretReference, find_instance
 from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.preflight import volumes
 from valkeyctl.operations.preflight.cert_manager import refuse_issuer_change
 from valkeyctl.operations.preflight.crds import refuse_missing_crds
 from valkeyctl.operations.preflight.desired import (
@@ -59,17 +60,15 @@ from valkeyctl.operations.preflight.immutable import (
     ChangeRefusedError,
     owners,
     refuse_fewer_shards,
-    refuse_storage_change,
     refuse_unsafe,
 )
 from valkeyctl.operations.preflight.storage import (
     missing_classes,
     refuse_mismatch_with_existing,
-    refuse_unless_deleted,
     refuse_without_last_primaries,
-    with_accepted_sizes,
 )
 from valkeyctl.operations.preflight.tls import check_certificates
+from valkeyctl.operations.preflight.trial import check_temporary_replicas
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, is_unknown
 from valkeyctl.operations.release import check_release
 from valkeyctl.operations.rollout.plan import VersionedServer, nodes_blocking_downgrade
@@ -100,15 +99,14 @@ def refuse_foreign_objects(props: Props) -> Mapping[ObjectRef, Object]:
     return found
 
 
-def check_storage(olds: Props, news: Props) -> None:
-    """Reject an unsupported change to the storage, unless the instance was never Ready and its objects are gone."""
-    if is_unknown(news):
-        refuse_storage_change(olds, news)
-        return
-    try:
-        refuse_storage_change(with_accepted_sizes(instance_ref_of(news), olds, news, objects_of(news)), news)
-    except ChangeRefusedError as refused:
-        refuse_unless_deleted(instance_ref_of(news), {*objects_of(olds), *objects_of(news)}, refused)
+def check_volumes(
+    olds: Props, news: Props, found: Mapping[ObjectRef, Object], running: Sequence[Object], engine: Engine
+) -> None:
+    """Reject an unsafe change of the volumes, and a temporary replica that could not work."""
+    plans = volumes.plan_volumes(olds, news)
+    volumes.refuse_stale_claims(olds, news, found, plans, running)
+    volumes.refuse_unsafe_plans(olds, news, plans, running)
+    check_temporary_replicas(olds, news, plans, engine)
 
 
 def check_workload_kind(olds: Props, news: Props) -> None:

@@ -22,7 +22,6 @@ if TYPE_CHECKING:
 # the other resources as soon as that one has passed.
 
 _RECREATED_EMPTY = "Pulumi would delete the instance with its data and create an empty one"
-_RECREATE_REMEDY = "Revert the change, or create a new instance with this setting and copy the data."
 _CHANGE_BEFORE_PAUSE_REMEDY = "Apply this change first, and pause the instance in a later `pulumi up`."
 
 #: The inputs whose change causes switchovers or Pod replacements. A preview queries the servers to list those.
@@ -165,13 +164,15 @@ def _refuse_lost_copies(olds: Props, news: Props) -> None:
     before, after = olds.get("workload_revision"), news.get("workload_revision")
     # Persistence that this update enables does not count: a server may be replaced before it has written anything.
     persisted = news.get("persistent") and olds.get("persistent", True)
-    if not before or before == after or persisted or news.get("allow_data_loss") or news.get("replicas"):
+    has_replica = news.get("replicas") or news.get("may_add_replica")
+    if not before or before == after or persisted or has_replica or news.get("allow_data_loss"):
         return
     raise ChangeRefusedError(
         "this change replaces all Pods and would lose all data",
         where="replicas",
-        cause="without replicas or persistence, each Pod holds the only copy of its data",
-        remedy="Apply `replicas: 1` first, or set `allowDataLoss: true` for this `pulumi up`.",
+        cause="without replicas or persistence, each Pod holds the only copy of its data. A temporary replica is not "
+        "added with `allowDowntime`, `workloadType: Deployment` or a Service for each member",
+        remedy="Set `replicas: 1` or `allowDataLoss: true` for this `pulumi up`.",
     )
 
 
@@ -296,54 +297,6 @@ def refuse_move(olds: Props, news: Props) -> None:
 
 def _differ(before: object, after: object) -> bool:
     return bool(before and after) and not is_unknown([before, after]) and before != after
-
-
-def refuse_storage_change(olds: Props, news: Props) -> None:
-    """Raise ChangeRefusedError if storage is added, removed, shrunk or given another StorageClass. It may only grow.
-
-    The `storage` input is None or `{"size": "1Gi", "bytes": 1073741824, "storageClassName": ...}`. `sentinel_storage`
-    has the same form for the instance's own Sentinels; it is False if they have no storage, and None if there are no
-    such Sentinels. `olds` is empty for a new instance.
-    """
-    # Pulumi drops keys whose value is None, so a missing `storage` key does not indicate a new instance.
-    if not olds:
-        return
-    refuse_storage_difference(olds.get("storage"), news.get("storage"), "persistence", "the servers")
-    before, after = olds.get("sentinel_storage"), news.get("sentinel_storage")
-    if None not in (before, after):
-        refuse_storage_difference(before or None, after or None, "sentinel.persistence", "the Sentinels")
-
-
-def refuse_storage_difference(before: Any, after: Any, where: str, used_by: str) -> None:
-    """Apply `refuse_storage_change` to one storage value. `where` is its config path; `used_by` names its users."""
-    if is_unknown(before) or is_unknown(after):
-        return
-    if (before is None) != (after is None):
-        raise ChangeRefusedError(
-            f"cannot {'remove' if after is None else 'add'} persistence for {used_by}",
-            where=where,
-            cause="they would restart without their data"
-            if after is None
-            else "they were created without volumes, and a StatefulSet's volumeClaimTemplates are immutable",
-            remedy=_RECREATE_REMEDY,
-        )
-    if before is None or after is None:
-        return
-    if int(after["bytes"]) < int(before["bytes"]):
-        raise ChangeRefusedError(
-            f"cannot shrink the volumes from {before['size']} to {after['size']}",
-            where=f"{where}.size",
-            cause="a PVC can only grow",
-            remedy=f"Set the size to {before['size']} or more. To shrink, create a new instance and copy the data.",
-        )
-    if after.get("storageClassName") != before.get("storageClassName"):
-        raise ChangeRefusedError(
-            f"cannot change the StorageClass from {before.get('storageClassName') or 'the default'} to "
-            f"{after.get('storageClassName') or 'the default'}",
-            cause="the StorageClass of a PVC is immutable",
-            where=f"{where}.storageClassName",
-            remedy=_RECREATE_REMEDY,
-        )
 
 
 def owners(olds: Props, news: Props, limit: int = 8) -> list[str]:

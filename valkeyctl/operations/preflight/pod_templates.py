@@ -17,7 +17,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiInvalidError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.labels import DATA_VOLUME, WorkloadKind
+from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.ownership import ObjectRef
 from valkeyctl.kube.pods.diagnosis import Rejection, quota_advice, rejection_of
 from valkeyctl.kube.pods.workloads import template_of
@@ -162,9 +162,6 @@ def _create(api: Api, collection: str, manifest: Object) -> ApiError | None:
 def _pod_manifest(pod: PodTemplate) -> Object:
     """Return a Pod as the StatefulSet controller would create it, except for its name."""
     spec = dict(pod.template["spec"])
-    if all(volume["name"] != DATA_VOLUME for volume in spec["volumes"]):
-        claim = {"name": DATA_VOLUME, "persistentVolumeClaim": {"claimName": f"{DATA_VOLUME}-{pod.workload}-0"}}
-        spec["volumes"] = [*spec["volumes"], claim]
     metadata = {**pod.template["metadata"], "generateName": f"{pod.workload}-"}
     return {"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}
 

@@ -21,7 +21,7 @@ from valkeyctl.kube.records.status import ORIGINAL_STATUS, ensure_status, read_s
 from valkeyctl.operations.config.dry_run import ConfigUnderTest, dry_run
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.pause import describe_pause, pause, resume
-from valkeyctl.operations.preflight import storage
+from valkeyctl.operations.preflight import storage, trial, volumes
 from valkeyctl.operations.preflight.conflicts import DOWNTIME_KEY
 from valkeyctl.operations.preflight.desired import (
     architecture_of,
@@ -72,12 +72,30 @@ def preview_pause(props: Props) -> list[str]:
     return [line] if line else []
 
 
-def preview_resize(olds: Props, news: Props) -> list[str]:
-    """Return the preview lines for the PVCs that `resize_claims` would change."""
+def preview_volumes(olds: Props, news: Props) -> list[str]:
+    """Return the preview lines for the temporary replicas, and for the volumes to replace or resize."""
     with suppress(ValkeyctlError):  # Other checks report an unreachable API server.
+        plans = volumes.plan_volumes(olds, news)
+        outdated = {claim for plan in plans for claim in plan.outdated}
         resizes = storage.pending_resizes(instance_ref_of(news), olds, news, objects_of(news))
-        return [f"resize {line}" for line in _describe_resizes(resizes)]
+        resizes = {claim: size for claim, size in resizes.items() if claim not in outdated}
+        lines = (
+            *(plan.describe() for plan in plans),
+            *(f"resize {line}" for line in _describe_resizes(resizes)),
+            trial.describe_temporary_replicas(trial.temporary_replicas(olds, news, plans)),
+        )
+        return list(filter(None, lines))
     return []
+
+
+def prepare_volumes(olds: Props, news: Props, engine: Engine) -> None:
+    """Try out temporary replicas and new volumes, and mark the PVCs to replace. Idempotent.
+
+    Raises ChangeRefusedError or KubeError.
+    """
+    plans = volumes.plan_volumes(olds, news)
+    trial.run_trials(olds, news, plans, engine)
+    volumes.mark_outdated(plans, news)
 
 
 def resize_claims(olds: Props, news: Props, engine: Engine) -> None:

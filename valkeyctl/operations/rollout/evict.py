@@ -23,6 +23,7 @@ from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_pau
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
 from valkeyctl.operations.pods.watch import PodStartDeadline, has_failing_sidecar
 from valkeyctl.operations.rollout.model import Replace
+from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import Session
 
 EVICTION_TIMEOUT_S = 120.0
@@ -156,11 +157,13 @@ class PodReplacer:
     def __post_init__(self) -> None:
         self.api, self.ref, self.discovery = self.session.api, self.session.ref, self.session.discovery
         self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance)
+        desired = self.session.desired
+        self._volumes = VolumeReplacer(self.discovery, desired.volumes, self.operation, desired.temporary_members)
 
     @property
     def outdated(self) -> list[PodState]:
-        """Return the Pods last seen with an old template, or crash-looping on an old configuration."""
-        return [pod for pod in self.pods if pod.outdated]
+        """Return the Pods last seen with an old template or volume, or crash-looping on an old configuration."""
+        return [pod for pod in self.pods if pod.outdated or pod.volume_change]
 
     @property
     def progress_prefix(self) -> str:
@@ -170,14 +173,16 @@ class PodReplacer:
     def refresh(self, *, if_older_than_s: float = 0.0) -> None:
         """Refresh the cached state of the members' Pods if it is at least `if_older_than_s` seconds old.
 
-        This also resumes the Deployments that have no Pod, and pauses those that have replaced theirs.
+        This also resumes the Deployments that have no Pod, and pauses those that have replaced theirs. For
+        StatefulSets, it runs `VolumeReplacer.repair`.
         """
         if time.monotonic() - self._refreshed_at < if_older_than_s:
             return
         self.pods = [
             replace(pod, outdated=True) if _crashes_on_old_config(pod, self._config_changed_at) else pod
-            for pod in read_pod_states(self.discovery, self.session.members)
+            for pod in self._volumes.read_pods(self.session.members)
         ]
+        self._volumes.repair(self.pods)
         self._refreshed_at = time.monotonic()
         self._total = max(self._total, len(self.outdated))
         if any(pod.workload_kind is WorkloadKind.DEPLOYMENT for pod in self.pods):
@@ -279,8 +284,11 @@ class PodReplacer:
 
         if not step.not_running and self._evictor.is_backing_off(pod):
             return False
+        self._volumes.before_removal(pod, self.pods)
         refusal = self._evictor.remove(pod, step, deadline=self.reporter.deadline.at, may_bypass=may_bypass)
-        if refusal is not None and refusal.duration_s >= REPORT_REFUSAL_AFTER_S:
+        if refusal is None:
+            self._volumes.after_removal(pod, may_hold_data=step.not_running)
+        elif refusal.duration_s >= REPORT_REFUSAL_AFTER_S:
             self.operation.progress(refusal.message)
         return refusal is None
 

@@ -20,7 +20,7 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.view import NodeView, View
-from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.pods.workloads import ChangedImage
 
 POLL_S = 0.1
@@ -90,8 +90,13 @@ def default_parallel_shards(shards: int) -> int:
 class RolloutPod:
     """A member's Pod, as the planner sees it.
 
-    `running` is whether the server process runs, even if it is hung. `keeps_template` is whether the Pod would be
-    recreated from its old template, as under a paused Deployment. `node` is its Kubernetes node, in `zone`.
+    Attributes:
+        outdated: Its template or its volume differs from the spec.
+        running: The server process runs, even if it is hung.
+        keeps_template: The Pod would be recreated from its old template, as under a paused Deployment.
+        node: Its Kubernetes node, in `zone`.
+        only_volume_outdated: Its template is current, so a restart with the same volume would not help it.
+        awaits_lower_pod: It cannot get a volume yet, because a Pod with a lower ordinal has none (ADR 32).
     """
 
     member: Member
@@ -103,11 +108,15 @@ class RolloutPod:
     keeps_template: bool = False
     node: str = ""
     zone: str = ""
+    volume_change: VolumeChange | None = None
+    only_volume_outdated: bool = False
+    awaits_lower_pod: bool = False
 
     @property
     def replaceable(self) -> bool:
-        """Return whether the Pod is outdated, and its replacement has not started."""
-        return self.outdated and self.exists and not self.terminating
+        """Return whether the Pod is outdated, a new one would be less so, and its replacement has not started."""
+        is_futile = self.only_volume_outdated and self.awaits_lower_pod
+        return self.outdated and self.exists and not self.terminating and not is_futile
 
 
 Pods = Mapping[Member, RolloutPod]
@@ -115,17 +124,26 @@ Pods = Mapping[Member, RolloutPod]
 
 def rollout_pods(pods: Sequence[PodState], *, revision: str = "") -> Pods:
     """Return the planner's input for each Pod. A `revision` evaluates them against a template not yet applied."""
+    lowest_to_add = {
+        pod.member.shard: pod.member
+        for pod in sorted(pods, key=lambda pod: pod.member, reverse=True)
+        if pod.volume_change is VolumeChange.ADD
+    }
+    old_template = {pod.member for pod in pods if _is_outdated(pod, revision or pod.template_revision)}
     return {
         pod.member: RolloutPod(
             pod.member,
             exists=pod.phase != "Absent",
-            outdated=_is_outdated(pod, revision or pod.template_revision),
+            outdated=pod.member in old_template or pod.volume_change is not None,
             running=pod.server_running,
             terminating=pod.terminating,
             changed_images=pod.changed_images,
             keeps_template=bool(pod.held_by),
             node=pod.node,
             zone=pod.zone,
+            volume_change=pod.volume_change,
+            only_volume_outdated=pod.volume_change is not None and pod.member not in old_template,
+            awaits_lower_pod=pod.volume_change is VolumeChange.ADD and pod.member != lowest_to_add[pod.member.shard],
         )
         for pod in pods
     }

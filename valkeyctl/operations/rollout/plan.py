@@ -3,7 +3,8 @@
 A rollout moves Pods to the latest template without interrupting service (ADR 17). It first replaces Pods that run no
 server. Then, for each shard, it replaces the replicas one by one, waiting for each to synchronize, switches the primary
 over, and replaces the former primary. A batch of shards takes these steps together. A replication group is a single
-shard with index 0. Every step is planned from freshly observed state, so a rollout can be interrupted at any point.
+shard with index 0. Pods that get their first volume go in ascending order, with more switchovers (ADR 32). Every step
+is planned from freshly observed state, so a rollout can be interrupted at any point.
 
 `plan_rollout` and `_next_step` define the order. Sentinels have their own planner in `sentinel_plan`.
 """
@@ -15,10 +16,11 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import NamedTuple, TypeVar
 
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
-from valkeyctl.dataplane.info import minor_version, minor_version_tuple
+from valkeyctl.dataplane.info import DiskProblem, minor_version, minor_version_tuple
 from valkeyctl.dataplane.model import Member, Spec, pluralize
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.view import NodeView, Role, View
+from valkeyctl.kube.pods.state import VolumeChange
 from valkeyctl.operations.rollout.model import (
     Await,
     Finished,
@@ -28,6 +30,7 @@ from valkeyctl.operations.rollout.model import (
     Refuse,
     Replace,
     RolloutOptions,
+    RolloutPod,
     RolloutStep,
     SwitchPrimaries,
 )
@@ -59,9 +62,11 @@ def plan_rollout(instance: ObservedInstance, pods: Pods, options: RolloutOptions
     refusal = _downgrade_refusal(instance, outdated, options.version)
     if unhealthy := pending.members.union(missing, stopping):
         if replaceable := _replaceable_unhealthy(instance, pods, unhealthy, batch_size):
-            return Replace(replaceable if refusal else _with_rest_of_batch(instance, replaceable, queue, batch_size))
+            is_alone = refusal or any(pod.volume_change for pod in pods.values())
+            return Replace(replaceable if is_alone else _with_rest_of_batch(instance, replaceable, queue, batch_size))
         return Await(pending.description or _describe_pod_wait(missing))
-    return refusal or _next_step(instance, _next_batch(instance, pods, queue, batch_size))
+    batch = _next_batch(instance, pods, queue, batch_size)
+    return refusal or _await_new_volumes(pods, batch) or _next_step(instance, pods, batch)
 
 
 def _has_updated_pod(pods: Pods) -> bool:
@@ -72,20 +77,38 @@ def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
     """Return the members whose Pod is outdated and runs no server.
 
     An old template can no longer be fixed, so only a replacement helps these Pods. They hold no data outside their
-    volumes, so all of them can be replaced at once. This is how a corrected configuration reaches them.
+    volumes, so all of them can be replaced at once. This is how a corrected configuration reaches them. They keep
+    a bound volume, which may have the only copy.
     """
-    return tuple(member for member, pod in pods.items() if pod.replaceable and not pod.running)
+    return tuple(
+        member
+        for member, pod in pods.items()
+        if pod.replaceable
+        and not pod.running
+        and (not pod.only_volume_outdated or pod.volume_change is VolumeChange.REPLACE_UNBOUND)
+    )
 
 
-def _next_step(instance: ObservedInstance, batch: Sequence[_OutdatedShard]) -> RolloutStep:
+def _await_new_volumes(pods: Pods, batch: Sequence[_OutdatedShard]) -> Await | None:
+    """Return a wait if a shard is about to give up a volume, and an updated member's own is not complete."""
+    for shard, members in batch:
+        if any(pods[member].volume_change for member in members):
+            for member, server in shard.servers.items():
+                if member not in members and (server.disk_problem or server.rewriting_aof):
+                    return Await(f"{member}: {server.disk_problem or DiskProblem.AOF_REWRITING}")
+    return None
+
+
+def _next_step(instance: ObservedInstance, pods: Pods, batch: Sequence[_OutdatedShard]) -> RolloutStep:
     """Return the next step for a healthy instance: replace the shards' replicas, then switch their primaries over.
 
     Only replicas are replaced together. They have no vote, so a batch of any size leaves the majority intact.
     """
     first, members = batch[0]
     if instance.spec.replicas == 0 and not first.takes_no_writes and first.primary in (None, members[0]):
-        return _replace_only_member(instance, first.servers[members[0]])
-    if replicas := _next_replicas(batch):
+        return _replace_only_member(instance, first.servers[members[0]], pods[members[0]])
+    due = (_OutdatedShard(shard, [m for m in members if not pods[m].awaits_lower_pod]) for shard, members in batch)
+    if replicas := _next_replicas(due):
         return Replace(replicas)
     primaries = {
         shard.index: candidate.ordinal
@@ -188,16 +211,16 @@ def _replaceable_unhealthy(
     return tuple(highest_by_shard[index] for index in sorted(highest_by_shard)[:max_shards])
 
 
-def _replace_only_member(instance: ObservedInstance, server: NodeView | ServerView) -> RolloutStep:
+def _replace_only_member(instance: ObservedInstance, server: NodeView | ServerView, pod: RolloutPod) -> RolloutStep:
     """Plan the replacement of a shard's only member. The shard is unavailable while it restarts."""
     member = server.member
-    if instance.spec.persistent:
+    if instance.spec.persistent and pod.volume_change is None:
         return Await(f"{member} is still writing its AOF") if server.rewriting_aof else Replace((member,))
     if instance.accepts_data_loss:
         return Replace((member,), loses_data=True)
     return Refuse(
         f"cannot replace the Pod of {member} without losing data",
-        f"{member} has the only copy of its data: there is no replica and no persistence",
+        f"{member} has the only copy of its data: there is no replica, and no volume that it keeps",
         "Set `replicas: 1` and run `pulumi up` first, or set `allowDataLoss: true` for this update.",
     )
 
@@ -264,8 +287,13 @@ def migration_waits_for_rollout(spec: Spec, view: View, pods: Pods, version: str
     return adds_shard and bool(minor_version(version) and other_versions)
 
 
-def preview_rollout(instance: ObservedInstance, pods: Pods, parallel_shards: int = 1) -> tuple[str, ...]:
-    """Return preview lines: the batch size if above 1, one line per outdated shard, and the remaining switchovers."""
+def preview_rollout(
+    instance: ObservedInstance, pods: Pods, parallel_shards: int = 1, *, adds_replica: bool = False
+) -> tuple[str, ...]:
+    """Return preview lines: the batch size if above 1, one line per outdated shard, and the remaining switchovers.
+
+    `adds_replica` is whether a shard's only member gets a temporary replica.
+    """
     lines = describe_image_drift(pods)
     if stopped := sorted(member for member, pod in pods.items() if pod.outdated and not pod.running):
         lines.append(f"replace Pods that are not running: {', '.join(map(str, stopped))}")
@@ -276,7 +304,13 @@ def preview_rollout(instance: ObservedInstance, pods: Pods, parallel_shards: int
         lines.append(f"update {batch_size} of {len(queue)} shards at a time{first}")
     for shard, members in queue:
         scope = f" of shard {shard.index}" if isinstance(instance.spec, Spec) else ""
-        lines.append(f"replace Pods{scope}: {', then '.join(_describe_order(instance, shard, members))}")
+        if instance.spec.replicas == 0:
+            order = _describe_only_member(instance, shard, pods[members[0]], adds_replica=adds_replica)
+        elif pods[members[-1]].volume_change is VolumeChange.ADD:
+            order = [f"{', then '.join(map(str, sorted(members)))}; a primary switches over first"]
+        else:
+            order = _describe_order(instance, shard, members)
+        lines.append(f"replace Pods{scope}: {', then '.join(order)}")
     for shard in instance.shards.values():
         primary, desired = shard.primary, shard.desired_primary
         if primary is not None and primary not in outdated and desired is not None and desired != primary.ordinal:
@@ -294,19 +328,23 @@ def describe_switchover(primary: Member, target: Member | None) -> str:
     return f"switch over from {primary} to {target or 'a replica'}"
 
 
+def _describe_only_member(
+    instance: ObservedInstance, shard: ObservedShard, pod: RolloutPod, *, adds_replica: bool
+) -> Iterator[str]:
+    member = pod.member
+    if adds_replica:
+        yield from (describe_switchover(member, Member(shard.index, 1)), str(member), f"switch back to {member}")
+    elif member != shard.primary or (instance.spec.persistent and pod.volume_change is None):
+        yield str(member)
+    else:
+        yield f"{member} (DATA LOSS: only copy of {pluralize(shard.servers[member].keys, 'key')})"
+
+
 def _describe_order(instance: ObservedInstance, shard: ObservedShard, outdated: Sequence[Member]) -> Iterator[str]:
     """Yield a shard's steps: the replicas, the switchover, the former primary, and any switch back to it."""
     primary, desired = shard.primary, shard.desired_primary
     yield from (str(member) for member in outdated if member != primary)
     if primary is None or primary not in outdated:
-        return
-    if instance.spec.replicas == 0:
-        keys = shard.servers[primary].keys
-        yield (
-            str(primary)
-            if instance.spec.persistent
-            else f"{primary} (DATA LOSS: only copy of {pluralize(keys, 'key')})"
-        )
         return
     if desired is None or desired == primary.ordinal:
         yield describe_switchover(primary, instance.switchover_candidate(shard.index))

@@ -84,9 +84,13 @@ def plan_sentinel_rollout(
         # These cannot be queried for the quorum. Replace them one by one, as their PodDisruptionBudget allows.
         return Replace((max(stale),))
     unreachable = [member for member in desired if member not in reports]
-    outdated = sorted((member for member, pod in pods.items() if pod.replaceable), reverse=True)
+    due = (member for member, pod in pods.items() if pod.replaceable and not pod.awaits_lower_pod)
+    outdated = sorted(due, reverse=True)
     if not outdated:
-        return _await_response(unreachable) if unreachable else Finished()
+        if unreachable:
+            return _await_response(unreachable)
+        # The others can get their volumes only after the Pod that is stopping.
+        return Await("waiting for a Pod to stop") if any(pod.volume_change for pod in pods.values()) else Finished()
     # Replace an unreachable Sentinel first: only a new Pod fixes it.
     candidate = next((member for member in outdated if member in unreachable), outdated[0])
     return _await_quorum_without(candidate, desired, reports, ignored_names) or Replace((candidate,))

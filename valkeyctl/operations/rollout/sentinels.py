@@ -7,7 +7,7 @@ the new password. Otherwise it would consider them down and fail over a healthy 
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Self
@@ -18,25 +18,28 @@ from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import AuthFailedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import PASSWORD_KEY, system_credentials
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes, with_pod_problems
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
-from valkeyctl.kube.pods.state import SCALED_DOWN, PodState, read_pod_states
+from valkeyctl.kube.pods.state import SCALED_DOWN, PodState
 from valkeyctl.kube.pods.workloads import is_observed, replicas_of, scale
+from valkeyctl.kube.records.serialization import decode
+from valkeyctl.kube.records.storage import Storage
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.output.progress import TIMEOUT_REMEDY
+from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, PulumiOperation
 from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.pods.repair import restore_selector_labels
 from valkeyctl.operations.pods.watch import PodStartDeadline, SidecarWatch, has_failing_sidecar
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
 from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.evict import Evictor, describe_replacement, is_refused_by
-from valkeyctl.operations.rollout.model import Await, Finished, Pods, Replace, RolloutPod, rollout_pods
+from valkeyctl.operations.rollout.model import Await, Finished, Pods, Replace, rollout_pods
 from valkeyctl.operations.rollout.plan import describe_image_drift
 from valkeyctl.operations.rollout.sentinel_plan import (
     Monitored,
@@ -44,6 +47,7 @@ from valkeyctl.operations.rollout.sentinel_plan import (
     query_monitored,
     unhealthy_names,
 )
+from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import kube_client
 
 Reference = Mapping[str, str | None]
@@ -130,6 +134,7 @@ class SentinelSet:
     credentials: Mapping[str, str | None] | None
     replicas: int
     timeout_s: float
+    volumes: VolumeReplacer
 
     @property
     def desired(self) -> tuple[Sentinel, ...]:
@@ -142,20 +147,22 @@ class SentinelSet:
 
     def pods(self) -> list[PodState]:
         """Return the state of the desired Sentinels' Pods. Raises KubeError."""
-        return read_pod_states(self.discovery, self.desired)
+        return self.volumes.read_pods(self.desired)
 
 
-def sentinel_set_of(props: Props) -> SentinelSet:
+def sentinel_set_of(props: Props, operation: Operation = SILENT) -> SentinelSet:
     """Return the Sentinel set that a resource's properties describe."""
     ref = instance_ref_of(props)
     api = kube_client(ref, retry_s=_API_RETRY_S)
-    port = int(props.get("port") or SENTINEL_PORT)
+    discovery = SentinelDiscovery(api, ref.namespace, str(props["set_name"]), int(props.get("port") or SENTINEL_PORT))
+    storage = decode(Storage, props["volumes"]) if props.get("volumes") else None
     return SentinelSet(
         ref=ref,
-        discovery=SentinelDiscovery(api, ref.namespace, str(props["set_name"]), port),
+        discovery=discovery,
         credentials=props.get("credentials"),
         replicas=int(props["replicas"]),
         timeout_s=float(props.get("timeout_s") or 600),
+        volumes=VolumeReplacer(discovery, storage, operation),
     )
 
 
@@ -174,9 +181,11 @@ def preview_sentinel_rollout(props: Props) -> list[str]:
             for pod in pods
             if pod.missing_labels
         ]
+        lines += sentinels.volumes.preview(pods)
         planned = rollout_pods(pods, revision=str(props.get("workload_revision") or ""))
         if outdated := [member for member, pod in planned.items() if pod.outdated]:
-            return [*lines, *describe_image_drift(planned), f"replace Sentinels: {_describe_order(outdated)}"]
+            order = _describe_order(outdated, ascending=any(pod.awaits_lower_pod for pod in planned.values()))
+            return [*lines, *describe_image_drift(planned), f"replace Sentinels: {order}"]
         with sentinels.connect() as connections:
             _, stale_password = connections.query()
         if stale_password:
@@ -184,8 +193,8 @@ def preview_sentinel_rollout(props: Props) -> list[str]:
     return lines
 
 
-def _describe_order(members: Iterable[Member]) -> str:
-    return ", then ".join(map(str, sorted(members, reverse=True)))
+def _describe_order(members: Iterable[Member], *, ascending: bool = False) -> str:
+    return ", then ".join(map(str, sorted(members, reverse=not ascending)))
 
 
 def roll_out_sentinels(props: Props, engine: Engine) -> None:
@@ -196,7 +205,7 @@ def roll_out_sentinels(props: Props, engine: Engine) -> None:
     """
     if props.get("paused"):
         return
-    sentinels = sentinel_set_of(props)
+    sentinels = sentinel_set_of(props, PulumiOperation(engine))
     discovery = sentinels.discovery
     # After an unfinished pause, Pulumi does not write a StatefulSet whose inputs equal those in its state.
     if (workload := discovery.workload()) is not None and not replicas_of(workload):
@@ -230,6 +239,7 @@ class _SentinelRollout:
         for _ in Poll("the Sentinel rollout", float("inf"), _POLL_S):
             self.engine.check_interrupted()
             pods = self.sentinels.pods()
+            self.sentinels.volumes.repair(pods)
             reports, stale_password = self.connections.query()
             for pod in pods:
                 if pod.member in reports and not pod.terminating:
@@ -277,11 +287,13 @@ class _SentinelRollout:
 
         for member in step.members:
             pod = by_member[member]
+            self.sentinels.volumes.before_removal(pod, pods)
             if refusal := self.evictor.remove(pod, step, deadline=self.deadline.at, may_bypass=may_bypass):
                 # Retry only after observing the other Sentinels again, because one may fail in the meantime.
                 self._report_wait(refusal.message, pods)
                 return
             self.engine.info(describe_replacement(pod, step))
+            self.sentinels.volumes.after_removal(pod, may_hold_data=False)
         self._start_deadline.reset_replaced(step.members)
         self.deadline.record_replaced(step.members)
 
@@ -299,12 +311,6 @@ class _SentinelRollout:
         self.engine.progress(line)
 
 
-def _rollout_pods(pods: Iterable[PodState]) -> Pods:
+def _rollout_pods(pods: Sequence[PodState]) -> Pods:
     """Return the planner's input for the existing Sentinel Pods."""
-    return {
-        pod.member: RolloutPod(
-            pod.member, outdated=pod.outdated, running=pod.server_running, terminating=pod.terminating
-        )
-        for pod in pods
-        if pod.phase != "Absent"
-    }
+    return {member: pod for member, pod in rollout_pods(pods).items() if pod.exists}

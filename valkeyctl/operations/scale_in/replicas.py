@@ -20,7 +20,6 @@ from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.model import Sentinel, sentinel
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, cluster_domain_of
 from valkeyctl.kube.pods.state import read_failover_modes
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig, read_desired_state, write_desired_state
@@ -34,6 +33,7 @@ from valkeyctl.operations.primary.sentinel import reconcile_sentinels
 from valkeyctl.operations.primary.switchover import GroupLoop, SwitchoverStrategy
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
+from valkeyctl.operations.rollout.interim import has_temporary_replica
 from valkeyctl.operations.rollout.model import group_switchover_candidate
 from valkeyctl.operations.rollout.plan import describe_switchover
 from valkeyctl.operations.session import hold_update_lease, kube_client
@@ -57,12 +57,12 @@ class ReplicaScaleIn:
 def departing_members(ref: InstanceRef, replicas: int, *, api_retry_s: float = 0.0) -> Sequence[Member]:
     """Return the members that a formed instance's workloads still request beyond `replicas` replicas per shard.
 
-    This reads the live workloads, so an update that was killed between two of them resumes correctly. Raises
-    KubeError.
+    This reads the live workloads, so an update that was killed between two of them resumes correctly. Temporary
+    replicas do not count, because the rollout removes them. Raises KubeError.
     """
     api = kube_client(ref, retry_s=api_retry_s)
     status = read_status(api, ref.namespace, ref.instance)
-    if status is None or not status.formed or status.destroying:
+    if status is None or not status.formed or status.destroying or has_temporary_replica(status):
         return ()
     sizes = shard_sizes(ref, MemberDiscovery(api, ref.namespace, ref.instance))
     return [Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(1 + replicas, size)]
@@ -82,14 +82,17 @@ def move_primaries_off_departing_members(ref: InstanceRef, desired: ReplicaScale
     Raises BlockedError if no remaining member can take over in time, and LeaseHeldError, ReconcileInterruptedError or
     KubeError.
     """
-    instance = _connect(ref, desired, api_retry_s=_API_RETRY_S)
-    if instance is None:
-        return
-    with hold_update_lease(instance.api, ref, engine) as lease:
-        try:
-            instance.move_primaries(PulumiOperation(engine, lease))
-        except DeadlineExceededError as error:
-            raise _scale_in_blocked(ref, desired.replicas, error.pending) from error
+    with hold_update_lease(kube_client(ref, retry_s=_API_RETRY_S), ref, engine) as lease:
+        move_primaries(ref, desired, PulumiOperation(engine, lease))
+
+
+def move_primaries(ref: InstanceRef, desired: ReplicaScaleIn, operation: Operation) -> None:
+    """Do the same for a caller that holds the Lease."""
+    try:
+        if (instance := _connect(ref, desired, api_retry_s=_API_RETRY_S)) is not None:
+            instance.move_primaries(operation)
+    except DeadlineExceededError as error:
+        raise _scale_in_blocked(ref, desired.replicas, error.pending) from error
 
 
 def _scale_in_blocked(ref: InstanceRef, replicas: int, cause: str) -> BlockedError:
@@ -109,16 +112,15 @@ def _connect(
     keep = 1 + desired.replicas
     if desired.is_cluster:
         cluster = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
-        return cluster and _ClusterScaleIn(cluster.api, cluster, keep)
+        return cluster and _ClusterScaleIn(cluster, keep)
     group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
-    return group and _GroupScaleIn(group.api, group, keep)
+    return group and _GroupScaleIn(group, keep)
 
 
 @dataclass(frozen=True)
 class _ClusterScaleIn:
     """The removal of replicas from a cluster. The first `keep` members of each shard remain."""
 
-    api: Api
     cluster: LiveInstance
     keep: int
 
@@ -143,7 +145,6 @@ class _ClusterScaleIn:
 class _GroupScaleIn:
     """The removal of replicas from a replication group. The first `keep` members remain."""
 
-    api: Api
     group: LiveGroup
     keep: int
 

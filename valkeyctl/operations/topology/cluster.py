@@ -35,7 +35,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.placement import ToleranceCheck
-from valkeyctl.kube.pods.state import PodState, mark_members_without_data, read_pod_states
+from valkeyctl.kube.pods.state import PodState, mark_members_without_data
 from valkeyctl.kube.pods.workloads import kind_of, name_of
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.memory.limits import settings_by_shard
@@ -49,6 +49,7 @@ from valkeyctl.operations.rollout.canary import migration_waits_for_code
 from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout
 from valkeyctl.operations.rollout.model import ObservedCluster, RolloutOptions, default_parallel_shards, rollout_pods
 from valkeyctl.operations.rollout.plan import migration_waits_for_rollout, preview_rollout, restart_warning
+from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import ClusterSession, kube_client, open_session
 from valkeyctl.operations.topology.base import (
     REPLY_TIMEOUT_S,
@@ -116,7 +117,8 @@ class ClusterTopology:
         session = self.connect(kube_client(self.desired.ref), formed=query.formed)
         endpoints = session.discovery()
         view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
-        pod_states = read_pod_states(session.discovery, session.spec.members)
+        volumes = VolumeReplacer(session.discovery, self.desired.volumes, temporary=self.desired.temporary_members)
+        pod_states = volumes.read_pods(session.spec.members)
         pods = rollout_pods(pod_states, revision=query.revision)
         outdated = any(pod.outdated for pod in pods.values())
         spec = with_placed_primaries(session, view, pod_states, is_update=query.spec_changed and not outdated)
@@ -125,9 +127,10 @@ class ClusterTopology:
         if isinstance(planned, Done) and spec.leaving:
             with suppress(ValkeyctlError):  # A failure here would also fail the refresh and `pulumi destroy`.
                 drained = drained_workloads(session.discovery, ClusterState(spec, view), unreachable_after_s=0.0)
-        scale_downs = (
-            PlanLine(f"scale {kind_of(item)} {name_of(item)} to 0: its shard has been removed") for item in drained
-        )
+        repairs = [
+            *(f"scale {kind_of(item)} {name_of(item)} to 0: its shard has been removed" for item in drained),
+            *volumes.preview(pod_states),
+        ]
         migration, lacks_memory_now = _estimate_migration(session, view, endpoints, query.moving)
         # As in the update itself: memory that the running servers lack arrives with their new Pods.
         awaits_memory = outdated and self.desired.maxmemory_raised and lacks_memory_now
@@ -135,9 +138,14 @@ class ClusterTopology:
         health = report(replace(spec, primaries={}), view)
         tolerance = ToleranceCheck(session.api, session.ref.namespace, self.desired)
         return Observation(
-            up_to_date=isinstance(planned, Done) and not outdated and not drained,
-            todo=(*_plan_lines(planned, migration), *scale_downs),
-            rollout=preview_rollout(ObservedCluster(spec, view), pods, self.rollout_options.parallel_shards),
+            up_to_date=isinstance(planned, Done) and not outdated and not repairs,
+            todo=(*_plan_lines(planned, migration), *map(PlanLine, repairs)),
+            rollout=preview_rollout(
+                ObservedCluster(spec, view),
+                pods,
+                self.rollout_options.parallel_shards,
+                adds_replica=self.desired.may_add_replica and query.formed,
+            ),
             data_loss=data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view)),
             migration=replace(
                 migration,

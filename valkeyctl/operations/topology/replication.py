@@ -16,7 +16,7 @@ from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
-from valkeyctl.kube.pods.state import PodState, read_pod_states
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.kube.replication import ReplicationObservation
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
@@ -24,6 +24,7 @@ from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
 from valkeyctl.operations.rollout.model import ObservedGroup, rollout_pods
 from valkeyctl.operations.rollout.plan import preview_rollout
+from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import ReplicationSession, kube_client, open_session
 from valkeyctl.operations.teardown import clear_endpoints, leave_shared_sentinels, recorded_sentinels
 from valkeyctl.operations.topology.base import DriftQuery, Observation, UpdateContext, data_loss_blocker, health_outputs
@@ -86,11 +87,17 @@ class ReplicationTopology:
         with suppress(SecretMissingError):  # The update that is being previewed may create the Sentinels.
             sentinels = self.connect_sentinels(session)
         observed = observe_group(session, sentinels, status, query.timeout_s)
-        pod_states = read_pod_states(session.discovery, session.spec.members)
+        volumes = VolumeReplacer(session.discovery, self.desired.volumes, temporary=self.desired.temporary_members)
+        pod_states = volumes.read_pods(session.spec.members)
         pods = rollout_pods(pod_states, revision=query.revision)
         final_spec = replace(observed.spec, primary=self._final_primary(observed, status))
-        rollout = preview_rollout(ObservedGroup(final_spec, observed.view), pods)
-        todo = (*lines_of(observed.plan), *lines_of(observed.sentinel_plan))
+        adds_replica = self.desired.may_add_replica and query.formed
+        rollout = preview_rollout(ObservedGroup(final_spec, observed.view), pods, adds_replica=adds_replica)
+        todo = (
+            *lines_of(observed.plan),
+            *lines_of(observed.sentinel_plan),
+            *map(PlanLine, volumes.preview(pod_states)),
+        )
         if any(
             item.type == "EndpointsSynced" and item.reason == "EndpointsOutdated" for item in observed.report.conditions
         ):

@@ -51,6 +51,11 @@ def test_maxmemory_beyond_pod_limit_is_postponed(requested: str, *, fits: bool) 
     assert bool(result.postponed) is not fits
 
 
+def test_persistence_is_postponed_in_a_pod_without_a_volume() -> None:
+    result = desired_config('appendonly "yes"\nhz "20"\n', 'appendonly "no"\n', DEFAULTS, awaits_volume=True)
+    assert result.settings == read_directives(result.text) == {"appendonly": "no", "hz": "20"}
+
+
 def test_postponed_maxmemory_stays_unset_if_never_set() -> None:
     result = desired_config('maxmemory "1048576"\n', 'hz "20"\n', DEFAULTS, memory_limit=1 << 20)
     assert (result.settings, read_directives(result.text)) == ({"hz": "10"}, {})

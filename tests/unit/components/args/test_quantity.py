@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from components.args.validation import memory_bytes, size_bytes
 from valkeyctl.dataplane.memory_budget import MemoryBudget
-from valkeyctl.operations.memory.quantity import quantity
+from valkeyctl.kube.api.quantity import quantity
 
 
 @pytest.mark.parametrize(

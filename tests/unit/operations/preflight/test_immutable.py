@@ -14,7 +14,6 @@ from valkeyctl.operations.preflight.immutable import (
     owners,
     planned_inputs,
     refuse_move,
-    refuse_storage_change,
     refuse_unsafe,
 )
 
@@ -77,7 +76,9 @@ def test_replacing_only_in_memory_copy_requires_consent() -> None:
     refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b"}, InstanceStatus("Failed"))
 
 
-@pytest.mark.parametrize("more", [{"replicas": 1.0}, {"persistent": True}, {"allow_data_loss": True}])
+@pytest.mark.parametrize(
+    "more", [{"replicas": 1.0}, {"may_add_replica": True}, {"persistent": True}, {"allow_data_loss": True}]
+)
 def test_rollout_is_allowed_with_replica_persistence_or_consent(more: dict[str, Any]) -> None:
     no_replicas = inputs(replicas=0.0, workload_revision="a")
     refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b", **more}, None)
@@ -280,59 +281,6 @@ def test_owners_include_former_stack_names() -> None:
     assert again == ["c", "b", "a"]
     # After a rename back, the name is listed once, as the current owner.
     assert owners({"owner": "c", "former_owners": ["b", "a"]}, {"owner": "a"}) == ["a", "c", "b"]
-
-
-def storage(size: str, size_bytes: float, storage_class: str | None = None) -> dict[str, Any]:
-    return {"storage": {"size": size, "bytes": size_bytes, "storageClassName": storage_class}}
-
-
-NONE: dict[str, Any] = {"storage": None}
-ONE, TWO = storage("1Gi", 2.0**30), storage("2Gi", 2.0**31)
-
-
-@pytest.mark.parametrize(
-    ("olds", "news", "message"),
-    [
-        (ONE, NONE, "cannot remove persistence"),
-        (NONE, ONE, "cannot add persistence for the servers"),
-        ({"instance": "sessions"}, ONE, "cannot add persistence for the servers"),
-        (TWO, ONE, "cannot shrink the volumes from 2Gi to 1Gi"),
-        (
-            ONE,
-            storage("1Gi", 2.0**30, "fast"),
-            "StorageClass from the default to fast",
-        ),
-        (
-            storage("1Gi", 2.0**30, "slow"),
-            TWO,
-            "StorageClass from slow to the default",
-        ),
-    ],
-    ids=["removed", "added", "added to existing state", "shrunk", "other class", "class omitted"],
-)
-def test_unsupported_storage_change_is_refused(olds: dict[str, Any], news: dict[str, Any], message: str) -> None:
-    with pytest.raises(ChangeRefusedError, match=message) as raised:
-        refuse_storage_change(olds, news)
-    assert "persistence" in str(raised.value)
-
-
-@pytest.mark.parametrize(
-    ("olds", "news"), [({}, ONE), ({}, NONE), (NONE, NONE), (ONE, ONE), (ONE, TWO), ({"storage": rpc.UNKNOWN}, ONE)]
-)
-def test_new_unchanged_or_larger_storage_is_accepted(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    refuse_storage_change(olds, news)
-    assert news in (NONE, ONE, TWO)
-
-
-@pytest.mark.parametrize("change", [(ONE, NONE), (NONE, ONE), (TWO, ONE), (ONE, storage("1Gi", 2.0**30, "fast"))])
-def test_unsupported_sentinel_storage_change_is_refused(change: tuple[dict[str, Any], dict[str, Any]]) -> None:
-    before, after = ({"sentinel_storage": one["storage"] or False} for one in change)
-    with pytest.raises(ChangeRefusedError) as raised:
-        refuse_storage_change(before, after)
-    assert "sentinel.persistence" in str(raised.value)
-    # There is nothing to compare if either side has no Sentinels of its own.
-    refuse_storage_change(before, {"sentinel_storage": None})
-    refuse_storage_change({"architecture": "replica"}, after)
 
 
 @pytest.mark.parametrize(

@@ -64,12 +64,11 @@ def admission(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Admission:
     return Admission(fake, monkeypatch)
 
 
-def test_pod_has_its_claim_and_only_an_existing_service_account(admission: Admission, fake: FakeApi) -> None:
+def test_pod_has_only_an_existing_service_account(admission: Admission, fake: FakeApi) -> None:
     PreflightProvider().check({}, admission.inputs())
     fake.put("/api/v1/namespaces/valkey/serviceaccounts/sessions-agent", {})
     PreflightProvider().check({}, admission.inputs())
     assert [pod["spec"].get("serviceAccountName") for pod in admission.received] == [None, "sessions-agent"]
-    assert admission.received[0]["spec"]["volumes"][-1]["persistentVolumeClaim"] == {"claimName": "data-sessions-s0-0"}
 
 
 def test_unchanged_instance_is_not_checked(admission: Admission) -> None:

@@ -7,6 +7,8 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import NAMESPACE, OWNER, STATUS, props
+from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, OUTDATED_ANNOTATION, SHARD_LABEL
+from valkeyctl.operations.preflight.volumes import mark_outdated, plan_volumes
 from valkeyctl.providers.preflight import PreflightProvider
 
 Object = dict[str, Any]
@@ -27,7 +29,7 @@ def storage_inputs(fake: FakeApi, size: int, *, key: str = "storage", storage_cl
             for ordinal in range(2)
         ),
     ]
-    storage = {"size": f"{size}Gi", "bytes": float(size * GI), **named}
+    storage = {"size": f"{size}Gi", "retain": False, **named}
     return props(fake, objects=objects, **{"sentinel_storage": False, key: storage})
 
 
@@ -65,6 +67,11 @@ def allow_expansion(current: Object, changed: Object) -> str:
     return deny_expansion(current, changed).replace("the storageclass must support resize", "")
 
 
+def outdated(olds: Object, news: Object) -> list[int]:
+    """Return the ordinals of the PVCs that the update would replace."""
+    return [int(claim.name[-1]) for plan in plan_volumes(olds, news) for claim in plan.outdated]
+
+
 def check_failures(olds: Object, news: Object) -> str:
     return "\n".join(failure.reason for failure in PreflightProvider().check(olds, news).failures)
 
@@ -79,19 +86,6 @@ def test_expansion_rejected_by_api_server_fails_preview(fake: FakeApi, key: str,
     fake.admission = allow_expansion
     assert check_failures(storage_inputs(fake, 10, key=key), storage_inputs(fake, 20, key=key)) == ""
     assert size_of(fake.objects[f"{CLAIMS}/data-{statefulset}-0"]) == 10 * GI, "a preview writes nothing"
-
-
-def test_resizing_pending_sentinel_pvcs_suggests_deleting_them(fake: FakeApi) -> None:
-    """Some StorageClasses cannot provision volumes as small as the Sentinels' default."""
-    create_volumes(fake, [1, 1], statefulset=SENTINELS)
-    for path in [path for path in fake.objects if path.startswith(f"{CLAIMS}/")]:
-        fake.objects[path]["status"] = {"phase": "Pending"}
-    fake.admission = deny_expansion
-    message = check_failures(
-        storage_inputs(fake, 1, key="sentinel_storage"), storage_inputs(fake, 4, key="sentinel_storage")
-    )
-    assert "all PVCs are Pending" in message
-    assert f"delete sts/{SENTINELS} pvc/data-{SENTINELS}-0 pvc/data-{SENTINELS}-1`" in message
 
 
 def test_expansion_is_refused_if_total_exceeds_quota(fake: FakeApi) -> None:
@@ -110,16 +104,17 @@ def test_size_that_was_never_applied_can_be_reverted(fake: FakeApi) -> None:
     create_volumes(fake, [10, 10])
     fake.admission = deny_expansion
     assert check_failures(storage_inputs(fake, 20), storage_inputs(fake, 10)) == ""
-    assert "cannot shrink the volumes" in check_failures(storage_inputs(fake, 20), storage_inputs(fake, 5))
+    assert outdated(storage_inputs(fake, 20), storage_inputs(fake, 10)) == []
+    assert outdated(storage_inputs(fake, 20), storage_inputs(fake, 5)) == [0, 1]
     create_volumes(fake, [20, 10])
-    assert "cannot shrink the volumes" in check_failures(storage_inputs(fake, 20), storage_inputs(fake, 10))
+    assert outdated(storage_inputs(fake, 20), storage_inputs(fake, 10)) == [0]
 
 
 def test_expansion_check_is_skipped_without_patch_permission(fake: FakeApi) -> None:
     create_volumes(fake, [10, 10])
     fake.admission = lambda _known, _changed: 'User "ci" cannot patch resource "persistentvolumeclaims"'
     assert check_failures(storage_inputs(fake, 10), storage_inputs(fake, 20)) == ""
-    assert "cannot shrink the volumes" in check_failures(storage_inputs(fake, 10), storage_inputs(fake, 5))
+    assert outdated(storage_inputs(fake, 10), storage_inputs(fake, 5)) == [0, 1]
 
 
 @pytest.mark.parametrize(("key", "statefulset"), [("storage", SERVERS), ("sentinel_storage", SENTINELS)])
@@ -196,3 +191,84 @@ def test_larger_pvc_without_state_is_adopted_with_its_size(fake: FakeApi) -> Non
     checked = PreflightProvider().check({}, storage_inputs(fake, 1))
     assert checked.failures == []
     assert checked.inputs["larger_claims"] == {f"data-{SERVERS}-1": "3Gi"}
+
+
+def create_pods(fake: FakeApi, *, with_claims: tuple[bool, ...] = (True, True)) -> None:
+    for ordinal, has_claim in enumerate(with_claims):
+        metadata = {
+            "labels": {NAME_LABEL: "valkey", INSTANCE_LABEL: "sessions", SHARD_LABEL: "0"},
+            "ownerReferences": [{"kind": "StatefulSet", "name": SERVERS, "controller": True}],
+        }
+        volume = {"name": "data", "persistentVolumeClaim" if has_claim else "emptyDir": {}}
+        status = {"phase": "Running", "containerStatuses": [{"name": "server", "state": {"running": {}}}]}
+        fake.put(
+            f"{NAMESPACE}/pods/{SERVERS}-{ordinal}",
+            {"metadata": metadata, "spec": {"volumes": [volume]}, "status": status},
+        )
+
+
+def marks(fake: FakeApi) -> list[bool]:
+    claims = (fake.objects[f"{CLAIMS}/data-{SERVERS}-{ordinal}"] for ordinal in range(2))
+    return [OUTDATED_ANNOTATION in claim["metadata"]["annotations"] for claim in claims]
+
+
+def without_storage(fake: FakeApi, **more: object) -> Object:
+    objects = [{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": SERVERS}]
+    return {**storage_inputs(fake, 1), "storage": None, "objects": objects, **more}
+
+
+def test_revert_of_a_shrink_marks_only_the_pvc_that_was_replaced(fake: FakeApi) -> None:
+    """The class cannot expand, so the small PVC must be replaced again."""
+    create_volumes(fake, [10, 10])
+    create_pods(fake)
+    fake.admission = deny_expansion
+    large, small = storage_inputs(fake, 10), storage_inputs(fake, 5)
+    mark_outdated(plan_volumes(large, small), small)
+    assert marks(fake) == [True, True]
+    fake.put(f"{CLAIMS}/data-{SERVERS}-1", owned(OWNER, spec=spec(5)))
+    mark_outdated(plan_volumes(small, large), large)
+    assert marks(fake) == [False, True]
+
+
+def test_removal_needs_consent_unless_it_reverts_an_unfinished_addition(fake: FakeApi) -> None:
+    create_volumes(fake, [1, 1])
+    create_pods(fake)
+    assert "allowDataLoss" in check_failures(storage_inputs(fake, 1), without_storage(fake))
+    assert check_failures(storage_inputs(fake, 1), without_storage(fake, allow_data_loss=True)) == ""
+    create_pods(fake, with_claims=(True, False))
+    assert check_failures(storage_inputs(fake, 1), without_storage(fake)) == ""
+
+
+def test_pvc_that_a_removal_has_left_is_not_reused(fake: FakeApi) -> None:
+    create_volumes(fake, [1, 1])
+    persistent, removed = {**storage_inputs(fake, 1), "replicas": 1}, without_storage(fake)
+    mark_outdated(plan_volumes(persistent, removed), removed)
+    create_pods(fake, with_claims=(True, False))
+    assert check_failures(removed, persistent) == ""
+    assert outdated(removed, persistent) == [1], "a revert replaces the PVC that its member has left"
+    create_pods(fake, with_claims=(False, False))
+    assert f"delete pvc data-{SERVERS}-0 data-{SERVERS}-1`" in check_failures(removed, persistent)
+    for path in [path for path in fake.objects if "/pods/" in path or path.startswith(SETS)]:
+        fake.remove(path)
+    assert "stale data" in check_failures({}, persistent), "nor by a new instance of the same name"
+
+
+@pytest.mark.parametrize(
+    ("more", "message"),
+    [
+        ({"paused": True}, "separate runs"),
+        ({"replicas": 0}, "would lose all data"),
+        (
+            {"storage": {"size": "1Gi", "storageClassName": "fast", "retain": True}},
+            "Grant `patch` on `persistentvolumes`",
+        ),
+    ],
+)
+def test_unsafe_replacement_is_refused(fake: FakeApi, more: Object, message: str) -> None:
+    create_volumes(fake, [1, 1])
+    create_pods(fake)
+    fake.objects[f"{CLAIMS}/data-{SERVERS}-0"]["spec"]["volumeName"] = "pv-0"
+    fake.fault = lambda _method, path: 403 if "/persistentvolumes/" in path else None
+    news = {**storage_inputs(fake, 1, storage_class="fast"), "replicas": 1}
+    assert check_failures(storage_inputs(fake, 1), news) == ""
+    assert message in check_failures(storage_inputs(fake, 1), {**news, **more})

@@ -1,0 +1,229 @@
+"""The trial of what a rollout needs from Kubernetes: room for temporary replicas, and new volumes (ADR 32).
+
+Jobs with idle Pods stand in for the members, so a failure changes nothing, and Kubernetes cleans up after a killed run.
+Functions that send requests raise KubeError.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+import time
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+
+from valkeyctl.dataplane.model import Member, join_names, pod_name
+from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
+from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.labels import DATA_VOLUME, SHARD_LABEL
+from valkeyctl.kube.pods.diagnosis import Rejection, rejection_of
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import PodState, creation_error, pod_state_of
+from valkeyctl.kube.pods.volumes import claim_name, read_claims
+from valkeyctl.kube.pods.workloads import revision_of
+from valkeyctl.kube.records.status import read_status
+from valkeyctl.kube.records.storage import Storage, storage_from
+from valkeyctl.operations.config.dry_run_job import job_manifest
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.pods.watch import stuck_timeout_s
+from valkeyctl.operations.preflight.desired import claims_of, shards_of
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.preflight.pod_templates import PodTemplate
+from valkeyctl.operations.preflight.tls import check_certificates
+from valkeyctl.operations.preflight.volumes import VolumePlan
+from valkeyctl.operations.props import WRITE_RETRY_S, Props, instance_ref_of
+from valkeyctl.operations.rollout.interim import IN_PLACE_REMEDY, has_temporary_replica
+from valkeyctl.operations.session import kube_client
+
+_POLL_S = 0.3
+_CLEANUP_TIMEOUT_S = 20.0
+#: The fields of a Pod spec that decide whether it is admitted, and which Kubernetes nodes it may use.
+_ADMISSION_FIELDS = ("securityContext", "imagePullSecrets", "nodeSelector", "tolerations", "affinity")
+_SMALL = {"cpu": "50m", "memory": "32Mi"}
+
+
+def temporary_replicas(olds: Props, news: Props, plans: Sequence[VolumePlan]) -> list[Member]:
+    """Return the temporary replicas that the update will add. Read-only.
+
+    Raises ChangeRefusedError if one would start on a retained PVC.
+    """
+    if not news.get("may_add_replica"):
+        return []
+    ref = instance_ref_of(news)
+    api = kube_client(ref)
+    status = read_status(api, ref.namespace, ref.instance)
+    if status is None or not status.formed or has_temporary_replica(status):
+        return []
+    discovery = MemberDiscovery(api, ref.namespace, ref.instance)
+    running = {endpoint.pod for member, endpoint in discovery().items() if member.ordinal == 0}
+    revisions = {revision_of(pod) for pod in discovery.pods() if pod["metadata"]["name"] in running}
+    replaces_volumes = running and any(plan.holds_data and plan.provisions for plan in plans)
+    if revisions <= {news.get("workload_revision")} and not replaces_volumes:
+        return []
+    members = [Member(shard, 1) for shard in range(shards_of(news) or 1)]
+    claims = read_claims(api, ref.namespace) if olds.get("storage") or news.get("storage") else {}
+    # The PVC of a replica that this update removes is not stale.
+    names = {claim_name(pod_name(ref.instance, member)) for member in members} - set(claims_of(olds))
+    if stale := sorted(name for name in names if name in claims and not claims[name].temporary):
+        raise ChangeRefusedError(
+            f"cannot add a temporary replica on PVC {join_names(stale)}",
+            where="replicas",
+            cause="it was retained from a former replica, and its data would be overwritten",
+            remedy=f"Run `kubectl -n {ref.namespace} delete pvc {' '.join(stale)}`. {IN_PLACE_REMEDY}",
+        )
+    return members
+
+
+def check_temporary_replicas(olds: Props, news: Props, plans: Sequence[VolumePlan], engine: Engine) -> None:
+    """Raise ChangeRefusedError if the temporary replicas could not use their PVCs or the certificate. Read-only."""
+    tls = news.get("tls")
+    if temporary_replicas(olds, news, plans) and tls and not tls.get("issuerRef"):
+        names = [name.replace("-0.", "-1.", 1) for name in tls["members"]]
+        check_certificates(instance_ref_of(news), {**tls, "members": names, "services": ()}, engine, planning=True)
+
+
+def describe_temporary_replicas(members: Sequence[Member]) -> str:
+    """Return the preview line, or "" if there are no such members."""
+    noun = "temporary replicas" if len(members) > 1 else "temporary replica"
+    return f"add {noun} {join_names([str(one) for one in members])} for the rollout (full sync)" if members else ""
+
+
+@dataclass(frozen=True)
+class _Trial:
+    """An idle Pod. `subject` is what it stands for, and `remedy` what to do if it cannot start."""
+
+    subject: str
+    pod: Object
+    remedy: str
+
+
+def run_trials(olds: Props, news: Props, plans: Sequence[VolumePlan], engine: Engine) -> None:
+    """Start a Pod for each temporary replica and each new kind of volume, all at once, and delete them again.
+
+    Raises ChangeRefusedError if one cannot start within `timeoutSeconds`. Only warns if Jobs are not allowed.
+    """
+    replicas = temporary_replicas(olds, news, plans)
+    volumes = [plan for plan in plans if plan.provisions and not (plan.holds_data and replicas)]
+    if not replicas and not volumes:
+        return
+    spec = PodTemplate(*json.loads(news["pod_templates"])[0]).template["spec"]
+    trials = [
+        _Trial(
+            f"the temporary replica {member}",
+            _replica_pod(spec, member.shard, storage_from(news.get("storage"))),
+            f"Make room for one more Pod per shard, or correct the spec. {IN_PLACE_REMEDY}",
+        )
+        for member in replicas
+    ]
+    trials += [
+        _Trial(
+            f"a volume with {plan.after}",
+            _volume_pod(spec, plan.after),
+            f"Correct `{plan.where}`. `kubectl -n {news['namespace']} get events` shows the provisioner's errors.",
+        )
+        for plan in volumes
+    ]
+    _TrialRun(news, engine).run(trials)
+
+
+def _volume_pod(spec: Object, storage: Storage) -> Object:
+    """Return a small Pod with a volume of `storage`, for the Kubernetes nodes that the Pod `spec` may use."""
+    main = spec["containers"][0]
+    container = {
+        **{key: main[key] for key in ("image", "imagePullPolicy", "securityContext") if key in main},
+        "name": "trial",
+        "command": ["sh", "-c", "trap exit TERM; sleep 86400 & wait"],
+        "resources": {"requests": _SMALL, "limits": _SMALL},
+    }
+    pod: Object = {
+        **{key: spec[key] for key in _ADMISSION_FIELDS if key in spec},
+        "restartPolicy": "Never",
+        "automountServiceAccountToken": False,
+        "terminationGracePeriodSeconds": 1,
+        "containers": [container],
+    }
+    # It replaces no member, so the rules that keep members apart would only take away its room.
+    pod["affinity"] = {key: value for key, value in pod.get("affinity", {}).items() if key == "nodeAffinity"}
+    if storage.size:
+        container["volumeMounts"] = [{"name": DATA_VOLUME, "mountPath": "/data"}]
+        pod["volumes"] = [{"name": DATA_VOLUME, "ephemeral": {"volumeClaimTemplate": {"spec": storage.claim_spec()}}}]
+    return pod
+
+
+def _replica_pod(spec: Object, shard: int, storage: Storage) -> Object:
+    """Return a Pod with the resources and scheduling rules of a member of `shard`. `spec` is that of shard 0."""
+    pod = _volume_pod(spec, storage)
+    sidecars = (item for item in spec.get("initContainers") or () if item.get("restartPolicy") == "Always")
+    rules = {key: spec[key] for key in ("affinity", "topologySpreadConstraints", "priorityClassName") if key in spec}
+    return {
+        **pod,
+        **json.loads(json.dumps(rules).replace(f'"{SHARD_LABEL}": "0"', f'"{SHARD_LABEL}": "{shard}"')),
+        "containers": [
+            {**pod["containers"][0], "name": item["name"], "resources": item.get("resources") or {}}
+            for item in (*spec["containers"], *sidecars)
+        ],
+    }
+
+
+class _TrialRun:
+    """The Jobs of one call of `run_trials`."""
+
+    def __init__(self, props: Props, engine: Engine) -> None:
+        self._ref, self._engine = instance_ref_of(props), engine
+        self._api = kube_client(self._ref, retry_s=WRITE_RETRY_S)
+        self._timeout_s = float(props.get("timeout_s") or 600)
+        self._jobs: dict[str, _Trial] = {}
+
+    def run(self, trials: Sequence[_Trial]) -> None:
+        ref, path = self._ref, path_of("batch/v1", "jobs", self._ref.namespace)
+        try:
+            for trial in trials:
+                name = f"{ref.instance}-trial-{secrets.token_hex(3)}"
+                ttl_s = int(self._timeout_s + _CLEANUP_TIMEOUT_S)
+                self._api.create(path, job_manifest(name, ref.instance, ref.owner, trial.pod, ttl_s=ttl_s))
+                self._jobs[name] = trial
+            self._wait()
+        except ApiForbiddenError as error:
+            self._engine.warn(f"skipped the trial of {trials[0].subject}: {error.cause}")
+        finally:
+            with suppress(KubeError):  # The Jobs' deadline removes them otherwise.
+                for name in self._jobs:
+                    self._api.delete(f"{path}/{name}")
+        # The members need the room and the quota of these Pods.
+        Poll("the trial Pods to stop", _CLEANUP_TIMEOUT_S, _POLL_S, self._engine).until(lambda: not self._pods())
+
+    def _pods(self) -> Mapping[str, PodState]:
+        """Return the Pod of each Job that has one."""
+        label = "batch.kubernetes.io/job-name"
+        query = {"labelSelector": f"{label} in ({','.join(self._jobs)})"}
+        pods = self._api.items(path_of("v1", "pods", self._ref.namespace), query) if self._jobs else []
+        return {pod["metadata"]["labels"][label]: pod_state_of(Member(0, 0), pod, None) for pod in pods}
+
+    def _wait(self) -> None:
+        started_at, poll = time.monotonic(), Poll("the trial Pods", self._timeout_s, _POLL_S, self._engine)
+        trial, cause = next(iter(self._jobs.values())), ""
+        for _ in poll:
+            pods = self._pods()
+            name = next((name for name in self._jobs if name not in pods or not pods[name].started), None)
+            if name is None:
+                return
+            trial, pod = self._jobs[name], pods.get(name)
+            if pod is None:
+                cause = creation_error(self._api, self._ref.namespace, "Job", name)
+                if rejection_of(cause) is Rejection.QUOTA_FULL:
+                    break
+                if cause:
+                    raise ApiForbiddenError("admission rejects the trial Pod", cause=cause)
+            else:
+                cause = f"{pod.reason}: {pod.message}" if pod.reason else ""
+                if pod.phase == "Failed" or (pod.stuck and time.monotonic() - started_at >= stuck_timeout_s(pod)):
+                    break
+            poll.description = f"a Pod that tries out {trial.subject}" + (f" ({cause})" if cause else "")
+        raise ChangeRefusedError(
+            f"Kubernetes cannot provide {trial.subject}; nothing was changed",
+            where=self._ref.instance,
+            cause=cause or f"the trial Pod did not start within {self._timeout_s:.0f} s",
+            remedy=trial.remedy,
+        )

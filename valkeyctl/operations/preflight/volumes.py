@@ -1,0 +1,239 @@
+"""The checks, the preview and the preparation of a change that adds, removes or replaces volumes (ADR 32).
+
+`Preflight` compares the new `persistence` with the previous one, and marks the PVCs that no longer match. The marks
+outlive the run, and the rollout acts only on them: a PVC that an autoscaler has expanded differs from the spec too.
+Functions that send requests raise KubeError.
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any
+
+from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.memory_budget import MIB
+from valkeyctl.dataplane.model import join_names, pluralize
+from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.api.quantity import quantity
+from valkeyctl.kube.labels import OUTDATED_ANNOTATION, OWNER_ANNOTATION, sentinel_set_name
+from valkeyctl.kube.ownership import ObjectRef
+from valkeyctl.kube.pods.discovery import MemberDiscovery, PodDiscovery, SentinelDiscovery
+from valkeyctl.kube.pods.volumes import Claim, claim_name, claims_path, read_claims, retain_volume
+from valkeyctl.kube.records.storage import Storage, has_claim, storage_from
+from valkeyctl.operations.live_instance import find_instance
+from valkeyctl.operations.memory.servers import read_servers
+from valkeyctl.operations.preflight.desired import claims_of, has_servers
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError, owners
+from valkeyctl.operations.preflight.storage import STORAGES, resizes_in_place
+from valkeyctl.operations.props import WRITE_RETRY_S, Props, instance_ref_of
+from valkeyctl.operations.session import kube_client
+
+#: The copies of its data that a volume holds during an AOF rewrite or an RDB save.
+_COPIES = 2
+
+
+@dataclass(frozen=True)
+class VolumePlan:
+    """A change of the volumes of the servers or of the Sentinels that needs a rollout.
+
+    Attributes:
+        where: The spec key.
+        holds_data: Whether these are the servers' volumes.
+        claims: The existing PVCs, also retained ones of former members. `outdated` are those that must not be kept.
+        pods: For the PVC name of each existing Pod, whether the Pod mounts it.
+    """
+
+    where: str
+    holds_data: bool
+    before: Storage
+    after: Storage
+    claims: Sequence[Claim]
+    outdated: Sequence[Claim]
+    pods: Mapping[str, bool]
+
+    @property
+    def replaced(self) -> list[Claim]:
+        """The PVCs that the rollout deletes."""
+        return [claim for claim in self.outdated if self.after.size and claim.name in self.pods]
+
+    @property
+    def provisions(self) -> bool:
+        """Whether a Pod gets a new volume."""
+        return bool(self.replaced or (self.after.size and not all(self.pods.values())))
+
+    def describe(self) -> str:
+        """Return the preview line, or "" if no Pod is affected."""
+        owner = "" if self.holds_data else " of the Sentinels"
+        if not self.after.size:
+            fate = "are retained" if self.before.retain else "are deleted at the end"
+            line = f"remove the volumes{owner}, one Pod at a time; their PVCs {fate}"
+            return line if any(self.pods.values()) else ""
+        if not self.provisions:
+            return ""
+        change = f"replace the volumes{owner}: {self.before} ->" if self.before.size else f"add volumes{owner}:"
+        fate = "their PersistentVolumes are retained" if self.after.retain else "their data is deleted"
+        deleted = f"; delete {pluralize(len(self.replaced), 'PVC')}, and {fate}" if self.replaced else ""
+        return f"{change} {self.after}, one Pod at a time{deleted}"
+
+
+def plan_volumes(olds: Props, news: Props) -> list[VolumePlan]:
+    """Return the changes of volumes that need a rollout. Sends no request if the storage is unchanged. Read-only.
+
+    Raises ChangeRefusedError if volumes cannot grow as desired.
+    """
+    plans: list[VolumePlan] = []
+    for key, where, _, for_sentinels in STORAGES if olds else ():
+        # None means "no volumes" for the servers, but "no Sentinels" for the Sentinels.
+        if for_sentinels and None in (olds.get(key), news.get(key)):
+            continue
+        before, after = storage_from(olds.get(key)), storage_from(news.get(key))
+        if (before.size, before.storage_class) == (after.size, after.storage_class):
+            continue
+        claims, pods = _read_group(olds, news, for_sentinels=for_sentinels)
+        if not claims and not pods:
+            continue
+        same_class = before.storage_class == after.storage_class
+        if before.size and after.size and same_class and resizes_in_place(news, claims, before, after, where):
+            continue
+        storage_class = after.storage_class or (None if same_class or not after.size else _default_class(news, after))
+        outdated = [
+            claim
+            for claim in claims
+            if not after.size
+            # A PVC that its member has left has stale data.
+            or (claim.outdated and not pods.get(claim.name))
+            or quantity(claim.size) != quantity(after.size)
+            or (storage_class is not None and claim.storage_class != storage_class)
+        ]
+        plans.append(VolumePlan(where, has_servers(news) and not for_sentinels, before, after, claims, outdated, pods))
+    return plans
+
+
+def _read_group(olds: Props, news: Props, *, for_sentinels: bool) -> tuple[list[Claim], dict[str, bool]]:
+    """Return `VolumePlan.claims` and `VolumePlan.pods` of the servers or the Sentinels."""
+    ref = instance_ref_of(news)
+    api, name = kube_client(ref), sentinel_set_name(ref.instance) if for_sentinels else ref.instance
+    discovery: PodDiscovery[Any] = SentinelDiscovery(api, ref.namespace, name)
+    if has_servers(news) and not for_sentinels:
+        discovery, name = MemberDiscovery(api, ref.namespace, name), rf"{name}-s\d+"
+    claims = [
+        claim
+        for claim in read_claims(api, ref.namespace).values()
+        if re.fullmatch(claim_name(rf"{name}-\d+"), claim.name)
+        and claim.annotations.get(OWNER_ANNOTATION, ref.owner) in owners(olds, news)
+        and not (claim.temporary or claim.terminating)
+    ]
+    return claims, {claim_name(pod["metadata"]["name"]): has_claim(pod) for pod in discovery.pods()}
+
+
+def _default_class(props: Props, storage: Storage) -> str | None:
+    """Return the StorageClass that admission gives a new PVC, or None. Unlike a list, this needs no ClusterRole."""
+    ref = instance_ref_of(props)
+    claim = {"metadata": {"generateName": f"{ref.instance}-"}, "spec": storage.claim_spec()}
+    return kube_client(ref).create(f"{claims_path(ref.namespace)}?dryRun=All", claim)["spec"].get("storageClassName")
+
+
+def refuse_unsafe_plans(olds: Props, news: Props, plans: Sequence[VolumePlan], running: Sequence[Object]) -> None:
+    """Raise ChangeRefusedError if the volumes cannot be changed safely. `running` are the running Pods. Read-only."""
+    is_unfinished = has_servers(news) and news.get("paused") and not all(map(has_claim, running))
+    if is_unfinished or (plans and (olds.get("paused") or news.get("paused"))):
+        raise ChangeRefusedError(
+            "cannot change the volumes of an instance that is paused, or in the update that pauses or resumes it",
+            where="persistence",
+            cause="the data moves to the new volumes by replication, which requires running servers",
+            remedy="Change `persistence`, and pause or resume the instance, in separate runs of `pulumi up`.",
+        )
+    for plan in plans:
+        if plan.holds_data:
+            _refuse_data_loss(plan, news)
+            _refuse_small_volumes(plan, news)
+        _refuse_unless_retainable(plan, news)
+
+
+def refuse_stale_claims(
+    olds: Props, news: Props, found: Mapping[ObjectRef, Object], plans: Sequence[VolumePlan], running: Sequence[Object]
+) -> None:
+    """Raise ChangeRefusedError if a member would start on a PVC of an earlier `persistence` setting.
+
+    `found` has the metadata of the instance's existing objects, and `running` are its running Pods.
+    """
+    if any(map(has_claim, running)) and not olds.get("storage"):
+        return  # An unfinished removal is being reverted, and the rollout replaces the PVCs that it has left.
+    stale = {claim.name for plan in plans for claim in (plan.outdated if plan.before.size else plan.claims)}
+    stale |= {key.name for key, item in found.items() if OUTDATED_ANNOTATION in item["metadata"].get("annotations", ())}
+    if names := sorted((stale & set(claims_of(news))) - set(claims_of(olds))):
+        raise ChangeRefusedError(
+            f"cannot use PVC {join_names(names)}",
+            where="persistence",
+            cause="it was retained from an earlier `persistence` setting, and may hold stale data",
+            remedy=f"Save what you need, and run `kubectl -n {news['namespace']} delete pvc {' '.join(names)}`.",
+        )
+
+
+def _refuse_data_loss(plan: VolumePlan, news: Props) -> None:
+    if news.get("allow_data_loss"):
+        return
+    # Reverting an unfinished addition needs no consent, because the instance has not been persistent yet.
+    if not plan.after.size and all(plan.pods.values()):
+        raise ChangeRefusedError(
+            "cannot remove `persistence` without consent",
+            where=plan.where,
+            cause="the data would then exist only in memory, and be lost whenever all members of a shard stop together",
+            remedy="Set `allowDataLoss: true` for this `pulumi up`. The data stays in the running servers.",
+        )
+    if any(not claim.pending for claim in plan.replaced) and not (news.get("replicas") or news.get("may_add_replica")):
+        raise ChangeRefusedError(
+            "replacing the volumes would lose all data",
+            where=plan.where,
+            cause="each Pod holds the only copy of its data, and this spec allows no temporary replica",
+            remedy="Set `replicas: 1` for this `pulumi up`.",
+        )
+
+
+def _refuse_small_volumes(plan: VolumePlan, news: Props) -> None:
+    """Refuse new volumes that cannot hold the data. Servers that do not respond are left to the rollout to await."""
+    if not plan.provisions or not news.get("persistent"):
+        return
+    sizes: dict[int, int] = {}
+    with suppress(ValkeyctlError):
+        port = int(news.get("port") or 6379)
+        if live := find_instance(instance_ref_of(news), port=port, credentials=news.get("credentials")):
+            with ConnectionPool(live.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
+                sizes = {one.memory.data: member.shard for member, one in read_servers(pool, live.discovery()).items()}
+    if (largest := max(sizes, default=0)) * _COPIES > quantity(plan.after.size):
+        raise ChangeRefusedError(
+            f"the data does not fit into volumes of {plan.after.size}; nothing was changed",
+            where=f"{plan.where}.size",
+            cause=f"shard {sizes[largest]} has {format_bytes(largest)}, and a server writes a new file next to the old",
+            remedy=f"Set the size to at least {math.ceil(largest * _COPIES / MIB)}Mi, or delete keys first.",
+        )
+
+
+def _refuse_unless_retainable(plan: VolumePlan, news: Props) -> None:
+    claim = next((claim for claim in plan.replaced if claim.volume), None)
+    try:
+        if claim is not None and plan.after.retain:
+            retain_volume(kube_client(instance_ref_of(news)), claim, dry_run=True)
+    except ApiForbiddenError as error:
+        raise ChangeRefusedError(
+            "cannot retain the PersistentVolumes of the PVCs that this change deletes",
+            where=f"{plan.where}.reclaimPolicy",
+            cause=error.cause,
+            remedy="Grant `patch` on `persistentvolumes`, or set `reclaimPolicy: Delete` for this `pulumi up`.",
+        ) from error
+
+
+def mark_outdated(plans: Sequence[VolumePlan], news: Props) -> None:
+    """Mark the outdated PVCs, and remove the mark from the others, as after a revert. Idempotent."""
+    api = kube_client(instance_ref_of(news), retry_s=WRITE_RETRY_S)
+    for plan in plans:
+        for claim in plan.claims:
+            mark = "true" if claim in plan.outdated else None
+            api.merge(claim.path, {"metadata": {"annotations": {OUTDATED_ANNOTATION: mark}}})

@@ -1,0 +1,149 @@
+"""The part of a rollout that adds, removes or replaces the volumes of servers or Sentinels (ADR 32).
+
+A Pod whose volume differs from the spec is outdated, and the planners replace it like any other. Around its eviction,
+the StatefulSet gets the new claim template, and an outdated PVC is deleted. The member then synchronizes from scratch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator, Sequence
+from dataclasses import dataclass, field, replace
+from itertools import groupby
+from typing import Any
+
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import SILENT, Operation
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
+from valkeyctl.kube.labels import OUTDATED_ANNOTATION
+from valkeyctl.kube.pods.discovery import PodDiscovery
+from valkeyctl.kube.pods.state import PodState, VolumeChange, read_pod_states
+from valkeyctl.kube.pods.volumes import (
+    Claim,
+    claim_name,
+    is_same_template,
+    read_claims,
+    retain_volume,
+    set_claim_template,
+)
+from valkeyctl.kube.records.storage import NO_STORAGE, Storage
+
+#: The prefixes of the annotations that Pulumi writes on a PVC. The others describe its binding.
+_OWN_ANNOTATIONS = ("valkeyctl/", "pulumi.com/")
+
+
+@dataclass
+class VolumeReplacer:
+    """The tracker and replacer of the volumes of one set of Pods. Its methods raise KubeError.
+
+    Attributes:
+        storage: The desired volumes. None, as in the state of release 0.1, leaves them as they are.
+        temporary: The temporary replicas, whose volumes do not matter.
+    """
+
+    discovery: PodDiscovery[Any]
+    storage: Storage | None
+    operation: Operation = SILENT
+    temporary: Collection[Member] = ()
+    _outdated: dict[str, Claim] | None = None
+    _deleted: dict[str, Claim] = field(default_factory=dict[str, Claim])
+
+    def read_pods(self, members: Sequence[Member]) -> list[PodState]:
+        """Return the state of the members' Pods, with their `volume_change`. Read-only."""
+        pods = read_pod_states(self.discovery, members)
+        if self.storage is None:
+            return pods
+        # Only `Preflight` marks PVCs, so none appears during a rollout.
+        if self.storage.size and self._outdated != {}:
+            claims = read_claims(self.discovery.api, self.discovery.namespace)
+            own = (claims.get(claim_name(pod.pod)) for pod in pods)
+            self._outdated = {claim.name: claim for claim in own if claim is not None and claim.outdated}
+        return [replace(pod, volume_change=self._change_of(pod, self.storage)) for pod in pods]
+
+    def _change_of(self, pod: PodState, storage: Storage) -> VolumeChange | None:
+        if pod.phase == "Absent" or pod.member in self.temporary:
+            return None
+        if pod.has_claim != bool(storage.size):
+            return VolumeChange.REMOVE if pod.has_claim else VolumeChange.ADD
+        if (claim := self._outdated_claim(pod)) is None:
+            return None
+        return VolumeChange.REPLACE_UNBOUND if claim.pending else VolumeChange.REPLACE
+
+    def _outdated_claim(self, pod: PodState) -> Claim | None:
+        return (self._outdated or {}).get(claim_name(pod.pod))
+
+    def preview(self, pods: Sequence[PodState]) -> list[str]:
+        """Return a line for each StatefulSet that `repair` would recreate."""
+        return [f"recreate StatefulSet {name} with {storage}" for name, storage in self._wrong_templates(pods)]
+
+    def repair(self, pods: Sequence[PodState]) -> None:
+        """Correct the claim templates, and label the PVCs that have replaced deleted ones. Idempotent."""
+        self._set_templates(pods)
+        claims = read_claims(self.discovery.api, self.discovery.namespace) if self._deleted else {}
+        for name, old in list(self._deleted.items()):
+            if (new := claims.get(name)) is not None and new.uid != old.uid:
+                kept = {key: value for key, value in old.annotations.items() if key.startswith(_OWN_ANNOTATIONS)}
+                metadata = {"labels": dict(old.labels), "annotations": {**kept, OUTDATED_ANNOTATION: None}}
+                self.discovery.api.merge(new.path, {"metadata": metadata})
+                del self._deleted[name]
+
+    def before_removal(self, pod: PodState, pods: Sequence[PodState]) -> None:
+        """Prepare the StatefulSet and the PersistentVolume for the removal of `pod`, one of `pods`. Idempotent."""
+        self._set_templates([other for other in pods if other.workload == pod.workload], removed=pod)
+        if (claim := self._outdated_claim(pod)) is None or self.storage is None:
+            return
+        if claim.pending:
+            self._delete(claim)  # An unscheduled Pod is recreated at once, and would use this PVC again.
+        elif self.storage.retain:
+            retain_volume(self.discovery.api, claim)
+
+    def after_removal(self, pod: PodState, *, may_hold_data: bool) -> None:
+        """Delete the outdated PVC of a Pod that is terminating or gone. Kubernetes keeps it until the Pod has stopped.
+
+        With `may_hold_data`, the planner has not checked that another member has the data, so a mounted PVC is kept.
+        The new Pod is then outdated too, as it is if the process is killed before this call.
+        """
+        claim = self._outdated_claim(pod)
+        if claim is not None and not claim.pending and not (may_hold_data and pod.has_claim):
+            self._delete(claim)
+
+    def _delete(self, claim: Claim) -> None:
+        if claim.terminating or not self.discovery.api.delete(claim.path, uid=claim.uid):
+            return
+        self._deleted[claim.name] = claim
+        is_retained = claim.volume and self.storage is not None and self.storage.retain
+        kept = f"; PersistentVolume {claim.volume} is retained" if is_retained else ""
+        self.operation.record_step(CompletedStep(f"deleted outdated PVC {claim.name}{kept}"))
+
+    def _set_templates(self, pods: Sequence[PodState], removed: PodState | None = None) -> None:
+        for name, storage in self._wrong_templates(pods, removed):
+            self.operation.progress(f"recreating StatefulSet {name} with {storage}")
+            set_claim_template(self.discovery.api, self.discovery.namespace, name, storage)
+
+    def _wrong_templates(
+        self, pods: Sequence[PodState], removed: PodState | None = None
+    ) -> Iterator[tuple[str, Storage]]:
+        """Yield the name of each StatefulSet that needs another claim template now, and that template."""
+        for name, group in groupby(pods, key=lambda pod: pod.workload):
+            members = list(group)
+            current = members[0].workload_storage
+            if self.storage is None or current is None:
+                continue
+            wanted = wanted_template(members, self.storage, removed) or current
+            # After an expansion in place, the old size is harmless unless a PVC is about to be created.
+            compares_size = removed is not None and removed.volume_change is not None
+            if not is_same_template(current, wanted, size=compares_size):
+                yield name, wanted
+
+
+def wanted_template(pods: Sequence[PodState], storage: Storage, removed: PodState | None) -> Storage | None:
+    """Return the claim template that the StatefulSet of `pods` needs now, or None if it can keep its own. Pure.
+
+    With a claim template, the controller fails on a Pod without a PVC, and creates no Pod with a higher ordinal
+    (kubernetes/kubernetes#113880). So a StatefulSet changes only when one of its Pods is `removed`, and loses the claim
+    template again if a higher Pod is missing.
+    """
+    missing = [pod.member for pod in pods if pod.phase == "Absent" or pod is removed]
+    staying = (pod for pod in pods if pod.member not in missing and not pod.terminating)
+    if any(not pod.has_claim and pod.member < member for pod in staying for member in missing):
+        return NO_STORAGE
+    return storage if removed is not None or not any(pod.volume_change for pod in pods) else None
