@@ -161,6 +161,7 @@ class AccessDict(TypedDict, total=False):
     source_ranges: Input[Sequence[Input[str]]]
     allocate_load_balancer_node_ports: Input[bool]
     external_traffic_policy: Input[Literal["Cluster", "Local"]]
+    traffic_distribution: Input[Literal["PreferSameZone", "PreferClose"] | None]
     sentinels: bool
 
 class Access(access.Access):

@@ -122,6 +122,7 @@ class GroupServers(Servers[GroupArgsT_co]):
             "automatic_failover_s": derive(lambda: args.lease_duration_s),
             "min_replicas_to_write": derive(lambda: min_replicas_to_write(args)),
             "source": derive(self._source),
+            "zone_hints": derive(lambda: bool(args.networking.access.traffic_distribution) or None),
         }
 
     def _source(self) -> Mapping[str, Any] | None:

@@ -40,7 +40,7 @@ from .config.render import (
     start_script,
     volume_warning,
 )
-from .config.versions import aof_checks_acl, is_9_or_newer, version_label
+from .config.versions import aof_checks_acl, version_label
 from .inputs import Inputs
 from .manifests.jobs.bootstrap import bootstrap_input, location_of
 from .manifests.metadata import Identity, selector, template_labels
@@ -264,7 +264,6 @@ class Servers(Generic[ArgsT_co]):
                 self.code,
                 self._environment(),
                 self._agent_mounts(),
-                announces_node_ports=args.cluster_mode and is_9_or_newer(args.server_image),
                 aof_checks_acl=args.persistence is not None and aof_checks_acl(args.server_image),
                 has_volume=args.persistence is not None,
                 memory_limit=args.resources.limits.memory,

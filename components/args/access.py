@@ -111,6 +111,13 @@ class Access(Model):
         "the client's address.",
         examples=["Local"],
     )
+    traffic_distribution: Literal["PreferSameZone", "PreferClose"] | None = Field(
+        default=None,
+        description="Makes `<instance>-ro` route a connection to a replica in the client's zone, if there is one. "
+        "`PreferSameZone` requires Kubernetes 1.34. `PreferClose` is its older name, and requires 1.31. Not for a "
+        "`cluster`, whose clients choose the replica.",
+        examples=["PreferSameZone"],
+    )
     sentinels: Plain[bool] = Field(
         default=False,
         description="Also exposes each server and each Sentinel of a `failover` instance, for outside Sentinel "
@@ -185,6 +192,9 @@ def cluster_problems(access: Access, *, tls: bool, announces_ports: bool) -> Ite
     """Yield the problems of a cluster. `announces_ports` is whether its image is known to be Valkey 9.0 or later."""
     if access.sentinels:
         yield _only_failover()
+    if access.traffic_distribution:
+        reason = "has no effect in a cluster, which has no -ro Service; remove it, and enable AZ affinity in the client"
+        yield Problem((*_PATH, "trafficDistribution"), access.traffic_distribution, reason)
     if access.type == NODE_PORT and not announces_ports:
         reason = (
             "requires an image whose tag shows Valkey 9.0 or later, because older versions announce the same port to "

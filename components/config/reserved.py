@@ -34,7 +34,7 @@ _RESERVED: tuple[tuple[str, str], ...] = (
         "each Pod announces its own host name and address; see `networking.access`",
     ),
     ("cluster-preferred-endpoint-type", "use `networking.access.hostnames`"),
-    ("availability-zone", "the zone depends on the Pod's Kubernetes node"),
+    ("availability-zone", "it is set from the zone of the Pod's Kubernetes node"),
     ("replica-read-only", "writes to a replica would be lost"),
     (
         "repl-diskless-sync repl-diskless-sync-delay repl-diskless-load",

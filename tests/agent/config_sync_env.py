@@ -35,6 +35,7 @@ from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.acl import ADMIN, DEFAULT, OPERATOR
 from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.serialization import encode
@@ -97,6 +98,9 @@ class SyncPod:
             data=self.folder / "data",
             run=self.folder / "run",
             spec_memory_limit=self.spec_memory_limit,
+            node_name="node1",
+            node_address="192.0.2.1",
+            server_version=minor_version_tuple(self.line) or (0, 0),
         )
 
     def start(self) -> None:

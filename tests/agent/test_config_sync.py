@@ -324,3 +324,15 @@ def accepts(pod: SyncPod, password: bytes) -> bool:
             return bool(client.ping())
     except valkey.ValkeyError:
         return False
+
+
+def test_zone_that_is_recorded_late_is_applied_and_is_never_drift(env: SyncEnv) -> None:
+    env.start({POLICY: "allkeys-lru"})
+    pod = env.pod
+    (pod.folder / "zones").write_text(json.dumps({"node1": "north", "192.0.2.1": "north"}))
+    eventually(lambda: pod.config_get("availability-zone") == "north", lambda: env.logs)
+    # An update sets a new zone before the mount has it. The other directive shows that a drift check has run.
+    pod.admin().config_set("availability-zone", "south", POLICY, "noeviction")
+    eventually(env.events)
+    assert (pod.config_get(POLICY), pod.config_get("availability-zone")) == ("allkeys-lru", "south")
+    assert "availability-zone" not in str(env.events())

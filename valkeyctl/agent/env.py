@@ -8,6 +8,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import (
     BUS_PORT,
     CLIENT_PORT,
@@ -61,8 +62,10 @@ class Environment:
         pod: The Pod's name, which is random under a Deployment. `member_name` is stable.
         address: The Pod's IP address.
         host: The DNS name that the server announces.
-        node_address: The IP address of the Kubernetes node, or "" if the server cannot announce a node port.
+        node_address: The IP address of the Kubernetes node.
         node_name: The name of the Kubernetes node.
+        zone: The Pod's zone label, or "" if it has none, as before Kubernetes 1.35.
+        server_version: The minor version in the tag of the server's image, or (0, 0) if it has none.
         config: The directory of the mounted ConfigMap.
         secret: The mounted file with the password of the `default` user.
         system_secret: The directory of the mounted system Secret.
@@ -91,6 +94,8 @@ class Environment:
     json_log: bool = False
     node_address: str = ""
     node_name: str = ""
+    zone: str = ""
+    server_version: tuple[int, int] = (0, 0)
     client_port: int = CLIENT_PORT
     bus_port: int = BUS_PORT
     agent_port: int = AGENT_PORT
@@ -139,7 +144,15 @@ class Environment:
     def endpoint(self) -> Endpoint:
         """Return the local member's endpoint."""
         return Endpoint(
-            self.member, self.pod, self.host, self.address, self.client_port, self.bus_port, node_name=self.node_name
+            self.member,
+            self.pod,
+            self.host,
+            self.address,
+            self.client_port,
+            self.bus_port,
+            node_address=self.node_address,
+            node_name=self.node_name,
+            zone=self.zone,
         )
 
     def discovery(self, api: Api, members: Sequence[Member], *, skip_forbidden: bool = False) -> NamedMemberDiscovery:
@@ -205,6 +218,8 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         json_log=log == "json",
         node_address=variables.get("NODE_IP", ""),
         node_name=variables.get("NODE_NAME", ""),
+        zone=variables.get("POD_ZONE", ""),
+        server_version=minor_version_tuple(variables.get("SERVER_VERSION", "")) or (0, 0),
         client_port=port("VALKEY_PORT", CLIENT_PORT),
         bus_port=port("VALKEY_BUS_PORT", bus_port(instance, required("POD_NAMESPACE"))),
         agent_port=port("AGENT_PORT", AGENT_PORT),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 from typing import Literal
 
@@ -53,6 +53,7 @@ class Endpoint:
         terminating: The Pod is about to be replaced; its server keeps serving until a replica has its data.
         node_address: The IP address of the Pod's Kubernetes node, or "" if it is unknown.
         node_name: The name of that node, or "" if it is unknown.
+        zone: The zone of that node, or "" if it is unknown. See `with_zone`.
     """
 
     member: Member
@@ -64,6 +65,15 @@ class Endpoint:
     terminating: bool = False
     node_address: str = field(default="", compare=False)
     node_name: str = field(default="", compare=False)
+    zone: str = field(default="", compare=False)
+
+    def with_zone(self, zones: Mapping[str, str]) -> Endpoint:
+        """Return the endpoint with its node's entry in `zones`, unless it has a zone from the Pod's label.
+
+        The entries for the node's name and address must agree, because a node in another zone may reuse either.
+        """
+        zone = zones.get(self.node_name, "")
+        return self if self.zone or zone != zones.get(self.node_address) else replace(self, zone=zone)
 
     @property
     def instance(self) -> str:

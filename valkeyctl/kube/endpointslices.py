@@ -16,6 +16,7 @@ from valkeyctl.kube.labels import (
     MANAGER,
     OWNER_ANNOTATION,
     SERVICE_LABEL,
+    ZONE_HINTS_ANNOTATION,
     instance_labels,
     primary_service_name,
     replicas_service_name,
@@ -25,6 +26,9 @@ from valkeyctl.kube.labels import (
 # one. `pulumi up` creates the slices, and agents recreate them if they are deleted. Both update them conditionally on
 # the resourceVersion. A writer that was suspended between its read and its write therefore gets a conflict and must
 # observe again. The observation behind a write must be newer than the read of the slices (ADR 0014).
+#
+# kube-proxy follows zone hints whatever the Service says, so only a slice with `ZONE_HINTS_ANNOTATION` gets them. The
+# switch is on the slice so that all writers agree on it, even one whose copy of the desired state is outdated.
 
 GROUP = "discovery.k8s.io/v1"
 PORT_NAME = "valkey"
@@ -81,12 +85,19 @@ def slice_path(namespace: str, name: str | None = None) -> str:
 
 
 def ensure_endpoints(
-    api: Api, namespace: str, instance: str, owner: str, *, architecture: str, family: str = ""
+    api: Api,
+    namespace: str,
+    instance: str,
+    owner: str,
+    *,
+    architecture: str,
+    family: str = "",
+    zone_hints: bool = False,
 ) -> tuple[str, ...]:
     """Create the missing slices without endpoints, and return their names. Idempotent.
 
     `family` is the IP family of the Pods' addresses. By default it is read from the Service, which not every caller has
-    permission to do.
+    permission to do. `zone_hints` enables the hints of a new `-ro` slice.
     """
     created: list[str] = []
     for name in (primary_service_name(instance), replicas_service_name(instance)):
@@ -94,8 +105,11 @@ def ensure_endpoints(
         if api.find(path) is not None:
             continue
         address_type = family or _family_of(api.find(path_of("v1", "services", namespace, name)) or {})
+        body = new_slice(namespace, instance, name, owner, architecture=architecture, family=address_type)
+        if zone_hints and name == replicas_service_name(instance):
+            body["metadata"]["annotations"][ZONE_HINTS_ANNOTATION] = "true"
         with suppress(ApiConflictError):
-            api.apply(path, new_slice(namespace, instance, name, owner, architecture=architecture, family=address_type))
+            api.apply(path, body)
             created.append(name)
     return tuple(created)
 
@@ -157,13 +171,39 @@ def new_slice(
 
 
 def with_endpoints(endpoint_slice: Object, endpoints: Sequence[Endpoint]) -> Object | None:
-    """Return a copy of the slice with these endpoints, or None if it already has exactly these."""
+    """Return a copy of the slice with these endpoints, or None if it already has exactly these.
+
+    An endpoint without a zone keeps the one in the slice, because not every writer has the zones of the nodes.
+    """
     namespace = str(endpoint_slice["metadata"]["namespace"])
     members = [_entry(endpoint, namespace) for endpoint in endpoints]
+    if ZONE_HINTS_ANNOTATION in (endpoint_slice["metadata"].get("annotations") or {}):
+        zones = {_location(entry): entry.get("zone", "") for entry in endpoint_slice.get("endpoints") or []}
+        zones |= {(endpoint.address, endpoint.node_name): endpoint.zone for endpoint in endpoints if endpoint.zone}
+        members = [_in_zone(entry, zones.get(_location(entry), "")) for entry in members]
     ports = [{"name": PORT_NAME, "port": endpoint.port, "protocol": "TCP"} for endpoint in endpoints[:1]]
     if _matches(endpoint_slice.get("endpoints") or [], members) and _matches(endpoint_slice.get("ports") or [], ports):
         return None
     return {**endpoint_slice, "endpoints": members, "ports": ports}
+
+
+def with_zone_hints(endpoint_slice: Object, endpoints: Sequence[Endpoint] | None) -> Object | None:
+    """Return a copy of the slice with hints for the zones of `endpoints`, or None if it already has exactly these.
+
+    If `endpoints` is None, the copy has no hints, and other writers add none. It lists the same Pods in any case.
+    """
+    metadata: Object = endpoint_slice["metadata"]
+    entries: list[Object] = endpoint_slice.get("endpoints") or []
+    existing: dict[str, str] = metadata.get("annotations") or {}
+    annotations = {key: value for key, value in existing.items() if key != ZONE_HINTS_ANNOTATION}
+    zones: dict[tuple[str, str], str] = {}
+    if endpoints is not None:
+        annotations[ZONE_HINTS_ANNOTATION] = "true"
+        zones = {(endpoint.address, endpoint.node_name): endpoint.zone for endpoint in endpoints}
+    hinted = [_in_zone(entry, zones.get(_location(entry), "")) for entry in entries]
+    if (annotations, hinted) == (existing, entries):
+        return None
+    return {**endpoint_slice, "metadata": {**metadata, "annotations": annotations}, "endpoints": hinted}
 
 
 def pods_in(endpoint_slice: Object) -> tuple[str, ...]:
@@ -186,6 +226,19 @@ def _entry(endpoint: Endpoint, namespace: str) -> Object:
         # With `externalTrafficPolicy: Local`, kube-proxy uses only the endpoints of its own node.
         **({"nodeName": endpoint.node_name} if endpoint.node_name else {}),
     }
+
+
+def _location(entry: Object) -> tuple[str, str]:
+    return entry["addresses"][0], entry.get("nodeName", "")
+
+
+def _in_zone(entry: Object, zone: str) -> Object:
+    """Return the entry with this zone and a hint for it, or with neither if `zone` is "".
+
+    kube-proxy uses all endpoints if one has no hint, or if none has a hint for the client's zone.
+    """
+    plain = {key: value for key, value in entry.items() if key not in ("zone", "hints")}
+    return {**plain, "zone": zone, "hints": {"forZones": [{"name": zone}]}} if zone else plain
 
 
 def _matches(actual: Sequence[Mapping[str, Any]], expected: Sequence[Mapping[str, Any]]) -> bool:

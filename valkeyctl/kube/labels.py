@@ -50,6 +50,8 @@ CODE_ANNOTATION = "valkeyctl/code"
 #: On an EndpointSlice: its Service, and the controller that manages it.
 SERVICE_LABEL = "kubernetes.io/service-name"
 MANAGED_LABEL = "endpointslice.kubernetes.io/managed-by"
+#: On an EndpointSlice: "true" if its endpoints must have zone hints.
+ZONE_HINTS_ANNOTATION = "valkeyctl/zone-hints"
 #: On a system Secret: the last `auth.rotate` token that was applied.
 ROTATED_ANNOTATION = "valkeyctl/rotated"
 #: On a Pod: the `resourceVersion` of a changed Secret. Any update of a Pod makes the kubelet refresh its mounts.
@@ -63,6 +65,8 @@ PASSWORD_VOLUME = "secret"  # noqa: S105 - a volume name
 PASSWORD_KEY = "password"  # noqa: S105 - a key in a Secret
 #: The key of the desired-state ConfigMap that is "true" while a restore locks clients out.
 LOCKOUT_KEY = "lockout"
+#: The key of the status ConfigMap with the zones of the Kubernetes nodes. The agents mount it.
+ZONES_KEY = "zones"
 #: The directory in a bootstrap's Pod with the source's password (`PASSWORD_KEY`) and TLS files. Each is optional.
 SOURCE_SECRETS_DIR = "/source"
 #: The volume that mounts the system Secret in a server Pod.

@@ -39,7 +39,6 @@ from valkeyctl.kube.records.status import (
     read_status,
     record_kubernetes_cluster,
     write_status,
-    write_zones,
 )
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.bootstrap.lost import check_first_contents, has_never_had_data
@@ -51,6 +50,7 @@ from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.pods.egress import EgressWatch
 from valkeyctl.operations.pods.repair import restore_replica_counts, restore_selector_labels
 from valkeyctl.operations.pods.watch import wait_for_sidecars
+from valkeyctl.operations.pods.zones import record_zones
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.release import read_release, release_after_update
 from valkeyctl.operations.rollout.canary import Canary
@@ -206,7 +206,9 @@ def _roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateCon
         restore_selector_labels(context.api, read_pod_states(session.discovery, session.spec.all_members))
     )
     prepare_lower_limit(session, context)
+    zones = record_zones(session, context.previous.zones if context.previous else {})  # For the Pods of a rollout.
     updater.reconcile()
+    updater.apply_zones(record_zones(session, zones))
     return release
 
 
@@ -245,13 +247,10 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
 
 
 def _with_tolerance(health: Health, updater: AnyUpdater, context: UpdateContext) -> Health:
-    """Add the condition `FaultTolerant`, warn of a new risk, and record the zones for the agents."""
+    """Add the condition `FaultTolerant`, and warn of a new risk."""
     session, previous = updater.session, context.previous or InstanceStatus("")
     check = ToleranceCheck(context.api, session.ref.namespace, session.desired)
     tolerance = check.conditions(health.phase, health.primaries, updater.watch.read_pods(session.members))
-    if check.zones and check.zones != previous.zones:
-        with suppress(KubeError):  # Like any other write of the status, it must not fail the update.
-            write_zones(context.api, session.ref.namespace, session.ref.instance, check.zones)
     if tolerance != tolerance_in(previous.conditions) and (risk := tolerance_warning(tolerance)):
         context.warn(risk)
     return replace(health, conditions=(*health.conditions, *tolerance))

@@ -32,7 +32,10 @@ def role_service_spec(access: Access, suffix: str) -> ServiceSpecArgsDict:
     It has no selector: `pulumi up` and the agents write its EndpointSlice. A role change is then a single write, and an
     isolated Pod cannot remain an endpoint.
     """
-    return exposed_spec(access, suffix, {**_CLIENTS, "target_port": CLIENT_PORT})
+    spec = exposed_spec(access, suffix, {**_CLIENTS, "target_port": CLIENT_PORT})
+    if suffix == "ro" and access.traffic_distribution:
+        spec["traffic_distribution"] = access.traffic_distribution
+    return spec
 
 
 def headless_spec(instance: str) -> ServiceSpecArgsDict:

@@ -20,7 +20,11 @@ from valkeyctl.kube.labels import (
     REVISION_ANNOTATION,
     SERVER_CONTAINER,
     SYSTEM_VOLUME,
+    VERSION_LABEL,
+    ZONE_LABEL,
+    ZONES_KEY,
     pod_host,
+    status_name,
 )
 
 from ...args.instance import Agent
@@ -39,6 +43,7 @@ if TYPE_CHECKING:
         ContainerArgsDict,
         EnvVarArgsDict,
         HTTPGetActionArgsDict,
+        KeyToPathArgsDict,
         LifecycleArgsDict,
         PodSpecArgsDict,
         PodTemplateSpecArgsDict,
@@ -46,6 +51,7 @@ if TYPE_CHECKING:
         ResourceRequirementsArgsDict,
         VolumeArgsDict,
         VolumeMountArgsDict,
+        VolumeProjectionArgsDict,
     )
 
 
@@ -129,9 +135,8 @@ class PodAgent:
     """The inputs of the agent container.
 
     `code` is what the agent installs, for itself and for the server container. `environment` and `mounts` are the
-    additions for the topology and TLS. `announces_node_ports` is whether the server is able to announce a node port to
-    clients, whether or not it is exposed, so that exposing it replaces no Pod. `memory_limit` is the server's.
-    `aof_checks_acl` and `has_volume` are as in the agent's `Environment`.
+    additions for the topology and TLS. `memory_limit` is the server's. `aof_checks_acl` and `has_volume` are as in
+    the agent's `Environment`.
     """
 
     names: Names
@@ -140,7 +145,6 @@ class PodAgent:
     code: Code
     environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
     mounts: Sequence[VolumeMountArgsDict] = ()
-    announces_node_ports: bool = False
     memory_limit: str | None = None
     aof_checks_acl: bool = False
     has_volume: bool = False
@@ -164,7 +168,10 @@ def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
         "env": [
             *pod_environment(agent.names, agent.environment, hostname),
             from_field("NODE_NAME", "spec.nodeName"),
-            *([from_field("NODE_IP", "status.hostIP")] if agent.announces_node_ports else []),
+            from_field("NODE_IP", "status.hostIP"),
+            # The variable of a missing label is empty.
+            from_field("POD_ZONE", f"metadata.labels['{ZONE_LABEL}']"),
+            from_field("SERVER_VERSION", f"metadata.labels['{VERSION_LABEL}']"),
             *set_flags,
             {"name": "INSTANCE", "value": agent.names.instance},
             {"name": "AGENT_LOG", "value": agent.settings.log},
@@ -209,15 +216,17 @@ def agent_http_get(path: str) -> HTTPGetActionArgsDict:
 
 
 def agent_volumes(names: Names) -> list[VolumeArgsDict]:
-    """Return the volumes of the agent: the desired state and the ServiceAccount token.
+    """Return the volumes of the agent: the desired state with the nodes' zones, and the ServiceAccount token.
 
-    The token is projected explicitly, because automounting would expose it to every container. The desired state is
-    optional, because it may be created after the first Pods.
+    The token is projected explicitly, because automounting would expose it to every container. The ConfigMaps are
+    optional, because they may be written after the first Pods are created.
     """
-    return [
-        {"name": _DESIRED_STATE, "config_map": {"name": names.desired_state, "optional": True}},
-        token_volume(_TOKEN),
+    zones: KeyToPathArgsDict = {"key": ZONES_KEY, "path": ZONES_KEY}
+    sources: list[VolumeProjectionArgsDict] = [
+        {"config_map": {"name": names.desired_state, "optional": True}},
+        {"config_map": {"name": status_name(names.instance), "items": [zones], "optional": True}},
     ]
+    return [{"name": _DESIRED_STATE, "projected": {"sources": sources}}, token_volume(_TOKEN)]
 
 
 def token_volume(name: str) -> VolumeArgsDict:

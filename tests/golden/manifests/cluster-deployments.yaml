@@ -111,7 +111,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 3fd8132faa4dfa7e
+        valkeyctl/revision: 457053159b150db8
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -328,6 +328,16 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: cache
         - name: AGENT_LOG
@@ -459,10 +469,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: cache-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: cache-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: cache-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288
@@ -524,7 +542,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 3fd8132faa4dfa7e
+        valkeyctl/revision: 457053159b150db8
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -741,6 +759,16 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: cache
         - name: AGENT_LOG
@@ -872,10 +900,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: cache-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: cache-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: cache-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288

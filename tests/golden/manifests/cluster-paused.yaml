@@ -384,7 +384,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: d4441b6b4258b936
+        valkeyctl/revision: cabe6275f64cbf4f
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -594,6 +594,21 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: spec.nodeName
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: VALKEY_AOF_CHECKS_ACL
           value: 'yes'
         - name: INSTANCE
@@ -724,10 +739,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: archive-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: archive-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: archive-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288

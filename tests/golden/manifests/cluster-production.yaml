@@ -1156,7 +1156,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: bdd3a2c65e41043d
+        valkeyctl/revision: 6a076356bb7cdbdb
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog
@@ -1413,6 +1413,16 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: catalog
         - name: AGENT_LOG
@@ -1559,10 +1569,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: catalog-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: catalog-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: catalog-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288

@@ -344,7 +344,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 65e53f8746e5a095
+        valkeyctl/revision: 122c304a43953644
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -559,6 +559,16 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: sessions
         - name: AGENT_LOG
@@ -689,10 +699,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: sessions-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: sessions-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: sessions-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288
@@ -751,7 +769,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 65e53f8746e5a095
+        valkeyctl/revision: 122c304a43953644
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -966,6 +984,16 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: sessions
         - name: AGENT_LOG
@@ -1096,10 +1124,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: sessions-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: sessions-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: sessions-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288
@@ -1158,7 +1194,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 65e53f8746e5a095
+        valkeyctl/revision: 122c304a43953644
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1373,6 +1409,16 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: sessions
         - name: AGENT_LOG
@@ -1503,10 +1549,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: sessions-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: sessions-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: sessions-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288

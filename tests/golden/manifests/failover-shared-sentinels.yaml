@@ -869,7 +869,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: f13afa00c6f18928
+        valkeyctl/revision: 3802a21bd021d60d
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1091,6 +1091,21 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: spec.nodeName
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: carts
         - name: AGENT_LOG
@@ -1220,10 +1235,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: carts-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: carts-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: carts-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288
@@ -1286,7 +1309,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 7c017a83e0413c54
+        valkeyctl/revision: 040b01e7b857dd61
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1508,6 +1531,21 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: spec.nodeName
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: orders
         - name: AGENT_LOG
@@ -1637,10 +1675,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: orders-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: orders-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: orders-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288

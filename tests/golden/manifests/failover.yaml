@@ -1444,7 +1444,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: 440593d79555d958
+        valkeyctl/revision: d8b9081a6861ba6a
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1686,6 +1686,21 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: spec.nodeName
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: queue
         - name: AGENT_LOG
@@ -1816,10 +1831,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: queue-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: queue-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: queue-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288

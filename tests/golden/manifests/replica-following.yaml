@@ -704,7 +704,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 6fc47a4b32ae6bf8
+        valkeyctl/revision: 77f8a23f819e3e84
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -922,6 +922,21 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: spec.nodeName
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: carts
         - name: AGENT_LOG
@@ -1048,10 +1063,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: carts-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: carts-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: carts-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288

@@ -839,6 +839,7 @@ spec:
     port: 6379
     protocol: TCP
     targetPort: 6379
+  trafficDistribution: PreferSameZone
   type: LoadBalancer
 ---
 apiVersion: v1
@@ -935,7 +936,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: aa44c7614829275b
+        valkeyctl/revision: ab4195f51483f189
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1153,6 +1154,21 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: spec.nodeName
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: cache
         - name: AGENT_LOG
@@ -1279,10 +1295,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: cache-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: cache-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: cache-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288

@@ -802,7 +802,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: fc73e662ba32d279
+        valkeyctl/revision: 0f4e628455d17f8f
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -1020,6 +1020,21 @@ spec:
             fieldRef:
               apiVersion: v1
               fieldPath: spec.nodeName
+        - name: NODE_IP
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: status.hostIP
+        - name: POD_ZONE
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['topology.kubernetes.io/zone']
+        - name: SERVER_VERSION
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.labels['app.kubernetes.io/version']
         - name: INSTANCE
           value: scratch
         - name: AGENT_LOG
@@ -1144,10 +1159,18 @@ spec:
           medium: Memory
           sizeLimit: 2Mi
         name: code
-      - configMap:
-          name: scratch-declared
-          optional: true
-        name: declared
+      - name: declared
+        projected:
+          sources:
+          - configMap:
+              name: scratch-declared
+              optional: true
+          - configMap:
+              items:
+              - key: zones
+                path: zones
+              name: scratch-status
+              optional: true
       - name: agent-api
         projected:
           defaultMode: 288

@@ -7,4 +7,8 @@ valkey:instances:
     restart: first
     backup: {destination: {pvc: {claimName: backups}}}
     networking:
-      access: {type: LoadBalancer, sourceRanges: [10.0.0.0/8], hostnames: {domain: valkey.example.com}}
+      access:
+        type: LoadBalancer
+        sourceRanges: [10.0.0.0/8]
+        hostnames: {domain: valkey.example.com}
+        trafficDistribution: PreferSameZone

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
@@ -96,3 +98,24 @@ def test_explicit_ip_family_needs_no_service_access(fake: FakeApi, api: Api) -> 
     assert created == ("sessions-rw", "sessions-ro")
     assert fake.objects[RW]["addressType"] == "IPv6"
     assert ensure_endpoints(api, "valkey", "sessions", OWNER, architecture="replica", family="IPv6") == ()
+
+
+@pytest.mark.parametrize("zone_hints", [True, False])
+def test_only_requested_hints_are_written(fake: FakeApi, api: Api, *, zone_hints: bool) -> None:
+    ensure_endpoints(api, "valkey", "sessions", OWNER, architecture="replica", zone_hints=zone_hints)
+    primary, replica = (replace(endpoint(ordinal), zone="north") for ordinal in (0, 1))
+    write_endpoints(api, "valkey", "sessions", desired_endpoints(primary, [replica]))
+    hints = [fake.objects[path]["endpoints"][0].get("hints") for path in (RW, RO)]
+    assert hints == [None, {"forZones": [{"name": "north"}]} if zone_hints else None]
+
+
+def test_writer_without_zones_keeps_a_hint_until_the_pod_moves(fake: FakeApi, api: Api) -> None:
+    def write(*replicas: Endpoint) -> list[str | None]:
+        write_endpoints(api, "valkey", "sessions", desired_endpoints(endpoint(0), replicas))
+        return [entry.get("zone") for entry in fake.objects[RO]["endpoints"]]
+
+    ensure_endpoints(api, "valkey", "sessions", OWNER, architecture="replica", zone_hints=True)
+    replica = replace(endpoint(1), node_name="node1")
+    assert write(replace(replica, zone="north")) == ["north"]
+    assert write(replica, endpoint(2)) == ["north", None]
+    assert write(replace(replica, node_name="node2"), endpoint(2)) == [None, None]

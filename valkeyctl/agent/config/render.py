@@ -12,9 +12,10 @@ from collections.abc import Mapping
 from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.files import AppliedConfig, read_shared, replace_file
 from valkeyctl.agent.config.live import read_directives
+from valkeyctl.agent.config.zone import zone_settings
 from valkeyctl.agent.env import SOCKET, Environment
 from valkeyctl.agent.server.datadir import loads_aof, persistence
-from valkeyctl.dataplane.model import Address, Endpoint, ExternalAddress, client_announcement
+from valkeyctl.dataplane.model import Address, ExternalAddress, client_announcement
 from valkeyctl.dataplane.settings import changed_settings, directive
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
@@ -76,13 +77,10 @@ def set_external_address(environment: Environment, external: ExternalAddress | N
     directives: Mapping[str, object] = {}
     if external is not None and environment.architecture != CLUSTER:
         directives = {"replica-announce-ip": external.host, "replica-announce-port": external.port}
-    elif external is not None and (environment.node_address or not external.node_port):
-        env = environment
-        own = Endpoint(env.member, env.pod, env.host, env.address, env.client_port, node_address=env.node_address)
+    elif external is not None and (environment.server_version >= (9, 0) or not external.node_port):
+        announcement = client_announcement(environment.endpoint, external)
         # Omit the defaults, because servers before 9.0 reject the port directives.
-        directives = {
-            name: value for name, value in client_announcement(own, external).items() if value not in ("", "0")
-        }
+        directives = {name: value for name, value in announcement.items() if value not in ("", "0")}
     text = "\n".join(f'{name} "{value}"' for name, value in directives.items())
     try:
         replace_file(environment.run / ANNOUNCE_FILE, text.encode())
@@ -149,6 +147,7 @@ def _pod_lines(environment: Environment, replication_auth: Mapping[str, bytes]) 
         f'primaryauth "{escaped}"',
         *_topology_lines(environment),
         *_external_lines(environment),
+        *(directive(name, value) for name, value in zone_settings(environment).items()),
         "",
     )
     return "\n".join(lines)

@@ -30,6 +30,7 @@ from valkeyctl.agent.config.live import (
 )
 from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
 from valkeyctl.agent.config.user_sync import UserSync
+from valkeyctl.agent.config.zone import zone_settings
 from valkeyctl.agent.events import PodEvents
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.metrics.counters import counters
@@ -119,6 +120,7 @@ class ConfigSync:
         self._drifted = self._needs_full_sync = self._paused = False
         self._awaited_replicas = 0  # See `DesiredConfig.awaited_replicas`.
         self._process: tuple[str, int | None] | None = None  # The server's `run_id` and memory limit.
+        self._zone: tuple[object, dict[str, str]] | None = None  # The `_process`, and the zone that it was given.
         self._last_logged: dict[str, str] = {}
 
     def run(self, worker: Worker) -> None:
@@ -222,6 +224,7 @@ class ConfigSync:
                         self._checked_at = now
                         self._report_drift(self._passwords.revert_replication_auth(link))
                         self._reload_certificates(link)
+                        self._apply_zone(link)
             if check_due or self._users.has_changes:
                 with self._local.connect() as link:
                     self._users.sync(link, self._api, periodic=check_due)
@@ -309,6 +312,21 @@ class ConfigSync:
             self._local.log.warning(
                 SOURCE, "replica-read-only was changed: a replica does a full sync to discard local writes"
             )
+
+    def _apply_zone(self, link: ServerConnection) -> None:
+        """Apply a zone that was recorded after the server's start.
+
+        Any other value on the server is not drift: `pulumi up` sets a new zone before the mount has it.
+        """
+        settings = zone_settings(self._environment)
+        if (self._process, settings) == self._zone:
+            return
+        try:
+            for name, value in config_set(link, settings).items():
+                self._local.log.info(SOURCE, f"applied: {name} {value!r}")
+            self._zone = (self._process, settings)
+        except ConfigSetError as error:
+            self._log_once("zone", f"cannot set the server's zone: {error}", warning=True)
 
     def _reload_certificates(self, link: ServerConnection) -> None:
         try:

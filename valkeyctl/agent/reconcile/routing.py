@@ -11,6 +11,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 
+from valkeyctl.agent.config.zone import read_mounted_zones
 from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.local_member import LocalMember
@@ -153,7 +154,9 @@ class ClientRouter:
             self._routed_replicas, self._due_at = None, now + (RETRY_S if self._manual else 0.0)
             return
         self._write(slices, DesiredEndpoints(rw=(env.endpoint,)))  # Writers need not wait for the replicas' addresses.
-        self._write(slices, DesiredEndpoints(ro=desired_endpoints(env.endpoint, self._endpoints_of(replicas)).ro))
+        readers = desired_endpoints(env.endpoint, self._endpoints_of(replicas)).ro or ()
+        zones = read_mounted_zones(env)
+        self._write(slices, DesiredEndpoints(ro=tuple(endpoint.with_zone(zones) for endpoint in readers)))
         if replicas != self._routed_replicas:
             self._labels.label_all()
         self._labels.update(Role.PRIMARY, now)

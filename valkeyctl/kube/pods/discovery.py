@@ -22,6 +22,7 @@ from valkeyctl.kube.labels import (
     SERVER_CONTAINER,
     SHARD_LABEL,
     STILL_SERVING_ANNOTATION,
+    ZONE_LABEL,
     WorkloadKind,
     bus_port,
     pod_host,
@@ -197,6 +198,7 @@ def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoi
         terminating=leaving,
         node_address=str(pod["status"].get("hostIP") or ""),
         node_name=str((pod.get("spec") or {}).get("nodeName") or ""),
+        zone=str((pod["metadata"].get("labels") or {}).get(ZONE_LABEL) or ""),
     )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.placement.tolerance import Placement, fault_tolerance
@@ -14,17 +15,20 @@ from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import ZONE_LABEL
 from valkeyctl.kube.pods.state import PodState, pod_state_of
+from valkeyctl.kube.pods.workloads import name_of
 from valkeyctl.kube.records.desired_state import DesiredState
 
 _MAX_PARALLEL = 8
+#: The most Nodes that `read_node_zones` lists. Each adds about 100 bytes to the status, which every agent reads.
+MAX_LISTED_NODES = 500
 
 
-@dataclass
+@dataclass(frozen=True)
 class ToleranceCheck:
     """The source of the condition `FaultTolerant`.
 
     Attributes:
-        zones: The zone of each Kubernetes node. If it is None, `conditions` reads the zones and stores them here.
+        zones: The zone of each Kubernetes node. If it is None, `conditions` reads the Nodes.
     """
 
     api: Api
@@ -50,7 +54,6 @@ class ToleranceCheck:
             placement = placement_of(self.api, pods, known_zones=self.zones)
         except KubeError:
             return ()
-        self.zones = placement.zones
         voters = [pod.member for pod in pods if pod.pod in primaries.values()] if desired.shards > 1 else []
         min_replicas = desired.replication.min_replicas_to_write if desired.replication else 0
         return (fault_tolerance(placement, voters, config.quorum if config else 0, min_replicas),)
@@ -85,6 +88,26 @@ def read_nodes(api: Api, names: Iterable[str]) -> list[Object]:
     with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
         found = pool.map(api.find, [path_of("v1", "nodes", None, name) for name in sorted(set(names))])
         return [node for node in found if node is not None]
+
+
+def read_node_zones(api: Api, names: Iterable[str], *, all_nodes: bool) -> dict[str, str]:
+    """Return the zones of the named Nodes, by node name and by node address. Raises as `read_nodes`.
+
+    `all_nodes` adds the other Nodes, to which a Pod may move later, if RBAC allows listing them.
+    """
+    nodes: list[Object] = []
+    if all_nodes:
+        with suppress(ApiForbiddenError):
+            query = {"labelSelector": ZONE_LABEL, "limit": MAX_LISTED_NODES}
+            nodes += api.get(path_of("v1", "nodes", None), query).get("items") or []
+    nodes += read_nodes(api, set(names) - set(map(name_of, nodes)))
+    by_name = zones_of(nodes)
+    return by_name | {
+        str(address["address"]): by_name[name_of(node)]
+        for node in nodes
+        for address in (node.get("status") or {}).get("addresses") or []
+        if name_of(node) in by_name and address["type"] == "InternalIP"
+    }
 
 
 def zones_of(nodes: Iterable[Object]) -> dict[str, str]:

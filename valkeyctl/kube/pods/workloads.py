@@ -51,9 +51,9 @@ def kind_of(workload: Object) -> WorkloadKind:
     return WorkloadKind(workload.get("kind") or WorkloadKind.STATEFULSET)
 
 
-def name_of(workload: Object) -> str:
-    """Return the name of a workload."""
-    return str(workload["metadata"]["name"])
+def name_of(item: Object) -> str:
+    """Return the name of a workload or another object."""
+    return str(item["metadata"]["name"])
 
 
 def replicas_of(workload: Object) -> int:

@@ -185,6 +185,7 @@ class ReplicationSection:
         min_replicas_to_write: The servers' `min-replicas-to-write`.
         sentinel: The Sentinels, or None without Sentinel failover.
         source: The server that the group replicates instead of having a primary, or None.
+        zone_hints: Whether the `-ro` Service prefers the client's zone, for which its endpoints need hints.
     """
 
     primary_ordinal: int | None = None
@@ -192,6 +193,7 @@ class ReplicationSection:
     min_replicas_to_write: int = 0
     sentinel: SentinelConfig | None = None
     source: SourceConfig | None = None
+    zone_hints: bool = False
 
     def __post_init__(self) -> None:
         _require_positive("automatic_failover_s", self.automatic_failover_s)
@@ -366,6 +368,11 @@ class DesiredState:
     def source(self) -> SourceConfig | None:
         """The server outside the instance that it replicates, or None."""
         return None if self.replication is None else self.replication.source
+
+    @property
+    def has_zone_hints(self) -> bool:
+        """Whether the endpoints of a replication group's `-ro` Service must have zone hints."""
+        return self.replication is not None and self.replication.zone_hints
 
 
 @dataclass(frozen=True)

@@ -22,6 +22,7 @@ from valkeyctl.kube.labels import (
     CLUSTER,
     COMPONENT_LABEL,
     OWNER_ANNOTATION,
+    ZONES_KEY,
     desired_state_name,
     instance_labels,
     primary_lease_name,
@@ -142,7 +143,8 @@ class InstanceStatus:
         last_backup: The latest complete backup. Only `write_last_backup` writes it.
         original: The status is older than all Pods and volumes of the instance. What it does not record has not
             happened to them, whatever Pulumi's state says. See `ORIGINAL_STATUS`.
-        zones: The zones of the Pods' Kubernetes nodes, which agents may not read. Only `write_zones` writes them.
+        zones: The zones of the Kubernetes nodes, which agents may not read, by node name and also by node address. Only
+            `write_zones` writes them.
         kubernetes_cluster: The ID from `record_kubernetes_cluster`, or else the UID of the status ConfigMap. No other
             Kubernetes cluster has the same value.
         held_backups: The backups that preceded a drop in size. Only `write_held_backups` writes them.
@@ -295,7 +297,7 @@ def write_last_verification(api: Api, namespace: str, instance: str, verificatio
 
 def write_zones(api: Api, namespace: str, instance: str, zones: Mapping[str, str]) -> None:
     """Record the zone of each Kubernetes node. Idempotent. Raises like `write_last_backup`."""
-    api.merge(_path(namespace, instance), {"data": {"zones": _json(zones)}})
+    api.merge(_path(namespace, instance), {"data": {ZONES_KEY: _json(zones)}})
 
 
 def write_empty_restart(api: Api, namespace: str, instance: str, restart: BackupEvent | None) -> None:
@@ -407,7 +409,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         last_backup=_load(data, "lastBackup", LastBackup),
         held_backups=_load(data, "heldBackups", tuple[str, ...]) or (),
         last_verification=_load(data, "lastVerification", BackupEvent),
-        zones=_load(data, "zones", Mapping[str, str]) or {},
+        zones=_load(data, ZONES_KEY, Mapping[str, str]) or {},
         empty_restart=_load(data, "emptyRestart", BackupEvent),
         owner=owner_of(config_map),
         original=ORIGINAL_STATUS.items() <= data.items(),

@@ -23,6 +23,7 @@ from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health, ProgressReporter, PulumiOperation
 from valkeyctl.operations.pods.egress import EgressWatch
 from valkeyctl.operations.pods.watch import PodWatch
+from valkeyctl.operations.pods.zones import set_server_zones
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.rollout.evict import PodReplacer
 from valkeyctl.operations.session import Session, SpecT
@@ -198,6 +199,10 @@ class Updater(Operation, ABC, Generic[SpecT]):
     @abstractmethod
     def reconcile(self) -> None:
         """Reconcile the servers, replace the outdated Pods and place the primaries."""
+
+    def apply_zones(self, zones: Mapping[str, str]) -> None:
+        """Publish the members' zones to clients. `zones` is the result of `record_zones`."""
+        set_server_zones(self.session, zones, self)
 
     @abstractmethod
     def finish(self) -> UpdateResult:

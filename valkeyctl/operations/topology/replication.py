@@ -21,6 +21,7 @@ from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.kube.replication import ReplicationObservation
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
 from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.pods.zones import are_zone_hints_outdated
 from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
 from valkeyctl.operations.rollout.model import ObservedGroup, rollout_pods
 from valkeyctl.operations.rollout.plan import preview_rollout
@@ -102,6 +103,8 @@ class ReplicationTopology:
             item.type == "EndpointsSynced" and item.reason == "EndpointsOutdated" for item in observed.report.conditions
         ):
             todo = (*todo, PlanLine("update the EndpointSlices to match the current roles"))
+        elif are_zone_hints_outdated(session, status.zones if status else {}):
+            todo = (*todo, PlanLine("update the zone hints of the replicas' EndpointSlice"))
         tolerance = ToleranceCheck(session.api, session.ref.namespace, self.desired)
         return Observation(
             up_to_date=not (todo or rollout) and not any(pod.outdated for pod in pods.values()),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -20,7 +21,7 @@ from valkeyctl.dataplane.replication.steps import Action, Promote
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiConflictError
-from valkeyctl.kube.endpointslices import ensure_endpoints, write_endpoints
+from valkeyctl.kube.endpointslices import ensure_endpoints, slice_path, write_endpoints
 from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.state import PodState
@@ -35,6 +36,7 @@ from valkeyctl.kube.sentinels import SentinelAccess
 from valkeyctl.operations.live_instance import open_strategy
 from valkeyctl.operations.output.progress import Health
 from valkeyctl.operations.pods.watch import check_overloaded
+from valkeyctl.operations.pods.zones import changed_zone_hints, zone_hints_warning
 from valkeyctl.operations.primary.lease import vacate_stale_lease, vacate_unused_lease
 from valkeyctl.operations.primary.sentinel import reconcile_sentinels
 from valkeyctl.operations.primary.switchover import (
@@ -207,6 +209,20 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         if self._desired.automatic_failover_s is None:
             # The Lease is unused now, and its holder would be stale if Lease failover were enabled again.
             delete_primary_lease(self.session.api, self._ref.namespace, self._ref.instance)
+
+    def apply_zones(self, zones: Mapping[str, str]) -> None:
+        """Also add, correct or remove the zone hints. This follows the rollout, because agents of 0.1 drop them."""
+        super().apply_zones(zones)
+        for attempt in range(ENDPOINT_WRITE_ATTEMPTS):
+            if (changed := changed_zone_hints(self.session, zones)) is None:
+                break
+            try:
+                self.session.api.replace(slice_path(self._ref.namespace, changed["metadata"]["name"]), changed)
+            except ApiConflictError:
+                if attempt == ENDPOINT_WRITE_ATTEMPTS - 1:
+                    raise
+        if warning := zone_hints_warning(self.session, zones):
+            self.warn(warning)
 
     def check_interrupted(self) -> None:
         """Raise if the update is interrupted or a Pod is stuck."""

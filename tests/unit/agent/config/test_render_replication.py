@@ -90,7 +90,10 @@ def test_external_address_overrides_the_dns_name_until_it_is_removed(env: Enviro
 
 
 def test_cluster_node_announces_a_node_port_only_if_its_server_can(env: Environment) -> None:
-    older, node_port = replace(env, architecture="cluster"), ExternalAddress(port=30001, node_port=True)
+    older, node_port = (
+        replace(env, architecture="cluster", node_address="192.0.2.1", server_version=(8, 1)),
+        ExternalAddress(port=30001, node_port=True),
+    )
     render.set_external_address(older, node_port)
     assert "cluster-announce-client" not in rendered(older)
 
@@ -98,7 +101,7 @@ def test_cluster_node_announces_a_node_port_only_if_its_server_can(env: Environm
     assert last_value(rendered(older), "cluster-announce-client-ipv4") == "203.0.113.7"
     assert "cluster-announce-client-port" not in rendered(older), "Valkey 8 rejects this directive"
 
-    newer = replace(older, node_address="192.0.2.1")
+    newer = replace(older, server_version=(9, 0))
     render.set_external_address(newer, node_port)
     assert last_value(rendered(newer), "cluster-announce-client-ipv4") == "192.0.2.1"
     assert last_value(rendered(newer), "cluster-announce-client-port") == "30001"

@@ -57,6 +57,8 @@ def test_agent_parses_rendered_environment() -> None:
     env = {entry["name"]: entry for entry in agent(ClusterArgs(agent=Agent(log="json")))["env"]}
     fields = {"metadata.name": "sessions-s1-0", "metadata.namespace": "data", "status.podIP": "10.1.2.3"}
     fields |= {"status.hostIP": "192.0.2.1", "spec.nodeName": "node-1"}
+    labels = {**template()["metadata"]["labels"], "topology.kubernetes.io/zone": "north"}
+    fields |= {f"metadata.labels['{name}']": value for name, value in labels.items()}
     variables: dict[str, str] = {}
     for name, entry in env.items():
         if "value" in entry:
@@ -67,6 +69,7 @@ def test_agent_parses_rendered_environment() -> None:
     assert (environment.pod, environment.namespace, environment.instance) == ("sessions-s1-0", "data", "sessions")
     assert environment.host == "sessions-s1-0.sessions-headless.data.svc"
     assert environment.address == "10.1.2.3"
+    assert (environment.zone, environment.server_version) == ("north", (9, 1))
     assert environment.json_log
     # Kubernetes expands `$(VAR)` only from earlier entries.
     names = list(env)
