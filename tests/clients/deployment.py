@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Generator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
+from itertools import combinations, starmap
 from pathlib import Path
 from typing import Any
 
@@ -12,9 +13,15 @@ import valkey
 
 from tests.agent.config_sync_env import eventually
 from tests.dataplane.servers import PORT, binary, new_address
+from valkeyctl.agent.config.zone import zone_settings
+from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.auth import acl
+from valkeyctl.dataplane.info import minor_version_tuple
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.settings import directive
 
 PASSWORD = "of-every-user"  # noqa: S105 - of a test
+ZONES = ("zone-a", "zone-b")
 
 
 def execute(address: str, *command: str | int) -> Any:
@@ -35,6 +42,7 @@ class Deployment(ExitStack):
 
     Attributes:
         entry_points: The address that a client is configured with, by topology.
+        replicas: The addresses of one primary's replicas, by topology and zone.
     """
 
     def __init__(self, version: str, folder: Path) -> None:
@@ -42,12 +50,13 @@ class Deployment(ExitStack):
         self._version, self._folder = version, folder
         self._addresses: list[str] = []
         self.entry_points: dict[str, str] = {}
+        self.replicas: dict[str, dict[str, str]] = {}
 
     def start(self) -> None:
         """Start the processes, and wait until every topology serves clients."""
         rules = {**acl.server_rules(cluster=False), acl.SENTINEL: acl.SENTINEL_RULES_ON_SERVERS}
         primary = self._start_server(rules)
-        self._start_server(rules, f"replicaof {primary} {PORT}")
+        self.replicas["standalone"] = self._start_in_zones(rules, f"replicaof {primary} {PORT}")
         sentinel = self._start_sentinel(primary)
         self.entry_points = {"standalone": primary, "sentinel": sentinel, "cluster": self._start_cluster()}
         eventually(lambda: "ok" in str(execute(sentinel, "SENTINEL", "REPLICAS", "primary")))
@@ -74,20 +83,32 @@ class Deployment(ExitStack):
         return sorted({f"{entry['username']}: {entry['reason']} {entry['object']}" for entry in fields})
 
     def _start_cluster(self) -> str:
-        """Form two shards, one of them with a replica, and return the address of a node."""
+        """Form two shards, one of them with a replica in each zone, and return the address of a node."""
         rules = acl.server_rules(cluster=True)
-        first, second, replica = nodes = [self._start_server(rules, "cluster-enabled yes") for _ in range(3)]
+        first, second = (self._start_server(rules, "cluster-enabled yes") for _ in range(2))
+        self.replicas["cluster"] = self._start_in_zones(rules, "cluster-enabled yes")
+        replicas = list(self.replicas["cluster"].values())
+        nodes = [first, second, *replicas]
         execute(first, "CLUSTER", "ADDSLOTSRANGE", 0, 8191)
         execute(second, "CLUSTER", "ADDSLOTSRANGE", 8192, 16383)
-        for node, other in ((first, second), (replica, first), (replica, second)):
+        for node, other in combinations(nodes, 2):
             execute(node, "CLUSTER", "MEET", other, PORT)
         eventually(lambda: all("cluster_state:ok" in execute(node, "CLUSTER", "INFO") for node in nodes))
-        execute(replica, "CLUSTER", "REPLICATE", execute(second, "CLUSTER", "MYID"))
-        eventually(lambda: "master_link_status:up" in execute(replica, "INFO", "replication"))
+        for replica in replicas:
+            execute(replica, "CLUSTER", "REPLICATE", execute(second, "CLUSTER", "MYID"))
+        eventually(lambda: all("master_link_status:up" in execute(one, "INFO", "replication") for one in replicas))
         # `CLUSTER SLOTS` omits a replica until its offset is above zero.
         execute(second, "SET", "{a}first", 1)
-        eventually(lambda: all(replica in str(execute(node, "CLUSTER", "SLOTS")) for node in nodes))
+        eventually(lambda: all(one in str(execute(node, "CLUSTER", "SLOTS")) for node in nodes for one in replicas))
         return first
+
+    def _start_in_zones(self, rules: Mapping[str, acl.Rules], setting: str) -> dict[str, str]:
+        """Start a server in each zone, with the directive that its agent would add. Return the addresses by zone."""
+        version, addresses = minor_version_tuple(self._version) or (0, 0), dict[str, str]()
+        for zone in ZONES:
+            settings = zone_settings(Environment("", "", "", "", "", Member(0, 1), zone=zone, server_version=version))
+            addresses[zone] = self._start_server(rules, setting, *starmap(directive, settings.items()))
+        return addresses
 
     def _start_server(self, rules: Mapping[str, acl.Rules], *directives: str) -> str:
         replication = (f"primaryuser {acl.REPLICATION}", f"primaryauth {PASSWORD}", "repl-diskless-sync-delay 0")

@@ -1,4 +1,4 @@
-"""What applications commonly do with valkey-glide, which does not support Sentinel. Arguments: topology, host, port."""
+"""Common uses of valkey-glide, which does not support Sentinel. Arguments: topology, hosts, port."""
 
 import os
 import sys
@@ -8,18 +8,18 @@ from typing import Any
 import glide_sync as glide
 
 
-def connect(*, cluster: bool, host: str, port: int) -> Any:
+def connect(*, cluster: bool, hosts: str, port: int) -> Any:
     config = glide.GlideClusterClientConfiguration if cluster else glide.GlideClientConfiguration
     patterns = {config.PubSubChannelModes.Pattern: {"news.*"}}
     return (glide.GlideClusterClient if cluster else glide.GlideClient).create(
         config(
-            [glide.NodeAddress(host, port)],
+            [glide.NodeAddress(host, port) for host in hosts.split(",")],
             credentials=glide.ServerCredentials(os.environ["PASSWORD"]),
             client_name="check",
             request_timeout=10_000,
             # This strategy queries the availability zone of each server.
             read_from=glide.ReadFrom.AZ_AFFINITY,
-            client_az="zone-a",
+            client_az=os.environ.get("READ_IN_ZONE", "zone-a"),
             pubsub_subscriptions=config.PubSubSubscriptions(patterns, None, None),
         )
     )
@@ -32,6 +32,10 @@ def check(client: Any, *, cluster: bool) -> None:
         except glide.GlideError as error:
             sys.stderr.write(f"{error!r}\n")
         time.sleep(0.1)
+    if "READ_IN_ZONE" in os.environ:
+        for _ in range(20):
+            client.get("{a}string")
+        return
     assert client.set("{a}string", "value") == glide.OK
     client.mget(["{a}string", "{b}string", "{c}string"])
     batch = (glide.ClusterBatch if cluster else glide.Batch)(is_atomic=True).incr("{a}counter").expire("{a}counter", 60)
@@ -45,6 +49,6 @@ def check(client: Any, *, cluster: bool) -> None:
 
 if __name__ == "__main__":
     is_cluster = sys.argv[1] == "cluster"
-    connected = connect(cluster=is_cluster, host=sys.argv[2], port=int(sys.argv[3]))
+    connected = connect(cluster=is_cluster, hosts=sys.argv[2], port=int(sys.argv[3]))
     check(connected, cluster=is_cluster)
     connected.close()

@@ -154,6 +154,10 @@ class Client:
     def count(self, host: str) -> int:
         return self._run("count", host)
 
+    def zones(self, host: str, connections: int) -> list[str]:
+        """Open new connections, and return the sorted zones of the servers that they reach. "" stands for a failure."""
+        return self._run("zones", host, str(connections))
+
     def connects(self, host: str, port: int) -> bool:
         """Return whether the Pod can open a TCP connection to `host` and `port`."""
         return self._run("connect", host, str(port))

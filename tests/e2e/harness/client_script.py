@@ -11,6 +11,7 @@ Commands (`python client.py COMMAND ...`):
   fill HOST COUNT SIZE: Set f<n> to SIZE random bytes in pipelines, and print the count.
   verify HOST: Read numbers from stdin, and print those whose value is missing or wrong.
   count HOST: Print the number of keys on all primaries.
+  zones HOST COUNT: Open COUNT connections, and print the zones of their servers, with "" for a failure.
   connect HOST PORT: Print whether a TCP connection opens within two seconds.
   record HOST FIRST EVERY_MS STOP WAIT RECOVERY_S [strict]: Set k<n> = v<n> sequentially until the file STOP exists,
       retrying failed writes. Unless WAIT is 0, a write that fewer than WAIT replicas confirm within 1 s is listed as
@@ -141,6 +142,19 @@ def verify(host: str, numbers: list[int]) -> list[int]:
 
 def count(host: str) -> int:
     return client_of(host).dbsize(**({} if ":" in host else {"target_nodes": "primaries"}))
+
+
+def zones(host: str, connections: int) -> list[str]:
+    from valkey.exceptions import ValkeyError  # noqa: PLC0415 - only needed by some commands
+
+    found: set[str] = set()
+    try:
+        for _ in range(connections):
+            with client_of(host) as client:
+                found.add(client.info("server")["availability_zone"])
+    except ValkeyError:
+        found.add("")
+    return sorted(found)
 
 
 def connect(host: str, port: int) -> bool:
@@ -344,6 +358,7 @@ COMMANDS: dict[str, Callable[..., object]] = {
     "fill": lambda host, count, size: fill(host, int(count), int(size)),
     "verify": lambda host: verify(host, json.load(sys.stdin)),
     "count": count,
+    "zones": lambda host, connections: zones(host, int(connections)),
     "connect": lambda host, port: connect(host, int(port)),
     "record": lambda host, first, every_ms, stop, wait, recovery_s, mode="": record(
         host, int(first), float(every_ms), stop, int(wait), recovery_s=float(recovery_s), strict=mode == "strict"
