@@ -111,6 +111,7 @@ SENTINELS = {**BALANCER, "sentinels": True}
         (ClusterArgs, {**BALANCER, "sourceRanges": ["10.0.0.1"]}, {}, "sourceRanges.0", "/32"),
         (ClusterArgs, {**BALANCER, "ipFamilies": ["IPv4", "IPv4"]}, {}, "ipFamilies", "once"),
         (ClusterArgs, {"annotations": {"valkeyctl/owner": "x"}}, {}, "annotations.valkeyctl/owner", "reserved"),
+        (ClusterArgs, {"trafficDistribution": "PreferClose"}, {}, "trafficDistribution", "AZ affinity"),
         (ClusterArgs, SENTINELS, {}, "sentinels", "architecture: failover"),
         (ReplicaArgs, SENTINELS, {}, "sentinels", "architecture: failover"),
         (ReplicaArgs, {**BALANCER, "ipFamilies": ["IPv4", "IPv6"]}, {}, "ipFamilies", "one entry"),

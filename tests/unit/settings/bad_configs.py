@@ -91,10 +91,6 @@ BAD: dict[str, Bad] = {
         {"users": [{"name": "_app"}]},
         ".users[0].name = (hidden): must not start with _, which is reserved for system users",
     ),
-    "trafficDistribution in a cluster": _bad(
-        {"networking": {"access": {"trafficDistribution": "PreferClose"}}},
-        '.networking.access.trafficDistribution = "PreferClose": has no effect in a cluster',
-    ),
     "service instead of networking.access": _bad(
         {"service": {"type": "LoadBalancer"}},
         ".service = {…}: has moved to networking.access",
