@@ -19,7 +19,7 @@ from valkeyctl.kube.labels import ZONE_LABEL, replicas_service_name
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.pods.placement import read_node_zones
 from valkeyctl.kube.records.status import write_zones
-from valkeyctl.operations.session import AnySession
+from valkeyctl.operations.session import AnySession, Session, SpecT
 
 _MAX_LISTED_PODS = 4
 
@@ -47,7 +47,7 @@ def _read_zones(session: AnySession, recorded: Mapping[str, str], *, all_nodes: 
     return read_node_zones(session.api, nodes, all_nodes=all_nodes) if nodes else recorded
 
 
-def set_server_zones(session: AnySession, zones: Mapping[str, str], operation: Operation) -> None:
+def set_server_zones(session: Session[SpecT], zones: Mapping[str, str], operation: Operation) -> None:
     """Set `availability-zone` on the running servers. A server that fails causes a warning. Raises KubeError.
 
     The agents' mounts get the record up to a minute later. By then, the applications that depend on this update have
@@ -66,7 +66,7 @@ def set_server_zones(session: AnySession, zones: Mapping[str, str], operation: O
                 operation.warn(f"cannot set {ZONE_DIRECTIVE} on {member}: {result.problem}")
 
 
-def _endpoints(session: AnySession, zones: Mapping[str, str]) -> list[Endpoint]:
+def _endpoints(session: Session[SpecT], zones: Mapping[str, str]) -> list[Endpoint]:
     return [endpoint.with_zone(zones) for member, endpoint in session.discovery().items() if member in session.members]
 
 
