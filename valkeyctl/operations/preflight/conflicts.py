@@ -14,11 +14,12 @@ from typing import Any
 from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
-from valkeyctl.kube.labels import DATA_VOLUME, INSTANCE_LABEL, selector
+from valkeyctl.kube.labels import INSTANCE_LABEL, selector
 from valkeyctl.kube.pods.discovery import SentinelDiscovery, cluster_domain_of
 from valkeyctl.kube.pods.state import NODE_LOST, pod_state_of
 from valkeyctl.kube.records.compatibility import is_newer
 from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.storage import has_claim
 from valkeyctl.kube.secrets import is_pod_running, mounted_certificates, read_certificates
 from valkeyctl.operations.auth.pods import servers_using
 from valkeyctl.operations.output.engine import Engine
@@ -194,7 +195,7 @@ def _obstacles(olds: Props, news: Props, pods: ExistingPods) -> Iterator[str]:
         yield "Apply `paused: true` first, and this change in a later `pulumi up`."
     if news.get("source") or (published and published.source):
         yield "Cut over from `bootstrap.source` first, and make this change in a later `pulumi up`."
-    is_persistent = (published is None or published.persistent) and all(map(_has_pvc, pods.servers))
+    is_persistent = (published is None or published.persistent) and all(map(has_claim, pods.servers))
     if not (is_persistent and news.get("persistent")):
         yield (
             "All Pods must stop for this change, and would lose their data. Add `persistence` first, in an earlier "
@@ -228,8 +229,3 @@ def _fixed_changes(olds: Props, news: Props, published: DesiredState | None) -> 
     before, after = published and published.sentinel_config, sentinels_of(news)
     if before and after and before.replicas != after.replicas:
         yield "sentinel.replicas"
-
-
-def _has_pvc(pod: Object) -> bool:
-    volumes: list[Object] = pod["spec"].get("volumes") or []
-    return any(volume["name"] == DATA_VOLUME and "persistentVolumeClaim" in volume for volume in volumes)
