@@ -30,7 +30,7 @@ ZONE_LABEL = "topology.kubernetes.io/zone"
 OWNER_ANNOTATION = "valkeyctl/owner"
 #: On a PVC: `Retain` or `Delete`, which determines what happens to it when the instance is deleted.
 RECLAIM_ANNOTATION = "valkeyctl/reclaim-policy"
-#: On a PVC: it belongs to an earlier `persistence` setting. A rollout replaces it, and no new member may start on it.
+#: On a PVC of an earlier `persistence` setting: the storage that replaces it. No new member may start on such a PVC.
 OUTDATED_ANNOTATION = "valkeyctl/outdated"
 #: On a StatefulSet or PVC: the desired StorageClass as JSON, for the policy pack. Pulumi ignores the fields themselves.
 STORAGE_ANNOTATION = "valkeyctl/storage"

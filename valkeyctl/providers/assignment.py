@@ -335,7 +335,7 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
 class PrimaryAssignmentProvider(AssignmentProvider):
     """The provider of PrimaryAssignment."""
 
-    rollout_keys = ("architecture", "replicas", "workload_revision", "primary_ordinal", "switchover")
+    rollout_keys = ("architecture", "replicas", "workload_revision", "volumes", "primary_ordinal", "switchover")
 
     def on_check(self, olds: Props, news: Props) -> Props:
         """Reject a `primary` or switchover target that is not a member, and log a planned change of the source.

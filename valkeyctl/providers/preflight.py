@@ -162,7 +162,7 @@ class PreflightProvider(Provider):
         Switchovers away from members to be removed, and the preparation for a pause, must happen here: the workloads
         are updated next, and they stop Pods regardless of role.
         """
-        from valkeyctl.operations.preflight import checks, desired, steps, users  # noqa: PLC0415
+        from valkeyctl.operations.preflight import checks, desired, steps, trial, users, volumes  # noqa: PLC0415
         from valkeyctl.operations.preflight.conflicts import as_pause  # noqa: PLC0415
 
         if olds.get(_LOST) is False and steps.is_lost(news):
@@ -180,12 +180,16 @@ class PreflightProvider(Provider):
         steps.dry_run_config(olds, as_pause(news), engine())
         steps.dry_run_sentinel_image(olds, news, engine())
         steps.check_capacity(as_pause(news), engine())
-        steps.prepare_volumes(olds, news, engine())
+        plans = volumes.plan_volumes(olds, news)
+        trial.run_trials(olds, news, plans, engine())
+        if desired.has_servers(news):
+            steps.ensure_shared_objects(news)
+            steps.prepare_scale_in(news, engine())
+        # After the steps that can take long, because only a saved update lets a revert remove the marks.
+        volumes.mark_outdated(plans, news)
         steps.resize_claims(olds, news, engine())
         if not desired.has_servers(news):
             return dict(news)
-        steps.ensure_shared_objects(news)
-        steps.prepare_scale_in(news, engine())
         steps.pause_or_resume(news, engine())
         return {**news, _LOST: False}
 

@@ -49,6 +49,10 @@ class Claim:
         """Whether `Preflight` has marked it as no longer matching the spec."""
         return OUTDATED_ANNOTATION in self.annotations
 
+    def is_replaced_by(self, storage: Storage) -> bool:
+        """Return whether a rollout to `storage` must replace it. A killed and reverted run can leave another mark."""
+        return self.outdated and (self.terminating or self.annotations[OUTDATED_ANNOTATION] == str(storage))
+
     @property
     def temporary(self) -> bool:
         """Whether it was created for a temporary replica."""
@@ -117,10 +121,11 @@ def set_claim_template(api: Api, namespace: str, name: str, storage: Storage) ->
     for _ in Poll(f"StatefulSet {name}", RECREATE_TIMEOUT_S, _POLL_S):
         try:
             current = api.find(path) or api.create(collection, new)
-            if current["metadata"]["uid"] != uid and is_observed(current):
+            if current["metadata"]["uid"] != uid:
                 # A create makes its sender the manager of all fields, and Pulumi could then no longer remove one.
                 api.merge(path, {"metadata": {"managedFields": new["metadata"]["managedFields"]}})
-                return
+                if is_observed(current):
+                    return
         except KubeError as error:
             cause = error.problem
     raise ApiError(

@@ -66,7 +66,7 @@ def set_server_zones(session: Session[SpecT], zones: Mapping[str, str], operatio
                 operation.warn(f"cannot set {ZONE_DIRECTIVE} on {member}: {result.problem}")
 
 
-def _endpoints(session: Session[SpecT], zones: Mapping[str, str]) -> list[Endpoint]:
+def _endpoints(session: AnySession, zones: Mapping[str, str]) -> list[Endpoint]:
     return [endpoint.with_zone(zones) for member, endpoint in session.discovery().items() if member in session.members]
 
 

@@ -71,6 +71,7 @@ from valkeyctl.operations.preflight.tls import check_certificates
 from valkeyctl.operations.preflight.trial import check_temporary_replicas
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, is_unknown
 from valkeyctl.operations.release import check_release
+from valkeyctl.operations.rollout.interim import has_temporary_replica
 from valkeyctl.operations.rollout.plan import VersionedServer, nodes_blocking_downgrade
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION, read_retained_state
@@ -105,7 +106,7 @@ def check_volumes(
     """Reject an unsafe change of the volumes, and a temporary replica that could not work."""
     plans = volumes.plan_volumes(olds, news)
     volumes.refuse_stale_claims(olds, news, found, plans, running)
-    volumes.refuse_unsafe_plans(olds, news, plans, running)
+    volumes.refuse_unsafe_plans(olds, news, plans, running, engine)
     check_temporary_replicas(olds, news, plans, engine)
 
 
@@ -341,7 +342,8 @@ def _refuse_downgrade(
         cluster = find_instance(ref, port=port, credentials=credentials)
         servers = cluster.servers(shards) if cluster else ()
     if servers:
-        newer = nodes_blocking_downgrade(persistent, servers, desired)
+        # The volume of a temporary replica is discarded.
+        newer = nodes_blocking_downgrade(persistent and not has_temporary_replica(status), servers, desired)
         if not newer:
             return
         known = sorted({node.version for node in newer})

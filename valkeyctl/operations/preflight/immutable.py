@@ -27,6 +27,7 @@ _CHANGE_BEFORE_PAUSE_REMEDY = "Apply this change first, and pause the instance i
 #: The inputs whose change causes switchovers or Pod replacements. A preview queries the servers to list those.
 ROLLOUT_KEYS = (
     "workload_revision",
+    "volumes",
     "primary_ordinals",
     "spread_primaries",
     "prefer_ordinal_zero",
@@ -198,6 +199,11 @@ def _refuse_resize_around_pause(before: Props, news: Props, live: InstanceStatus
     """
     if not before or not (before.get("paused") or news.get("paused")):
         return
+    if live is not None and live.desired is not None and live.desired.has_temporary_replica:
+        raise ChangeRefusedError(
+            "cannot pause the instance while a rollout has temporary replicas",
+            remedy="Finish or revert that rollout first, and pause the instance in a later `pulumi up`.",
+        )
     change = next(_structural_changes(before, news, live), None)
     if change is None:
         return

@@ -88,16 +88,6 @@ def preview_volumes(olds: Props, news: Props) -> list[str]:
     return []
 
 
-def prepare_volumes(olds: Props, news: Props, engine: Engine) -> None:
-    """Try out temporary replicas and new volumes, and mark the PVCs to replace. Idempotent.
-
-    Raises ChangeRefusedError or KubeError.
-    """
-    plans = volumes.plan_volumes(olds, news)
-    trial.run_trials(olds, news, plans, engine)
-    volumes.mark_outdated(plans, news)
-
-
 def resize_claims(olds: Props, news: Props, engine: Engine) -> None:
     """Give the PVCs the size in the spec, except those that were expanded beyond it. Idempotent. Raises KubeError."""
     ref = instance_ref_of(news)

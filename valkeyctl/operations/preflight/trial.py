@@ -109,11 +109,12 @@ def run_trials(olds: Props, news: Props, plans: Sequence[VolumePlan], engine: En
     if not replicas and not volumes:
         return
     spec = PodTemplate(*json.loads(news["pod_templates"])[0]).template["spec"]
+    alternative = "" if any(plan.holds_data for plan in plans) else IN_PLACE_REMEDY
     trials = [
         _Trial(
             f"the temporary replica {member}",
             _replica_pod(spec, member.shard, storage_from(news.get("storage"))),
-            f"Make room for one more Pod per shard, or correct the spec. {IN_PLACE_REMEDY}",
+            f"Make room for one more Pod per shard, or correct the spec. {alternative}".rstrip(),
         )
         for member in replicas
     ]

@@ -26,13 +26,16 @@ from valkeyctl.kube.labels import OUTDATED_ANNOTATION, OWNER_ANNOTATION, sentine
 from valkeyctl.kube.ownership import ObjectRef
 from valkeyctl.kube.pods.discovery import MemberDiscovery, PodDiscovery, SentinelDiscovery
 from valkeyctl.kube.pods.volumes import Claim, claim_name, claims_path, read_claims, retain_volume
+from valkeyctl.kube.records.compatibility import is_newer
 from valkeyctl.kube.records.storage import Storage, has_claim, storage_from
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.servers import read_servers
+from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.preflight.desired import claims_of, has_servers
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError, owners
 from valkeyctl.operations.preflight.storage import STORAGES, resizes_in_place
 from valkeyctl.operations.props import WRITE_RETRY_S, Props, instance_ref_of
+from valkeyctl.operations.release import read_release
 from valkeyctl.operations.session import kube_client
 
 #: The copies of its data that a volume holds during an AOF rewrite or an RDB save.
@@ -140,7 +143,9 @@ def _default_class(props: Props, storage: Storage) -> str | None:
     return kube_client(ref).create(f"{claims_path(ref.namespace)}?dryRun=All", claim)["spec"].get("storageClassName")
 
 
-def refuse_unsafe_plans(olds: Props, news: Props, plans: Sequence[VolumePlan], running: Sequence[Object]) -> None:
+def refuse_unsafe_plans(
+    olds: Props, news: Props, plans: Sequence[VolumePlan], running: Sequence[Object], engine: Engine
+) -> None:
     """Raise ChangeRefusedError if the volumes cannot be changed safely. `running` are the running Pods. Read-only."""
     is_unfinished = has_servers(news) and news.get("paused") and not all(map(has_claim, running))
     if is_unfinished or (plans and (olds.get("paused") or news.get("paused"))):
@@ -152,7 +157,8 @@ def refuse_unsafe_plans(olds: Props, news: Props, plans: Sequence[VolumePlan], r
         )
     for plan in plans:
         if plan.holds_data:
-            _refuse_data_loss(plan, news)
+            _check_data_loss(plan, news, engine)
+            _refuse_previous_agents(plan, news)
             _refuse_small_volumes(plan, news)
         _refuse_unless_retainable(plan, news)
 
@@ -164,7 +170,8 @@ def refuse_stale_claims(
 
     `found` has the metadata of the instance's existing objects, and `running` are its running Pods.
     """
-    if any(map(has_claim, running)) and not olds.get("storage"):
+    is_halfway = any(not plan.before.size and any(plan.pods.values()) for plan in plans)
+    if is_halfway or (not olds and any(map(has_claim, running))):
         return  # An unfinished removal is being reverted, and the rollout replaces the PVCs that it has left.
     stale = {claim.name for plan in plans for claim in (plan.outdated if plan.before.size else plan.claims)}
     stale |= {key.name for key, item in found.items() if OUTDATED_ANNOTATION in item["metadata"].get("annotations", ())}
@@ -177,23 +184,38 @@ def refuse_stale_claims(
         )
 
 
-def _refuse_data_loss(plan: VolumePlan, news: Props) -> None:
-    if news.get("allow_data_loss"):
-        return
+def _check_data_loss(plan: VolumePlan, news: Props, engine: Engine) -> None:
+    """Refuse to give up volumes without consent, and preview the loss if the members cannot pass their data on."""
+    has_consent = news.get("allow_data_loss")
     # Reverting an unfinished addition needs no consent, because the instance has not been persistent yet.
-    if not plan.after.size and all(plan.pods.values()):
+    removes = not plan.after.size and all(plan.pods.values())
+    discards = removes or any(not claim.pending for claim in plan.replaced)
+    if discards and not (news.get("replicas") or news.get("may_add_replica")):
+        if not has_consent:
+            raise ChangeRefusedError(
+                "changing the volumes would lose all data",
+                where=plan.where,
+                cause="each Pod holds the only copy of its data, and this spec allows no temporary replica",
+                remedy="Set `replicas: 1` for this `pulumi up`.",
+            )
+        engine.log_planned("accept DATA LOSS because `allowDataLoss` is set: every Pod restarts empty", warn=True)
+    elif removes and not has_consent:
         raise ChangeRefusedError(
             "cannot remove `persistence` without consent",
             where=plan.where,
             cause="the data would then exist only in memory, and be lost whenever all members of a shard stop together",
             remedy="Set `allowDataLoss: true` for this `pulumi up`. The data stays in the running servers.",
         )
-    if any(not claim.pending for claim in plan.replaced) and not (news.get("replicas") or news.get("may_add_replica")):
+
+
+def _refuse_previous_agents(plan: VolumePlan, news: Props) -> None:
+    """Refuse to add volumes under the agents of 0.1, which would all enable the AOF at once."""
+    ref = instance_ref_of(news)
+    if not plan.before.size and (release := read_release(kube_client(ref), ref)) and is_newer("0.2", release):
         raise ChangeRefusedError(
-            "replacing the volumes would lose all data",
+            f"cannot add `persistence` while the Pods run valkey-pulumi {release}",
             where=plan.where,
-            cause="each Pod holds the only copy of its data, and this spec allows no temporary replica",
-            remedy="Set `replicas: 1` for this `pulumi up`.",
+            remedy="Run `pulumi up` without it first, which upgrades them.",
         )
 
 
@@ -231,9 +253,9 @@ def _refuse_unless_retainable(plan: VolumePlan, news: Props) -> None:
 
 
 def mark_outdated(plans: Sequence[VolumePlan], news: Props) -> None:
-    """Mark the outdated PVCs, and remove the mark from the others, as after a revert. Idempotent."""
+    """Mark the outdated PVCs with the new storage, and unmark the others, as after a revert. Idempotent."""
     api = kube_client(instance_ref_of(news), retry_s=WRITE_RETRY_S)
     for plan in plans:
         for claim in plan.claims:
-            mark = "true" if claim in plan.outdated else None
+            mark = str(plan.after) if claim in plan.outdated else None
             api.merge(claim.path, {"metadata": {"annotations": {OUTDATED_ANNOTATION: mark}}})

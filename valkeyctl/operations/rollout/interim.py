@@ -22,6 +22,7 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError
+from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import INSTANCE_LABEL, OWNER_ANNOTATION, RECLAIM_ANNOTATION, instance_labels
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import VolumeChange
@@ -55,7 +56,10 @@ def interim_spec(
         # The temporary replica may be the primary, so it stays until the member that remains can take over.
         needs_replica = bool(outdated) or not all(pod.ready for pod in states)
     else:
-        needs_replica = any(pod.server_running and not pod.terminating for pod in outdated)
+        needs_replica = any(
+            pod.volume_change is VolumeChange.REPLACE or (pod.server_running and not pod.terminating)
+            for pod in outdated
+        )
     if may_add_replica and needs_replica:
         interim = with_temporary_replica(interim)
     return None if interim is desired else interim
@@ -74,10 +78,17 @@ def with_temporary_replica(desired: AssignmentInputs) -> AssignmentInputs:
 
 def create_temporary_claims(desired: AssignmentInputs, discovery: MemberDiscovery) -> None:
     """Create the PVCs of the temporary replicas, which the controller would create without a mark. Idempotent."""
-    for workload in discovery.workloads() if desired.has_temporary_replica else ():
+    if not desired.has_temporary_replica:
+        return
+    claims = read_claims(discovery.api, desired.namespace)
+    for workload in discovery.workloads():
         shard = shard_of(name_of(workload), desired.instance)
         storage = desired.volumes if desired.volumes and desired.volumes.size else storage_of(workload)
         if storage.size and shard is not None and shard < desired.shards:
+            # An autoscaler may have expanded the member's own volume, because the data needs that.
+            own = claims.get(claim_name(pod_name(desired.instance, Member(shard, 0))))
+            if own is not None and not own.is_replaced_by(storage):
+                storage = replace(storage, size=max(storage.size, own.size, key=quantity))
             metadata = {
                 "name": claim_name(pod_name(desired.instance, Member(shard, 1))),
                 "labels": instance_labels(desired.instance, desired.architecture),

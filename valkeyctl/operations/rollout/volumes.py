@@ -56,7 +56,7 @@ class VolumeReplacer:
         if self.storage.size and self._outdated != {}:
             claims = read_claims(self.discovery.api, self.discovery.namespace)
             own = (claims.get(claim_name(pod.pod)) for pod in pods)
-            self._outdated = {claim.name: claim for claim in own if claim is not None and claim.outdated}
+            self._outdated = {claim.name: claim for claim in own if claim and claim.is_replaced_by(self.storage)}
         return [replace(pod, volume_change=self._change_of(pod, self.storage)) for pod in pods]
 
     def _change_of(self, pod: PodState, storage: Storage) -> VolumeChange | None:
@@ -130,7 +130,7 @@ class VolumeReplacer:
                 continue
             wanted = wanted_template(members, self.storage, removed) or current
             # After an expansion in place, the old size is harmless unless a PVC is about to be created.
-            compares_size = removed is not None and removed.volume_change is not None
+            compares_size = any(pod.volume_change for pod in members)
             if not is_same_template(current, wanted, size=compares_size):
                 yield name, wanted
 
@@ -139,11 +139,12 @@ def wanted_template(pods: Sequence[PodState], storage: Storage, removed: PodStat
     """Return the claim template that the StatefulSet of `pods` needs now, or None if it can keep its own. Pure.
 
     With a claim template, the controller fails on a Pod without a PVC, and creates no Pod with a higher ordinal
-    (kubernetes/kubernetes#113880). So a StatefulSet changes only when one of its Pods is `removed`, and loses the claim
-    template again if a higher Pod is missing.
+    (kubernetes/kubernetes#113880). So a StatefulSet gains or loses its claim template only when a Pod is `removed`,
+    and loses it again if a higher Pod is missing.
     """
     missing = [pod.member for pod in pods if pod.phase == "Absent" or pod is removed]
     staying = (pod for pod in pods if pod.member not in missing and not pod.terminating)
     if any(not pod.has_claim and pod.member < member for pod in staying for member in missing):
         return NO_STORAGE
-    return storage if removed is not None or not any(pod.volume_change for pod in pods) else None
+    is_deferred = any(pod.volume_change in (VolumeChange.ADD, VolumeChange.REMOVE) for pod in pods)
+    return None if is_deferred and removed is None else storage

@@ -214,7 +214,7 @@ def marks(fake: FakeApi) -> list[bool]:
 
 def without_storage(fake: FakeApi, **more: object) -> Object:
     objects = [{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": SERVERS}]
-    return {**storage_inputs(fake, 1), "storage": None, "objects": objects, **more}
+    return {**storage_inputs(fake, 1), "storage": None, "objects": objects, "replicas": 1, **more}
 
 
 def test_revert_of_a_shrink_marks_only_the_pvc_that_was_replaced(fake: FakeApi) -> None:
