@@ -42,6 +42,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         phase: Overall state, such as `Ready`, `Degraded` or `Paused`.
         conditions: The conditions that need attention, with reasons. Empty for a healthy instance.
         endpoints: Addresses for clients: `host`, `port`, a `uri` without the password, and topology-specific keys.
+        connection_secrets: Map from user to the name of its connection Secret. It resolves once those exist.
         secret_name: Name of the Secret that contains the password.
         secret_key: Key of the password in that Secret.
         server_version: Version that the servers report.
@@ -51,6 +52,7 @@ class ValkeyInstance(pulumi.ComponentResource):
     phase: pulumi.Output[str]
     conditions: pulumi.Output[list[dict[str, str]]]
     endpoints: pulumi.Output[dict[str, Any]]
+    connection_secrets: pulumi.Output[dict[str, str]]
     secret_name: pulumi.Output[str]
     secret_key: pulumi.Output[str]
     server_version: pulumi.Output[str]
@@ -83,6 +85,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             "phase": self.phase,
             "conditions": self.conditions,
             "endpoints": self.endpoints,
+            "connectionSecrets": self.connection_secrets,
             "secretName": self.secret_name,
             "secretKey": self.secret_key,
             "serverVersion": self.server_version,
@@ -105,6 +108,7 @@ class ValkeyInstance(pulumi.ComponentResource):
     ) -> PrerequisiteGuard:
         """Create the resources that must exist before the first Pod, and a guard that depends on them and on `more`."""
         children, servers, auth = self._children, self._servers, self._servers.args.auth
+        children.preflight.add_object("v1", "Secret", servers.names.connection_secret())
         generated = None if auth.password_secret else servers.names.secret
         secrets = [*children.passwords(servers.instance, generated, servers.derive(lambda: auth.rotate)), *certificate]
         resources = [
@@ -133,6 +137,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         self.phase = assignment.phase
         self.conditions = assignment.conditions.apply(_unhealthy)
         self.endpoints = assignment.endpoints
+        names = self._servers.inputs.output(lambda: {one.user: one.name for one in self._servers.connection_secrets})
+        self.connection_secrets = assignment.id.apply(lambda _: names)
         self.secret_name = self._servers.inputs.output(lambda: self._servers.password.name)
         self.secret_key = self._servers.inputs.output(lambda: self._servers.password.key)
         self.server_version = assignment.server_version

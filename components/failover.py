@@ -111,6 +111,10 @@ class FailoverServers(GroupServers[FailoverArgs]):
         """Return the RBAC rules of the agent."""
         return (*super().rbac_rules(), sentinel_rule(self.sentinel_names.set_name, self.args.sentinel.members))
 
+    def connection_sources(self) -> list[str]:
+        """Return the Secrets of a replication group, and that of the Sentinels' clients."""
+        return [*super().connection_sources(), self.sentinel_names.set_name]
+
     def topology_inputs(self) -> TopologyInputs:
         """Return the inputs of a replication group, and those that describe its Sentinels."""
         return replace(

@@ -57,6 +57,8 @@ __all__ = [
     "CertificateDict",
     "ClusterArgs",
     "ClusterArgsDict",
+    "ConnectionSecret",
+    "ConnectionSecretDict",
     "Destination",
     "DestinationDict",
     "Exporter",
@@ -316,6 +318,7 @@ class ClusterArgsDict(TypedDict, total=False):
     resources: Input[resources.Resources | ResourcesDict]
     auth: instance.Auth | AuthDict
     users: Input[Sequence[Input[users.User | UserDict]]]
+    connection_secret: Input[users.ConnectionSecret | ConnectionSecretDict]
     networking: networking.Networking | NetworkingDict
     agent: instance.Agent | AgentDict
     exporter: instance.Exporter | ExporterDict
@@ -340,6 +343,12 @@ class ClusterArgsDict(TypedDict, total=False):
 
 class ClusterArgs(cluster.ClusterArgs):
     def __init__(self, **args: Unpack[ClusterArgsDict]) -> None: ...
+
+class ConnectionSecretDict(TypedDict, total=False):
+    namespaces: Input[Sequence[Input[str]]]
+
+class ConnectionSecret(users.ConnectionSecret):
+    def __init__(self, **args: Unpack[ConnectionSecretDict]) -> None: ...
 
 class DestinationDict(TypedDict, total=False):
     s3: Input[backup.S3 | S3Dict | None]
@@ -388,6 +397,7 @@ class FailoverArgsDict(TypedDict, total=False):
     resources: Input[resources.Resources | ResourcesDict]
     auth: instance.Auth | AuthDict
     users: Input[Sequence[Input[users.User | UserDict]]]
+    connection_secret: Input[users.ConnectionSecret | ConnectionSecretDict]
     networking: networking.Networking | NetworkingDict
     agent: instance.Agent | AgentDict
     exporter: instance.Exporter | ExporterDict
@@ -548,6 +558,7 @@ class ReplicaArgsDict(TypedDict, total=False):
     resources: Input[resources.Resources | ResourcesDict]
     auth: instance.Auth | AuthDict
     users: Input[Sequence[Input[users.User | UserDict]]]
+    connection_secret: Input[users.ConnectionSecret | ConnectionSecretDict]
     networking: networking.Networking | NetworkingDict
     agent: instance.Agent | AgentDict
     exporter: instance.Exporter | ExporterDict
@@ -773,6 +784,7 @@ class UserDict(TypedDict, total=False):
     name: Required[Input[str]]
     enabled: Input[bool]
     password_secret: Input[users.UserPasswords | UserPasswordsDict | None]
+    connection_secret: Input[users.ConnectionSecret | ConnectionSecretDict | None]
     nopass: Input[bool]
     resetpass: Input[bool]
     commands: Input[users.UserCommands | UserCommandsDict]

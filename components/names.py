@@ -7,6 +7,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from itertools import combinations
 
+from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.model import MAX_SHARDS
 from valkeyctl.kube.labels import (
     CLUSTER,
@@ -14,6 +15,7 @@ from valkeyctl.kube.labels import (
     backup_name,
     bootstrap_name,
     config_name,
+    connection_secret_name,
     desired_state_name,
     primary_lease_name,
     primary_service_name,
@@ -86,6 +88,11 @@ class Names:
         """The Secret with the passwords of the system users."""
         return system_secret_name(self.instance)
 
+    def connection_secret(self, user: str = DEFAULT) -> str:
+        """Return the name of a user's connection Secret. User names may have characters that object names cannot."""
+        name = connection_secret_name(self.instance)
+        return name if user == DEFAULT else "-".join((name, *re.findall("[a-z0-9]+", user.lower())))
+
     @property
     def status(self) -> str:
         """The status ConfigMap, which the dynamic providers and the agents write."""
@@ -150,6 +157,7 @@ class Names:
             self.config_map,
             self.secret,
             self.system_secret,
+            self.connection_secret(),
             self.agent,
             self.status,
             self.desired_state,

@@ -20,6 +20,7 @@ from valkeyctl.kube.labels import (
     external_service_name,
     system_credentials,
 )
+from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers.preflight import PreflightArgs, ServerInputs, TopologyInputs
 
@@ -27,7 +28,7 @@ from .args.cluster import ClusterArgs
 from .args.instance import config_warnings, name_problems
 from .args.modules import bundle_warning
 from .args.replication import FailoverArgs, ReplicaArgs
-from .args.users import user_specs, user_warnings
+from .args.users import connection_secret_specs, user_specs, user_warnings
 from .args.validation import SecretKey, render_path
 from .config.render import (
     config_data,
@@ -132,6 +133,15 @@ class Servers(Generic[ArgsT_co]):
         return user_specs(self.instance, self.args.users)
 
     @property
+    def connection_secrets(self) -> tuple[ConnectionSecretSpec, ...]:
+        """The connection Secrets in the spec."""
+        return connection_secret_specs(self.instance, self.args.users, self.args.connection_secret, self.password)
+
+    def connection_sources(self) -> list[str]:
+        """Return the Secrets other than the users' from which the connection Secrets are filled."""
+        return [self._tls_secret] if self._tls_secret else []
+
+    @property
     def _tls_secret(self) -> str | None:
         return self.args.tls.secret_of(self.instance) if self.args.tls else None
 
@@ -186,6 +196,7 @@ class Servers(Generic[ArgsT_co]):
             persistent=derive(lambda: persists_data(args)),
             settings=derive(lambda: settings_input(args)["live"]),
             users=derive(lambda: encode(self.users)),
+            connection_secrets=derive(lambda: encode(self.connection_secrets)),
             replicas=args.replicas,
             workload_revision=derive(self.revision),
             allow_data_loss=derive(lambda: args.allow_data_loss),
@@ -218,6 +229,8 @@ class Servers(Generic[ArgsT_co]):
             "modules": derive(lambda: [module.path for module in args.modules or ()] or None),
             "warnings": derive(lambda: configuration_warnings(args) or None),
             "users": derive(lambda: encode(self.users)),
+            "connection_secrets": derive(lambda: encode(self.connection_secrets)),
+            "rotate": derive(lambda: args.auth.rotate),
             "workload_revision": derive(self.revision),
             "volumes": derive(lambda: statefulset.volumes_of(args.persistence)),
             "may_add_replica": derive(self._may_add_replica),

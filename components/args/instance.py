@@ -41,7 +41,7 @@ from .networking import Networking, Tls
 from .pod import KubernetesObject, PodSettings
 from .resources import Amounts, Resources, VolumeSize
 from .scheduling import SCHEDULING_KEYS
-from .users import UserPasswords, Users
+from .users import ConnectionSecret, UserPasswords, Users
 from .validation import (
     MIN_BYTES,
     Model,
@@ -160,8 +160,9 @@ class Agent(Model):
     )
     admission_policy: Plain[bool] = Field(
         default=False,
-        description="Creates ValidatingAdmissionPolicies that limit the agents' writes to Pods and EndpointSlices to "
-        "the fields that they need. Requires Kubernetes 1.30, and cluster-wide permissions for the deployer.",
+        description="Creates ValidatingAdmissionPolicies that limit the agents' writes to Pods, EndpointSlices and "
+        "connection Secrets to the fields that they need. Requires Kubernetes 1.30, and cluster-wide permissions for "
+        "the deployer.",
     )
     log: Literal["text", "json"] = Field(
         default="text", description="Log format of the agents: one line of plain text or JSON per event."
@@ -310,6 +311,11 @@ class InstanceSettings(PodSettings):
         default=(),
         description="ACL users, in addition to `default`. Changes are applied without a restart.",
         examples=[[{"name": "app", "commands": {"allow": ["@read"]}, "keys": {"readOnly": ["app:*"]}}]],
+    )
+    connection_secret: ConnectionSecret = Field(
+        default=ConnectionSecret(),
+        description="Copies of `<instance>-connection`, the Secret with which applications connect as `default`.",
+        examples=[{"namespaces": ["shop"]}],
     )
     networking: Networking = Field(default=Networking(), description="Network settings of the servers and Sentinels.")
     agent: Agent = Field(
@@ -486,9 +492,14 @@ def name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
 
 
 def _secret_name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
-    """Yield a problem if the user's Secret has the name of a generated one, because it would be deleted with that."""
+    """Yield a problem if a Secret has the name of a generated one, because it would be overwritten or deleted."""
     names, sentinels = Names(instance), SentinelNames(instance)
-    generated = [names.secret, names.system_secret]
+    generated = [names.secret, names.system_secret, names.connection_secret()]
+    for index, user in enumerate(args.users):
+        if user.connection_secret is not None:
+            if (name := names.connection_secret(user.name)) in generated:
+                yield Problem(("users", index, "name"), user.name, f"another user has the Secret {name}; rename one")
+            generated.append(name)
     if not args.cluster_mode:
         generated += [sentinels.set_name, sentinels.system_secret]
     references: dict[Path, SecretKey | UserPasswords | None] = {("auth",): args.auth.password_secret}

@@ -1,17 +1,20 @@
-"""The spec key `users`: ACL users, their validation, and their translation into ACL rules."""
+"""The spec keys `users` and `connectionSecret`: their validation, and their translation into rules and records."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Sequence
+from dataclasses import replace
 from typing import Annotated, Self
 
 from pydantic import AfterValidator, Field, model_validator
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, DEFAULT_COMMAND_RULES, SENTINEL_CHANNEL_GUARD
 from valkeyctl.dataplane.auth.users import UserSpec, name_problem, rules_problem, word_problem
+from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
 
-from .validation import SECRET_KEY, Model, ObjectName, Problem, SecretKeyName, fail, list_of, raise_problems
+from ..names import Names, namespace_problem
+from .validation import SECRET_KEY, Model, ObjectName, Problem, SecretKey, SecretKeyName, fail, list_of, raise_problems
 
 #: A category, or a command with an optional subcommand. The server decides whether it exists.
 COMMAND = r"@[\w-]+|\w[\w.-]*(\|[\w.-]+)?"
@@ -44,6 +47,16 @@ class UserPasswords(Model):
         description="Keys in the Secret, of which at least one must exist. Defaults to the user's name. Each value is "
         "a valid password, or `#` followed by the SHA-256 hash of one in hexadecimal.",
         examples=[["current", "previous"]],
+    )
+
+
+class ConnectionSecret(Model):
+    """A Secret with the address, the credentials and the CA that an application needs."""
+
+    namespaces: Annotated[Sequence[Annotated[str, _checked(namespace_problem)]], list_of("[shop]")] = Field(
+        default=(),
+        description="Existing namespaces that get a copy of the Secret. Removing one from the list deletes its copy.",
+        examples=[["shop"]],
     )
 
 
@@ -103,6 +116,12 @@ class User(Model):
         "Defaults to the key with the user's name in the Secret `<instance>-users`. For `default`, use `auth`.",
         examples=[{"name": "app-passwords", "keys": ["current", "previous"]}],
     )
+    connection_secret: ConnectionSecret | None = Field(
+        default=None,
+        description="Creates the connection Secret `<instance>-connection-<user>`, with the first password of "
+        "`passwordSecret.keys`. Set it to `{}` for no copies.",
+        examples=[{"namespaces": ["shop"]}],
+    )
     nopass: bool = Field(default=False, description="Lets anyone authenticate as this user, with any password.")
     resetpass: bool = Field(
         default=False, description="Gives the user no password, so that no client can authenticate as it."
@@ -140,6 +159,8 @@ def _password_problems(user: User) -> Iterator[Problem]:
         yield Problem((chosen[-1],), sources[chosen[-1]], f"{' and '.join(chosen)} are mutually exclusive; keep one")
     elif user.name == DEFAULT and user.password_secret:
         yield Problem(("passwordSecret",), None, "the password of default is set by auth.passwordSecret")
+    elif user.name == DEFAULT and user.connection_secret:
+        yield Problem(("connectionSecret",), None, "that of default is set by the instance's connectionSecret")
     elif user.name == DEFAULT and user.resetpass:
         yield Problem(("resetpass",), user.resetpass, "is not supported for default; set enabled: false")
     elif name_is_key and not re.fullmatch(SECRET_KEY, user.name):
@@ -188,6 +209,26 @@ def user_specs(instance: str, users: Sequence[User]) -> tuple[UserSpec, ...]:
     """Return the records of all users except the system users, sorted by name. They always include `default`."""
     by_name = {DEFAULT: User(name=DEFAULT)} | {user.name: user for user in users}
     return tuple(_user_spec(instance, user) for _, user in sorted(by_name.items()))
+
+
+def connection_secret_specs(
+    instance: str, users: Sequence[User], default: ConnectionSecret, password: SecretKey
+) -> tuple[ConnectionSecretSpec, ...]:
+    """Return the records of the connection Secrets, starting with that of `default`, which has `password`."""
+    settings = {DEFAULT: default} | {user.name: user.connection_secret for user in users if user.connection_secret}
+    specs = {user.name: user for user in user_specs(instance, users)}
+    if specs[DEFAULT].enabled and not specs[DEFAULT].nopass:
+        specs[DEFAULT] = replace(specs[DEFAULT], secret=password.name, keys=(password.key,))
+    return tuple(
+        ConnectionSecretSpec(
+            name=Names(instance).connection_secret(user),
+            user=user,
+            namespaces=tuple(sorted(set(secret.namespaces))),
+            password_secret=specs[user].secret,
+            password_keys=specs[user].keys,
+        )
+        for user, secret in settings.items()
+    )
 
 
 def _user_spec(instance: str, user: User) -> UserSpec:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
@@ -16,7 +18,7 @@ from .context import Children
 def create_agent_resources(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
     """Create the ConfigMap with the Pods' code, the ServiceAccount, and what grants or limits its access."""
     name, opts = servers.names.agent, children.object_options()
-    rules = servers.derive(lambda: rbac.policy_rules((*servers.rbac_rules(), *rbac.user_rules(servers.users))))
+    rules = servers.derive(lambda: rbac.policy_rules(_agent_rules(servers)))
     return [
         children.code(name, lambda: servers.code),
         kubernetes.core.v1.ServiceAccount(
@@ -28,14 +30,23 @@ def create_agent_resources(children: Children, servers: Servers[Args]) -> list[p
     ]
 
 
+def _agent_rules(servers: Servers[Args]) -> Iterator[rbac.Rule]:
+    yield from servers.rbac_rules()
+    yield from rbac.user_rules(servers.users)
+    yield from rbac.connection_rules((spec.name for spec in servers.connection_secrets), servers.connection_sources())
+
+
 def _create_admission_policies(servers: Servers[Args], opts: ResourceOptions) -> list[pulumi.Resource]:
     namespace, api = pulumi.Output.from_input(servers.args.namespace), kubernetes.admissionregistration.v1
+    copies = servers.derive(lambda: [one for spec in servers.connection_secrets for one in spec.namespaces])
     resources: list[pulumi.Resource] = []
     for policy in admission.write_policies(servers.names, cluster=servers.args.cluster_mode):
         name = f"{servers.names.agent}-{policy.resource}"
         metadata = servers.identity.cluster_metadata(namespace.apply(policy.name))
+        others = copies if policy.resource == "secrets" else []
+        spec = pulumi.Output.all(namespace, others).apply(lambda known, policy=policy: policy.spec(*known))
         resources += [
-            api.ValidatingAdmissionPolicy(name, metadata=metadata, spec=namespace.apply(policy.spec), opts=opts),
+            api.ValidatingAdmissionPolicy(name, metadata=metadata, spec=spec, opts=opts),
             api.ValidatingAdmissionPolicyBinding(
                 name, metadata=metadata, spec=namespace.apply(policy.binding_spec), opts=opts
             ),

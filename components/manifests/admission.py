@@ -1,7 +1,8 @@
 """ValidatingAdmissionPolicies that limit the agents' writes to the fields that they need (`agent.admissionPolicy`).
 
 RBAC restricts which objects an agent may write, but not which fields. With `patch` on a Pod it could change an image,
-and with an EndpointSlice it could add endpoints to any Service of the namespace. Requires Kubernetes 1.30.
+with an EndpointSlice it could add endpoints to any Service of the namespace, and with a connection Secret it could set
+any variable of an application that uses `envFrom`. Requires Kubernetes 1.30.
 """
 
 from __future__ import annotations
@@ -11,7 +12,17 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.model import CLIENT_PORT
-from valkeyctl.kube.labels import MANAGED_LABEL, MANAGER, ROLE_LABEL, SERVICE_LABEL, STILL_SERVING_ANNOTATION
+from valkeyctl.kube.labels import (
+    CA_KEY,
+    MANAGED_LABEL,
+    MANAGER,
+    PASSWORD_KEY,
+    ROLE_LABEL,
+    SENTINEL_PASSWORD_KEY,
+    SERVICE_LABEL,
+    STILL_SERVING_ANNOTATION,
+    URI_KEY,
+)
 
 from ..names import Names
 
@@ -20,6 +31,8 @@ if TYPE_CHECKING:
         ValidatingAdmissionPolicyBindingSpecArgsDict,
         ValidatingAdmissionPolicySpecArgsDict,
     )
+
+_METADATA = ("labels", "annotations", "ownerReferences", "finalizers")
 
 
 @dataclass(frozen=True)
@@ -35,13 +48,17 @@ class WritePolicy:
         """Return the name of the policy and its binding. It includes the namespace, because both are cluster-scoped."""
         return f"valkey.{namespace}.{self.names.instance}.{self.resource}"
 
-    def spec(self, namespace: str) -> ValidatingAdmissionPolicySpecArgsDict:
-        """Return the policy spec. It applies only to the agents' ServiceAccount, so it cannot block anyone else."""
+    def spec(self, namespace: str, others: Sequence[str]) -> ValidatingAdmissionPolicySpecArgsDict:
+        """Return the policy spec for the instance's namespace and `others`. It applies to no one but the agents."""
         agent = f"system:serviceaccount:{namespace}:{self.names.agent}"
         return {
             "failure_policy": "Fail",
             "match_constraints": {
-                "namespace_selector": {"match_labels": {"kubernetes.io/metadata.name": namespace}},
+                "namespace_selector": {
+                    "match_expressions": [
+                        {"key": "kubernetes.io/metadata.name", "operator": "In", "values": sorted({namespace, *others})}
+                    ]
+                },
                 "resource_rules": [
                     {
                         "api_groups": [self.group],
@@ -64,8 +81,9 @@ class WritePolicy:
 
 
 def write_policies(names: Names, *, cluster: bool) -> Iterator[WritePolicy]:
-    """Yield the policy for Pods and, for a replication group, the policy for EndpointSlices."""
+    """Yield the policies for Pods and Secrets and, for a replication group, the policy for EndpointSlices."""
     yield WritePolicy(names, "", "pods", _pod_rules())
+    yield WritePolicy(names, "", "secrets", _secret_rules())
     if not cluster:
         yield WritePolicy(names, "discovery.k8s.io", "endpointslices", _endpoint_slice_rules(names))
 
@@ -73,13 +91,22 @@ def write_policies(names: Names, *, cluster: bool) -> Iterator[WritePolicy]:
 def _pod_rules() -> dict[str, str]:
     return {
         "may not change the spec of a Pod": "object.spec == oldObject.spec",
-        f"may change only the label {ROLE_LABEL}": _only_key_changed("labels", ROLE_LABEL),
-        f"may change only the annotation {STILL_SERVING_ANNOTATION}": _only_key_changed(
-            "annotations", STILL_SERVING_ANNOTATION
+        f"may change only the label {ROLE_LABEL}": _only_keys_changed("metadata.?labels", ROLE_LABEL),
+        f"may change only the annotation {STILL_SERVING_ANNOTATION}": _only_keys_changed(
+            "metadata.?annotations", STILL_SERVING_ANNOTATION
         ),
         "may not change the owners, finalizers or generateName of a Pod": _unchanged(
             ("ownerReferences", "finalizers", "generateName")
         ),
+    }
+
+
+def _secret_rules() -> dict[str, str]:
+    keys = (PASSWORD_KEY, URI_KEY, CA_KEY, SENTINEL_PASSWORD_KEY)
+    return {
+        f"may change only the keys {', '.join(keys)}": _only_keys_changed("?data", *keys),
+        "may not change the metadata of a Secret": _unchanged(_METADATA),
+        "may not make a Secret immutable": "object.?immutable == oldObject.?immutable",
     }
 
 
@@ -94,10 +121,9 @@ def _endpoint_slice_rules(names: Names) -> dict[str, str]:
         "has(e.targetRef) && e.targetRef.kind == 'Pod' && e.targetRef.namespace == request.namespace "
         f"&& e.targetRef.name.matches('^{names.workload(0)}-[0-9]+$')"
     )
-    same_metadata = _unchanged(("labels", "annotations", "ownerReferences", "finalizers"))
     return {
         "may create an EndpointSlice only for the Service of the same name": f"oldObject != null || ({is_own})",
-        "may not change the metadata of an EndpointSlice": f"oldObject == null || ({same_metadata})",
+        "may not change the metadata of an EndpointSlice": f"oldObject == null || ({_unchanged(_METADATA)})",
         "may list only the Pods of its instance as endpoints": _for_all("endpoints", "e", is_member),
         f"may list only port {CLIENT_PORT}": _for_all("ports", "p", f"has(p.port) && p.port == {CLIENT_PORT}"),
     }
@@ -112,7 +138,7 @@ def _unchanged(fields: Sequence[str]) -> str:
     return " && ".join(f"object.metadata.?{field} == oldObject.metadata.?{field}" for field in fields)
 
 
-def _only_key_changed(field: str, key: str) -> str:
-    """Return an expression that holds if the metadata map `field` differs at most in `key`."""
-    new, old = (f"{name}.metadata.?{field}.orValue({{}})" for name in ("object", "oldObject"))
-    return " && ".join(f"{one}.all(k, k == '{key}' || {new}[?k] == {old}[?k])" for one in (new, old))
+def _only_keys_changed(field: str, *keys: str) -> str:
+    """Return an expression that holds if the optional map at the path `field` differs at most in `keys`."""
+    new, old = (f"{name}.{field}.orValue({{}})" for name in ("object", "oldObject"))
+    return " && ".join(f"{one}.all(k, k in {list(keys)} || {new}[?k] == {old}[?k])" for one in (new, old))

@@ -95,6 +95,12 @@ def user_rules(users: Iterable[UserSpec]) -> tuple[Rule, ...]:
     return (_rule("", "secrets", "get watch", *secrets),) if secrets else ()
 
 
+def connection_rules(secrets: Iterable[str], sources: Sequence[str]) -> tuple[Rule, ...]:
+    """Return the rules that let the agent update the connection `secrets`, and read further `sources` for them."""
+    update = _rule("", "secrets", "get patch", *secrets)
+    return (update, _rule("", "secrets", "get watch", *sources)) if sources else (update,)
+
+
 def source_rules(source: SourceConfig) -> tuple[Rule, ...]:
     """Return the rule that lets the agent read the Secrets of a followed source, if it has any."""
     return (_rule("", "secrets", "get", *source.secret_names),) if source.secret_names else ()

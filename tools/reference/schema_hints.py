@@ -106,6 +106,7 @@ SCHEMAS: Mapping[str, Schema] = {
     "Amounts.memory": _MEMORY,
     "Persistence.size": _MEMORY,
     "User.name": {"type": "string", "maxLength": MAX_NAME_LENGTH, "pattern": r"^[^_\s]\S*$"},
+    "ConnectionSecret.namespaces": _strings(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?"),
     "UserPasswords.keys": _strings(SECRET_KEY),
     **{f"UserCommands.{field}": _strings(COMMAND) for field in ("allow", "deny")},
     **{f"UserKeys.{field}": _strings(r"\S+") for field in ("read_write", "read_only", "write_only")},

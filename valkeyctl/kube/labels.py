@@ -63,6 +63,8 @@ SERVER_CONTAINER = "server"
 PASSWORD_VOLUME = "secret"  # noqa: S105 - a volume name
 #: The key of the password in a generated Secret for applications.
 PASSWORD_KEY = "password"  # noqa: S105 - a key in a Secret
+#: The other keys of a connection Secret that the agents update.
+URI_KEY, CA_KEY, SENTINEL_PASSWORD_KEY = "uri", "ca.crt", "sentinel.password"
 #: The key of the desired-state ConfigMap that is "true" while a restore locks clients out.
 LOCKOUT_KEY = "lockout"
 #: The key of the status ConfigMap with the zones of the Kubernetes nodes. The agents mount it.
@@ -119,6 +121,8 @@ DRIFT_REASON = "DriftReverted"
 THROTTLED_REASON, CHILD_ENDED_REASON = "WritesThrottled", "ChildProcessEnded"
 #: The reason of the Event with which an agent reports that a user's Secret has no password.
 SECRET_MISSING_REASON = "PasswordMissing"  # noqa: S105 - not a password
+#: The reason of the Event with which an agent reports that it cannot update a connection Secret.
+STALE_SECRET_REASON = "ConnectionSecretStale"  # noqa: S105 - not a password
 
 
 #: The architectures, which are the values of `COMPONENT_LABEL` on an instance's objects.
@@ -199,6 +203,11 @@ def bus_port(instance: str, namespace: str) -> int:
 def secret_name(instance: str) -> str:
     """Return the name of the generated password Secret. A user-provided Secret must not have this name."""
     return f"{instance}-auth"
+
+
+def connection_secret_name(instance: str) -> str:
+    """Return the name of the connection Secret of `default`, and of the agents' Role in a namespace with copies."""
+    return f"{instance}-connection"
 
 
 def system_secret_name(name: str) -> str:

@@ -20,6 +20,7 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
 from valkeyctl.kube.records.bootstrap import parse_lockout
 from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
 from valkeyctl.kube.records.status import read_status
+from valkeyctl.operations.auth.connection_secrets import describe_drift
 from valkeyctl.operations.bootstrap.plan import describe_withdrawal
 from valkeyctl.operations.props import endpoint_outputs
 from valkeyctl.operations.release import release_after_update
@@ -88,6 +89,8 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
         outputs = {**observation.outputs, "phase": str(Phase.INITIALIZING)}
         todo = [] if topology.desired.bootstrap else [PlanLine(describe_withdrawal(status.incomplete_bootstrap))]
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *todo), outputs=outputs)
+    if not query.spec_changed and (stale := describe_drift(topology.desired, api)):
+        observation = replace(observation, up_to_date=False, todo=(*observation.todo, *map(PlanLine, stale)))
     return replace(observation, published=published)
 
 

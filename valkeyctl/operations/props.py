@@ -131,6 +131,7 @@ class AssignmentInputs(DesiredState):
         settings: `{"live": {name: value}, "restart": {…}}`. Previews show them, so they must contain no secret.
         modules: The paths of the modules that every server must have loaded.
         users: All ACL users except the system users. The agents read them from the ConfigMap with the settings.
+        rotate: The value of `auth.rotate`. A new one causes an update, which writes the connection Secrets.
         workload_revision: Any string that changes when the Pod templates do.
         volumes: The members' volumes, or None in the state of release 0.1.
         may_add_replica: Whether the only member of a shard gets a temporary replica before its Pod is replaced.
@@ -161,6 +162,7 @@ class AssignmentInputs(DesiredState):
     settings: Mapping[str, Mapping[str, str]] | None = None
     modules: Sequence[str] = ()
     users: tuple[UserSpec, ...] = ()
+    rotate: str = ""
     workload_revision: str = ""
     volumes: Storage | None = None
     may_add_replica: bool = False

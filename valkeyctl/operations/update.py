@@ -40,6 +40,7 @@ from valkeyctl.kube.records.status import (
     record_kubernetes_cluster,
     write_status,
 )
+from valkeyctl.operations.auth import connection_secrets
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
 from valkeyctl.operations.bootstrap.lost import check_first_contents, has_never_had_data
 from valkeyctl.operations.config.verify import verify_config, verify_modules
@@ -117,6 +118,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         )
         if desired.paused:
             outputs = _pause(topology, context, discovery)
+            connection_secrets.write(desired, api, engine)
         else:
             _pass_through_interim_spec(topology, context, discovery)
             outputs = _reconcile(topology, context)
@@ -228,6 +230,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         _try_new_release(release, updater, context)
         context.check_interrupted()
         release = _publish(topology.desired, context.api, formed=context.formed, rolled_out=True)
+        connection_secrets.write(topology.desired, context.api, engine)
         if bootstrap.is_due:
             # From the first key on, the agents must protect the data as they do in any formed instance.
             reporter.record_formed(updater.finish().health)

@@ -29,6 +29,7 @@ _UPDATE_KEYS = (
     "sentinel_storage",
     "settings",
     "users",
+    "connection_secrets",
     "start",
     "sentinel_start",
     "version",
@@ -59,6 +60,7 @@ class PreflightProvider(Provider):
         instance does not allow. If a later resource rejected them, they would already be partly applied.
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
+        from valkeyctl.operations.auth import connection_secrets  # noqa: PLC0415
         from valkeyctl.operations.memory.check import check_lower_memory  # noqa: PLC0415
         from valkeyctl.operations.preflight import checks, desired, orphans, pod_templates, source, storage, users  # noqa: PLC0415
         from valkeyctl.operations.preflight.conflicts import DOWNTIME_KEY, as_pause, check_conflicts  # noqa: PLC0415
@@ -94,6 +96,7 @@ class PreflightProvider(Provider):
                     engine().log_planned(line, warn=True)
             checks.check_certificate(inputs, engine(), planning=True)
             users.check_user_secrets(inputs, engine(), planning=True)
+            connection_secrets.check(olds, inputs, engine(), planning=True)
             checks.warn_of_missing_classes(olds, inputs, engine())
             pod_templates.warn_of_mirrored_images(olds, inputs, found, engine())
             pod_templates.check_pod_templates(olds, inputs, engine())
@@ -131,10 +134,12 @@ class PreflightProvider(Provider):
         settings before they reach a ConfigMap. Existing objects are not in Pulumi's state unless this is a replacement
         (`pulumi up --replace`), so their old field managers are released.
         """
+        from valkeyctl.operations.auth import connection_secrets  # noqa: PLC0415
         from valkeyctl.operations.preflight import checks, desired, steps, users  # noqa: PLC0415
 
         found = checks.refuse_foreign_objects(props)
         users.check_user_secrets(props, engine())
+        connection_secrets.check({}, props, engine())
         checks.check_certificate(props, engine())
         steps.wait_for_terminating(props, found, engine())
         if not urns.is_in_state(requested_urn()):
@@ -162,6 +167,7 @@ class PreflightProvider(Provider):
         Switchovers away from members to be removed, and the preparation for a pause, must happen here: the workloads
         are updated next, and they stop Pods regardless of role.
         """
+        from valkeyctl.operations.auth import connection_secrets  # noqa: PLC0415
         from valkeyctl.operations.preflight import checks, desired, steps, trial, users, volumes  # noqa: PLC0415
         from valkeyctl.operations.preflight.conflicts import as_pause  # noqa: PLC0415
 
@@ -174,6 +180,7 @@ class PreflightProvider(Provider):
             )
         found = checks.refuse_foreign_objects(news)
         users.check_user_secrets(news, engine())
+        connection_secrets.check(olds, news, engine())
         checks.check_certificate(news, engine())
         steps.wait_for_terminating(news, found, engine())
         steps.delete_replaced_budgets(olds, news)
@@ -191,6 +198,7 @@ class PreflightProvider(Provider):
         if not desired.has_servers(news):
             return dict(news)
         steps.pause_or_resume(news, engine())
+        connection_secrets.release(olds, news, engine())
         return {**news, _LOST: False}
 
     def on_delete(self, props: Props) -> None:
@@ -204,10 +212,12 @@ class PreflightProvider(Provider):
         """
         from valkeyctl.kube.ownership import delete_owned  # noqa: PLC0415
         from valkeyctl.kube.records.status import delete_runtime_objects  # noqa: PLC0415
+        from valkeyctl.operations.auth import connection_secrets  # noqa: PLC0415
         from valkeyctl.operations.preflight import desired, orphans  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
         from valkeyctl.operations.teardown import save_retained_state  # noqa: PLC0415
 
+        connection_secrets.delete(props, engine())
         ref = instance_ref_of(props)
         api, owner_ids = kube_client(ref), owners({}, props)
         leftovers = {item for item in desired.objects_of(props) if item.kind != "PersistentVolumeClaim"}
@@ -257,6 +267,7 @@ class ServerInputs:
         settings: The live settings. A change is tested on a running server of the same minor version as `version`,
             if one responds, before it is written.
         users: The encoded `UserSpec` records. Changed rules are tested like `settings`.
+        connection_secrets: The encoded `ConnectionSecretSpec` records.
         replicas: Number of replicas per primary.
         client_secret: `{"secretName", "key"}` of the applications' password.
     """
@@ -264,6 +275,7 @@ class ServerInputs:
     persistent: pulumi.Input[bool] = False
     settings: pulumi.Input[Mapping[str, str] | None] = None
     users: pulumi.Input[Sequence[Mapping[str, Any]] | None] = None
+    connection_secrets: pulumi.Input[Sequence[Mapping[str, Any]] | None] = None
     replicas: pulumi.Input[int] | None = None
     workload_revision: pulumi.Input[str | None] = None
     allow_data_loss: pulumi.Input[bool] = False

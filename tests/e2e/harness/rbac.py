@@ -11,11 +11,11 @@ from tests.e2e.harness.kube import Kube, Object
 DEPLOYER = "valkey-deployer"
 
 
-def documented_role() -> Object:
-    """Return the deployer's Role exactly as a user would copy it from the documentation."""
+def documented_role(name: str = DEPLOYER) -> Object:
+    """Return a Role of the deployer exactly as a user would copy it from the documentation."""
     pages = [page.read_text() for page in sorted((CHECKOUT / "docs").rglob("*.md"))]
     blocks = [block for page in pages for block in re.findall(r"```yaml\n(.*?)```", page, re.DOTALL)]
-    (role,) = [block for block in blocks if "\nkind: Role\n" in block and DEPLOYER in block]
+    (role,) = [block for block in blocks if "\nkind: Role\n" in block and name in block]
     return yaml.safe_load(role)
 
 

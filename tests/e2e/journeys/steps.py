@@ -237,6 +237,9 @@ def change_password(deployment: Deployment[Any]) -> None:
         output = outputs[instance.name]
         return secret_of(kube, stack.namespace, output["secretName"], output["secretKey"])
 
+    def published(instance: Instance) -> str:
+        return secret_of(kube, stack.namespace, outputs[instance.name]["connectionSecrets"]["default"], "password")
+
     original = {instance.name: password_of(instance) for instance in deployment.instances}
     with deployment.writing(wait=1, must_recover=True) as records:
         assert "rotated the passwords of default, _operator" in deployment.apply(auth={"rotate": "first"}).output
@@ -247,13 +250,14 @@ def change_password(deployment: Deployment[Any]) -> None:
         assert set(rotated) & set(old_passwords) == kept
         for instance in deployment.instances:
             assert accepts_password(instance, password_of(instance)), "the new password is valid when `up` returns"
+            assert published(instance) == password_of(instance)
             output = outputs[instance.name]
             kube.patch(
                 "secrets", stack.namespace, output["secretName"], {"stringData": {output["secretKey"]: NEW_PASSWORD}}
             )
             eventually(
-                f"{instance.name} accepts the password that was set by hand",
-                lambda instance=instance: accepts_password(instance, NEW_PASSWORD),
+                f"{instance.name} accepts and publishes the password that was set by hand",
+                lambda one=instance: published(one) == NEW_PASSWORD and accepts_password(one, NEW_PASSWORD),
                 timeout_s=TIMEOUT_S,
             )
             assert accepts_password(instance, original[instance.name]), "an old password stays valid for a grace period"

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from components.manifests.rbac import rules
+from components.manifests.rbac import connection_rules, rules
 from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import pod_processes, probe
 from tests.e2e.harness.kube import Kube, Object, eventually
@@ -65,6 +65,7 @@ def test_rbac_rules_are_exactly_those_of_the_role(formed: FormedCluster, kube: K
     found = [rule for rule in response["resourceRules"] if not SELF_REVIEW_GROUPS & set(rule["apiGroups"])]
     secret = formed.stack.outputs()[INSTANCE]["secretName"]
     listed = rules(INSTANCE, shards=3, replicas=1, config_map=f"{INSTANCE}-config", secret=secret)
+    listed += connection_rules([f"{INSTANCE}-connection"], [])
     assert comparable(found) == comparable([dict(rule) for rule in listed])
     assert {verb for rule in response["nonResourceRules"] for verb in rule["verbs"]} <= {"get"}
 
@@ -79,6 +80,7 @@ def test_rbac_rules_are_exactly_those_of_the_role(formed: FormedCluster, kube: K
         ("delete", "pods", PODS[0]),
         ("create", "pods/exec", PODS[0]),
         ("update", "secrets", f"{INSTANCE}-auth"),
+        ("create", "secrets", f"{INSTANCE}-connection"),
         ("update", "secrets", f"{INSTANCE}-system"),
         ("patch", "configmaps", f"{INSTANCE}-declared"),
         ("patch", "configmaps", f"{INSTANCE}-config"),

@@ -148,6 +148,6 @@ def test_agents_work_under_admission_policy(deployment: Deployment[Any], group: 
 
 
 def test_destroy_deletes_admission_policies(group: ReplicationGroup) -> None:
-    assert len(policy_objects(group.kube, group.namespace)) == 4
+    assert len(policy_objects(group.kube, group.namespace)) == 6
     group.stack.destroy()
     assert policy_objects(group.kube, group.namespace) == []

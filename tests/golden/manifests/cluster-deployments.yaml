@@ -1071,6 +1071,15 @@ rules:
   - events
   verbs:
   - create
+- apiGroups:
+  - ''
+  resourceNames:
+  - cache-connection
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

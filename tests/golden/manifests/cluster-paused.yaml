@@ -257,6 +257,15 @@ rules:
   - events
   verbs:
   - create
+- apiGroups:
+  - ''
+  resourceNames:
+  - archive-connection
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

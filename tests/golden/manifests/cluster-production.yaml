@@ -946,6 +946,25 @@ rules:
   verbs:
   - get
   - watch
+- apiGroups:
+  - ''
+  resourceNames:
+  - catalog-connection
+  - catalog-connection-reports
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - ''
+  resourceNames:
+  - catalog-tls
+  resources:
+  - secrets
+  verbs:
+  - get
+  - watch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

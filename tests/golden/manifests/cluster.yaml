@@ -217,6 +217,15 @@ rules:
   - events
   verbs:
   - create
+- apiGroups:
+  - ''
+  resourceNames:
+  - sessions-connection
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

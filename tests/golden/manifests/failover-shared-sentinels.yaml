@@ -414,6 +414,24 @@ rules:
   - pods
   verbs:
   - get
+- apiGroups:
+  - ''
+  resourceNames:
+  - carts-connection
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - ''
+  resourceNames:
+  - orders-sentinel
+  resources:
+  - secrets
+  verbs:
+  - get
+  - watch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -529,6 +547,24 @@ rules:
   - pods
   verbs:
   - get
+- apiGroups:
+  - ''
+  resourceNames:
+  - orders-connection
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - ''
+  resourceNames:
+  - orders-sentinel
+  resources:
+  - secrets
+  verbs:
+  - get
+  - watch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

@@ -1161,6 +1161,25 @@ rules:
   - pods
   verbs:
   - get
+- apiGroups:
+  - ''
+  resourceNames:
+  - queue-connection
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
+- apiGroups:
+  - ''
+  resourceNames:
+  - queue-cert
+  - queue-sentinel
+  resources:
+  - secrets
+  verbs:
+  - get
+  - watch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

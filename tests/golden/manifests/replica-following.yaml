@@ -484,6 +484,15 @@ rules:
   - create
   - watch
   - update
+- apiGroups:
+  - ''
+  resourceNames:
+  - carts-connection
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

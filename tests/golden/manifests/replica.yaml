@@ -669,6 +669,15 @@ rules:
   - create
   - watch
   - update
+- apiGroups:
+  - ''
+  resourceNames:
+  - cache-connection
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -549,6 +549,15 @@ rules:
   - create
   - watch
   - update
+- apiGroups:
+  - ''
+  resourceNames:
+  - scratch-connection
+  resources:
+  - secrets
+  verbs:
+  - get
+  - patch
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role

@@ -17,7 +17,8 @@ valkey:instances:
       passwordSecret: {name: catalog-credentials, key: valkey}
     users:
       - {name: default, commands: {deny: [flushall]}}
-      - {name: reports, commands: {allow: ["@read"]}, keys: {readOnly: ["catalog:*"]}}
+      - {name: reports, commands: {allow: ["@read"]}, keys: {readOnly: ["catalog:*"]}, connectionSecret: {}}
+    connectionSecret: {namespaces: [shop]}
     agent: {log: json}
     backup:
       schedule: "0 3 * * *"

@@ -183,7 +183,12 @@ def test_preflight_lists_every_written_object() -> None:
     stack = program(ClusterArgs(persistence=Persistence(size="1Gi")))
     listed = {f"{entry['kind']} {entry['name']}" for entry in stack["Preflight sessions"].inputs["objects"]}
     code = f"ConfigMap {stack['PodCode sessions-agent'].inputs['config_map']}"
-    assert listed == OBJECTS | CLAIMS | {"Secret sessions-auth", "Secret sessions-system", code}
+    assert listed == OBJECTS | CLAIMS | {
+        "Secret sessions-auth",
+        "Secret sessions-connection",
+        "Secret sessions-system",
+        code,
+    }
     for entry in stack["Preflight sessions"].inputs["objects"]:
         written = [r for r in stack if r.label == f"{entry['kind']} {entry['name']}"]
         assert all(resource.inputs["apiVersion"] == entry["apiVersion"] for resource in written)
@@ -193,7 +198,10 @@ def test_user_secret_is_referenced_but_not_managed() -> None:
     stack = program(ClusterArgs(auth=Auth(password_secret=SecretKey(name="mine", key="word"))))
     assert stack.of("Password") == []
     objects = stack["Preflight sessions"].inputs["objects"]
-    assert [entry["name"] for entry in objects if entry["kind"] == "Secret"] == ["sessions-system"]
+    assert [entry["name"] for entry in objects if entry["kind"] == "Secret"] == [
+        "sessions-connection",
+        "sessions-system",
+    ]
     assert stack["SystemPasswords sessions-system"].inputs.get("client_secret") is None, "it must not be rotated"
     assert stack["Preflight sessions"].inputs["client_secret"] == {"secretName": "mine", "key": "word"}
     credentials = {"user": "_operator", "secretName": "sessions-system", "key": "_operator"}
@@ -301,6 +309,7 @@ def test_cluster_exports_expected_outputs() -> None:
         "endpoints",
         "secretName",
         "secretKey",
+        "connectionSecrets",
         "layout",
         "primaries",
         "serverVersion",
@@ -309,6 +318,7 @@ def test_cluster_exports_expected_outputs() -> None:
     assert outputs["phase"] == "Ready"
     assert outputs["layout"] == {"s0": "0-16383"}
     assert outputs["secretName"] == "sessions-auth"
+    assert outputs["connectionSecrets"] == {"default": "sessions-connection"}
     assert outputs["serverVersion"] == "9.1.2"
 
 

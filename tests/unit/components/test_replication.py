@@ -94,7 +94,7 @@ def test_preflight_lists_and_precedes_every_written_object(program: Any) -> None
     stack = program(persistence=Persistence(size="1Gi"))
     listed = {f"{entry['kind']} {entry['name']}" for entry in stack["Preflight sessions"].inputs["objects"]}
     written = {one.label for one in stack if one.type.startswith("kubernetes:")}
-    secrets = {"Secret sessions-auth", "Secret sessions-system"}
+    secrets = {"Secret sessions-auth", "Secret sessions-connection", "Secret sessions-system"}
     if program is failover:
         secrets |= {"Secret sessions-sentinel", "Secret sessions-sentinel-system"}
     code = {f"ConfigMap {one.inputs['config_map']}" for one in stack if one.type.endswith(":PodCode")}

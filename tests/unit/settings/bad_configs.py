@@ -544,6 +544,10 @@ BAD: dict[str, Bad] = {
         ".auth.passwordSecret.name = (hidden): sessions-auth is reserved for a generated Secret; give your Secret "
         "another name",
     ),
+    "users with the same connection Secret": _bad(
+        {"users": [{"name": name, "connectionSecret": {}} for name in ("app-rw", "App_RW")]},
+        ".users[1].name = (hidden): another user has the Secret sessions-connection-app-rw; rename one",
+    ),
     # The agent.
     "agent's image without tag": _bad(
         {"agent": {"image": "python"}},

@@ -12,10 +12,12 @@ import time
 from collections.abc import Collection
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
+from functools import partial
 from http import HTTPStatus
 
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.files import SERVER_USERS, AppliedConfig, Passwords
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.peers.client import Peers
@@ -46,6 +48,16 @@ class RotationTimeouts:
     grace_s: float = GRACE_S
     switch_s: float = 30.0
     deadline_s: float = 600.0
+
+
+def list_hashes(env: Environment, address: str) -> frozenset[tuple[str, str]]:
+    """Return the users and password hashes of the server at `address`, or none if it is unreachable."""
+    try:
+        passwords, tls = AppliedConfig(env.run).passwords(OPERATOR).accepted, tls_handshake(env)
+        with connect_authenticated(address, env.client_port, passwords, CONFIRM_TIMEOUT_S, tls=tls) as link:
+            return listed_hashes(link.execute(("ACL", "LIST"))[0])
+    except (OSError, MalformedReplyError):
+        return frozenset()
 
 
 class Rotation:
@@ -185,24 +197,13 @@ class PasswordSync:
         self._listed = {peer: self._listed.get(peer, frozenset()) for peer in peers}
         unconfirmed = [peer for peer, listed in self._listed.items() if wanted not in listed]
         with ThreadPoolExecutor(max_workers=8) as pool:
-            replies = pool.map(self._list_hashes, (address for _, address in unconfirmed))
+            replies = pool.map(partial(list_hashes, self._environment), (address for _, address in unconfirmed))
             self._listed |= zip(unconfirmed, replies, strict=True)
         return [
             str(member)
             for (member, _), listed in self._listed.items()
             if wanted not in listed and (listed or not self._is_removed(member))
         ]
-
-    def _list_hashes(self, address: str) -> frozenset[tuple[str, str]]:
-        """Return the users and password hashes of the server at `address`, or none if it is unreachable."""
-        env, passwords = self._environment, self._applied.passwords(OPERATOR).accepted
-        try:
-            with connect_authenticated(
-                address, env.client_port, passwords, CONFIRM_TIMEOUT_S, tls=tls_handshake(env)
-            ) as link:
-                return listed_hashes(link.execute(("ACL", "LIST"))[0])
-        except (OSError, MalformedReplyError):
-            return frozenset()
 
     def _is_removed(self, member: Member) -> bool:
         """Return whether the member's Pod is gone, as after a scale-in. The agent still knows its last address.

@@ -16,6 +16,7 @@ from typing import Any
 
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.certificates import CertificateReloader
+from valkeyctl.agent.config.connection_secrets import ConnectionSecretSync
 from valkeyctl.agent.config.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, VOLUME, AppliedConfig
 from valkeyctl.agent.config.live import (
     ConfigSetError,
@@ -114,6 +115,7 @@ class ConfigSync:
         self._system_secret: SystemSecret | None = None
         self._passwords = PasswordSync(local, peers, timeouts)
         self._users = UserSync(self._environment, local.log, self._events, self._changed)
+        self._connection_secrets = ConnectionSecretSync(local)
         self._certificates = CertificateReloader()
         self._tried: dict[str, str] | None = None
         self._tried_at = self._checked_at = float("-inf")
@@ -134,10 +136,13 @@ class ConfigSync:
                     watches = self._connect()
                 if self._local.monitor.state.serving:
                     self._sync()
+                if self._api is not None:
+                    self._connection_secrets.sync(self._api)
                 self._changed.wait(INTERVAL_S)
                 self._changed.clear()
         finally:
             self._users.stop()
+            self._connection_secrets.stop()
             for watch in watches:
                 watch.stop()
 
@@ -183,6 +188,7 @@ class ConfigSync:
     def _on_desired_state(self, resource: dict[str, Any] | None) -> None:
         self._users.set_lockout(resource)
         self._paused = published_paused(resource)
+        self._connection_secrets.set_desired(resource)
 
     def _on_secret(self, resource: dict[str, Any] | None) -> None:
         if password := decode_data(resource).get(self._key):

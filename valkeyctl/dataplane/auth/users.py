@@ -104,6 +104,11 @@ def dry_run_commands(user: UserSpec) -> list[tuple[str, ...]]:
     ]
 
 
+def is_hash(value: bytes) -> bool:
+    """Return whether a Secret's value is the hash of a password instead of the password."""
+    return _PRE_HASHED.fullmatch(value) is not None
+
+
 def _hash_of(value: bytes) -> str:
     """Return the hex SHA-256 hash of the password in a Secret's value. `#` and 64 hex digits is already a hash."""
     match = _PRE_HASHED.fullmatch(value)

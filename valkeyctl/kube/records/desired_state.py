@@ -44,6 +44,7 @@ from valkeyctl.kube.labels import (
     instance_labels,
     pod_host,
 )
+from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 
 if TYPE_CHECKING:
@@ -210,6 +211,7 @@ class DesiredState:
         replicas: The number of replicas per primary.
         cluster_domain: The last labels of the members' host names, or None if the names end in `.svc`.
         credentials: The credentials for authenticating to the servers.
+        connection_secrets: The Secrets for applications, whose credentials the agents keep current.
         persistent: The members keep their data on volumes, so all volumes being empty is data loss.
         heal: Agents may restore the desired state by themselves. If false, only `pulumi up` does.
         paused: No member should run. Agents do not heal, even while the last Pods are still stopping.
@@ -230,6 +232,7 @@ class DesiredState:
     port: int = CLIENT_PORT
     cluster_domain: str | None = None
     credentials: SecretReference | None = None
+    connection_secrets: tuple[ConnectionSecretSpec, ...] = ()
     persistent: bool = False
     heal: bool = True
     paused: bool = False

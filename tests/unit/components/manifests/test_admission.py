@@ -14,7 +14,8 @@ def test_policies_are_optional_and_replace_no_pod() -> None:
 
 
 @pytest.mark.parametrize(
-    ("architecture", "resources"), [("cluster", {"pods"}), ("replica", {"pods", "endpointslices"})]
+    ("architecture", "resources"),
+    [("cluster", {"pods", "secrets"}), ("replica", {"pods", "secrets", "endpointslices"})],
 )
 def test_each_policy_is_bound_and_applies_only_to_the_agents(architecture: str, resources: set[str]) -> None:
     result = program(architecture, agent={"admissionPolicy": True})

@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from components import Agent, AgentResources, Amounts, Auth, ClusterArgs, Resources, SecretKey
-from components.manifests.rbac import rules
+from components.manifests.rbac import connection_rules, rules
 from tests.unit.components.manifests.test_pod import server, template
 from tests.unit.components.test_cluster import default_program, program
 from valkeyctl.agent.env import read_environment
@@ -126,6 +126,7 @@ def test_role_has_agent_rules_for_all_pods(shards: int, replicas: int) -> None:
     stack = program(ClusterArgs(shards=shards, replicas=replicas))
     objects = {"config_map": "sessions-config", "secret": "sessions-auth"}
     expected = rules("sessions", shards=shards, replicas=replicas, **objects)
+    expected += connection_rules(["sessions-connection"], [])
     assert stack["Role sessions-agent"].inputs["rules"] == [
         {key: list(values) for key, values in rule.items()} for rule in expected
     ]
@@ -140,8 +141,8 @@ def test_role_is_restricted_to_named_objects() -> None:
         assert not {"*", "list", "delete", "deletecollection"} & {*rule["verbs"], *rule["resources"]}
         # Event names are not known in advance.
         assert rule.get("resourceNames") or (rule["resources"], rule["verbs"]) == (["events"], ["create"])
-    (secrets,) = [rule for rule in role["rules"] if rule["resources"] == ["secrets"]]
-    assert secrets["resourceNames"] == ["mine", "sessions-system"]
+    secrets = [(rule["verbs"], rule["resourceNames"]) for rule in role["rules"] if rule["resources"] == ["secrets"]]
+    assert secrets == [(["get", "watch"], ["mine", "sessions-system"]), (["get", "patch"], ["sessions-connection"])]
 
 
 def test_agent_resources_and_image_can_be_overridden() -> None:

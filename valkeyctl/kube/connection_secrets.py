@@ -1,0 +1,140 @@
+"""The credentials in the connection Secrets, which `pulumi up` and the agents keep current by one rule (ADR 0020).
+
+The keys are those of the Service Binding specification (https://servicebinding.io/spec/core/1.1.0/), and for the rest
+those that Spring Cloud Bindings reads.
+"""
+
+from __future__ import annotations
+
+import base64
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+from urllib.parse import quote
+
+from valkeyctl.dataplane.auth.acl import DEFAULT, password_hash
+from valkeyctl.dataplane.auth.system_secret import decode_data
+from valkeyctl.dataplane.auth.users import is_hash
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import SecretMissingError
+from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.labels import CA_KEY, PASSWORD_KEY, SENTINEL_PASSWORD_KEY, URI_KEY
+from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
+from valkeyctl.kube.records.desired_state import DesiredState
+
+Data = Mapping[str, bytes]
+Acl = frozenset[tuple[str, str]]
+"""The pairs of user name and password hash that one server or Sentinel accepts."""
+
+
+class Acls(Protocol):
+    """The ACLs of an instance. Each property queries once, omits those that do not respond, and may raise KubeError."""
+
+    @property
+    def servers(self) -> Sequence[Acl]:
+        """The ACL of each ready server."""
+        ...
+
+    @property
+    def sentinels(self) -> Sequence[Acl]:
+        """The ACL of each Sentinel."""
+        ...
+
+
+def sources_of(spec: ConnectionSecretSpec, desired: DesiredState) -> dict[str, tuple[str, Sequence[str]]]:
+    """Return the Secret and the keys from which each credential of a connection Secret is read."""
+    sentinels = desired.sentinel_config
+    sources = {
+        PASSWORD_KEY: (spec.password_secret, spec.password_keys),
+        CA_KEY: ((desired.credentials or {}).get("tls"), (CA_KEY,)),
+        SENTINEL_PASSWORD_KEY: (sentinels.set_name if sentinels else None, (PASSWORD_KEY,)),
+    }
+    return {key: (secret, keys) for key, (secret, keys) in sources.items() if secret}
+
+
+def first_value(spec: ConnectionSecretSpec, data: Data, keys: Sequence[str]) -> bytes:
+    """Return the first value of `keys` that is not a hash, or b"". Raises SecretMissingError if all are hashes."""
+    values = [data[key] for key in keys if data.get(key)]
+    plain = [value for value in values if spec.user == DEFAULT or not is_hash(value)]
+    if values and not plain:
+        raise SecretMissingError(
+            f"cannot write connection Secret {spec.name}",
+            cause=f"Secret '{spec.password_secret}' has only a hash of the password of user {spec.user}",
+            remedy="Store the password itself, or remove the user's `connectionSecret`.",
+        )
+    return next(iter(plain), b"")
+
+
+def with_uri(data: Data) -> dict[str, bytes]:
+    """Return the data with the URI that its other keys describe. Few clients accept the scheme `valkey`."""
+    scheme = "rediss" if data.get("ssl") == b"true" else "redis"
+    user, password, host, port = (
+        quote(data.get(key, b""), safe="") for key in ("username", PASSWORD_KEY, "host", "port")
+    )
+    login = f"{user}:{password}@" if password else ""
+    return {**data, URI_KEY: f"{scheme}://{login}{host}:{port}".encode()}
+
+
+def encode_data(data: Data) -> dict[str, str]:
+    """Return the `data` field of a Secret."""
+    return {key: base64.b64encode(value).decode() for key, value in data.items()}
+
+
+@dataclass(frozen=True)
+class CredentialWriter:
+    """One pass over the connection Secrets of the instance in `namespace`. All methods may raise KubeError."""
+
+    api: Api
+    namespace: str
+    desired: DesiredState
+    acls: Acls
+
+    def read(self, spec: ConnectionSecretSpec) -> dict[str, bytes]:
+        """Read the credentials from their sources. Raises SecretMissingError if one is missing."""
+        credentials: dict[str, bytes] = {}
+        for key, (name, keys) in sources_of(spec, self.desired).items():
+            source = decode_data(self.api.find(path_of("v1", "secrets", self.namespace, name)))
+            credentials[key] = first_value(spec, source, keys)
+            if not credentials[key]:
+                raise SecretMissingError(
+                    f"cannot write connection Secret {spec.name}",
+                    cause=f"namespace {self.namespace} has no Secret '{name}' with the key {' or '.join(keys)}",
+                    remedy="Restore that Secret.",
+                )
+        return credentials
+
+    def update(self, spec: ConnectionSecretSpec, secret: Object, addresses: Data | None = None) -> bool:
+        """Write the current credentials to `secret`, and return False if a new password has to wait. Idempotent.
+
+        With `addresses`, those replace all other keys. Without, no key is added or removed. The sources are read after
+        `secret`, so a slow writer gets ApiConflictError instead of restoring an older password.
+        """
+        stored, credentials = decode_data(secret), self.read(spec)
+        if addresses is None:
+            addresses, credentials = stored, {key: credentials[key] for key in credentials.keys() & stored.keys()}
+        kept = {
+            key: stored[key]
+            for key in {PASSWORD_KEY, SENTINEL_PASSWORD_KEY} & credentials.keys() & stored.keys()
+            if credentials[key] != stored[key] and not self._may_replace(spec, key, stored[key], credentials[key])
+        }
+        data = with_uri({**addresses, **credentials, **kept})
+        if data != stored:
+            metadata = secret["metadata"]
+            patch = {
+                "metadata": {"resourceVersion": metadata["resourceVersion"]},
+                "data": dict.fromkeys(stored) | encode_data(data),
+            }
+            self.api.merge(path_of("v1", "secrets", metadata["namespace"], metadata["name"]), patch)
+        return not kept
+
+    def _may_replace(self, spec: ConnectionSecretSpec, key: str, old: bytes, new: bytes) -> bool:
+        """Return whether at least as many servers, or Sentinels, accept the new password as the old one.
+
+        While the old one is valid everywhere, that means all of them. Once most have dropped it, one that lags behind
+        no longer delays the change.
+        """
+        if self.desired.paused:
+            return True
+        user, acls = (spec.user, self.acls.servers) if key == PASSWORD_KEY else (DEFAULT, self.acls.sentinels)
+        with_old, with_new = (sum((user, password_hash(password)) in acl for acl in acls) for password in (old, new))
+        return bool(acls) and with_new >= with_old

@@ -1,0 +1,302 @@
+"""The connection Secrets in `pulumi up`: their checks, creation and deletion, and the agents' access to the copies.
+
+`Preflight` checks and deletes them, because its state lists each one before it exists. The update of the instance
+writes them once the servers are ready. Their data never reaches Pulumi's engine (ADR 0020).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from functools import cached_property
+
+from valkeyctl.dataplane.auth.acl import DEFAULT, listed_hashes
+from valkeyctl.dataplane.auth.system_secret import decode_data
+from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError, KubeError, OwnershipError
+from valkeyctl.kube.api.objects import Object, owner_of, path_of
+from valkeyctl.kube.connection_secrets import Acl, CredentialWriter, encode_data, first_value, with_uri
+from valkeyctl.kube.labels import OWNER_ANNOTATION, agent_name, connection_secret_name, instance_labels
+from valkeyctl.kube.ownership import PLURALS
+from valkeyctl.kube.pods.discovery import is_ready
+from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
+from valkeyctl.kube.records.serialization import decode
+from valkeyctl.kube.sentinels import sentinel_access_of
+from valkeyctl.operations.auth.pods import list_hashes, servers_using
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.preflight.immutable import owners
+from valkeyctl.operations.props import (
+    WRITE_RETRY_S,
+    AssignmentInputs,
+    InstanceRef,
+    Props,
+    changed,
+    endpoint_outputs,
+    instance_ref_of,
+)
+from valkeyctl.operations.session import kube_client
+
+#: The `type` that binding libraries look for. Valkey has none of its own, and is the `provider`.
+BINDING_TYPE = "redis"
+ACCEPT_TIMEOUT_S = 30.0
+"""Seconds to wait for the servers to accept a changed password. After that, the agents complete the change."""
+_POLL_S = 0.5
+_RBAC = "rbac.authorization.k8s.io"
+
+
+@dataclass(frozen=True)
+class Target:
+    """A connection Secret in one namespace, or the Role or RoleBinding that lets the agents update the copies there."""
+
+    kind: str
+    namespace: str
+    name: str
+
+    def __str__(self) -> str:
+        return f"{self.kind} {self.namespace}/{self.name}"
+
+    @property
+    def api_version(self) -> str:
+        """The API version of the kind."""
+        return "v1" if self.kind == "Secret" else f"{_RBAC}/v1"
+
+    @property
+    def path(self) -> str:
+        """The object's API path."""
+        return path_of(self.api_version, PLURALS[self.kind], self.namespace, self.name)
+
+    def find(self, api: Api, owner_ids: Sequence[str]) -> Object | None:
+        """Return the object, or None. Raises OwnershipError if it belongs to none of `owner_ids`, or KubeError."""
+        found = api.find(self.path)
+        if found is not None and (owner := owner_of(found)) not in owner_ids:
+            raise OwnershipError(
+                f"cannot write {self}",
+                cause="it exists, and " + (f"belongs to {owner}" if owner else "has no owner"),
+                remedy=f"Delete it, or change `connectionSecret`. To overwrite it, run: kubectl -n {self.namespace} "
+                f"annotate {self.kind.lower()}/{self.name} --overwrite {OWNER_ANNOTATION}={owner_ids[0]}",
+            )
+        return found
+
+
+def _secrets(ref: InstanceRef, specs: Sequence[ConnectionSecretSpec]) -> dict[Target, ConnectionSecretSpec]:
+    return {Target("Secret", place, spec.name): spec for spec in specs for place in spec.locations(ref.namespace)}
+
+
+def _grants(ref: InstanceRef, specs: Sequence[ConnectionSecretSpec]) -> dict[Target, Object]:
+    """Return the fields of the Role and RoleBinding in each other namespace.
+
+    The agents do not get `create`, with which they could request the token of any ServiceAccount there.
+    """
+    name, grants = connection_secret_name(ref.instance), dict[Target, Object]()
+    for namespace in sorted({namespace for spec in specs for namespace in spec.namespaces} - {ref.namespace}):
+        copies = [spec.name for spec in specs if namespace in spec.namespaces]
+        rule = {"apiGroups": [""], "resources": ["secrets"], "resourceNames": copies, "verbs": ["get", "patch"]}
+        grants[Target("Role", namespace, name)] = {"rules": [rule]}
+        grants[Target("RoleBinding", namespace, name)] = {
+            "roleRef": {"apiGroup": _RBAC, "kind": "Role", "name": name},
+            "subjects": [{"kind": "ServiceAccount", "name": agent_name(ref.instance), "namespace": ref.namespace}],
+        }
+    return grants
+
+
+def _specs_of(props: Props) -> tuple[ConnectionSecretSpec, ...]:
+    return decode(tuple[ConnectionSecretSpec, ...], props.get("connection_secrets") or ())
+
+
+def _targets_of(props: Props) -> list[Target]:
+    ref, specs = instance_ref_of(props), _specs_of(props)
+    return [*_secrets(ref, specs), *_grants(ref, specs)]
+
+
+def _missing_namespace(namespace: str) -> KubeError:
+    return KubeError(
+        f"cannot write a connection Secret to namespace {namespace}",
+        cause="the namespace does not exist",
+        remedy="Create it before `pulumi up`, or remove it from `connectionSecret.namespaces`.",
+    )
+
+
+@contextmanager
+def _explaining(target: Target) -> Generator[None]:
+    """Name the fix for a request that fails because of the target's namespace."""
+    try:
+        yield
+    except ApiNotFoundError as error:
+        raise _missing_namespace(target.namespace) from error
+    except ApiForbiddenError as error:
+        raise KubeError(
+            f"cannot write {target}",
+            cause=error.cause,
+            remedy=f"Check that namespace {target.namespace} exists, and grant the deployer the Role in "
+            "docs/how-to/grant-permissions.md#copies-of-connection-secrets there.",
+        ) from error
+
+
+def check(olds: Props, news: Props, engine: Engine, *, planning: bool = False) -> None:
+    """Raise KubeError if the changed connection Secrets in the inputs of `Preflight` cannot be written. Read-only.
+
+    With `planning`, log the changes, and only warn of a missing namespace, because the run may still create it.
+    """
+    if not changed(olds, news, ("connection_secrets",)):
+        return
+    ref, before, after = instance_ref_of(news), _targets_of(olds), _targets_of(news)
+    api = kube_client(ref)
+    for namespace in sorted({target.namespace for target in after} - {ref.namespace}):
+        with suppress(ApiForbiddenError):  # The deployer need not be allowed to read the namespace itself.
+            if api.find(path_of("v1", "namespaces", None, namespace)) is None:
+                if not planning:
+                    raise _missing_namespace(namespace)
+                engine.warn(str(_missing_namespace(namespace)))
+    for target in after:
+        with _explaining(target):
+            target.find(api, owners(olds, news))
+    for spec in _specs_of(news):
+        if spec.password_secret:
+            source = api.find(path_of("v1", "secrets", ref.namespace, spec.password_secret))
+            first_value(spec, decode_data(source), spec.password_keys)
+    for target in dict.fromkeys((*after, *before)) if planning else ():
+        if target.kind == "Secret" and target not in after:
+            engine.log_planned(f"delete connection {target}")
+        elif target.kind == "Secret" and target not in before and (olds or target.namespace != ref.namespace):
+            engine.log_planned(f"write connection {target}")
+
+
+def release(olds: Props, news: Props, engine: Engine) -> None:
+    """Delete the objects that `news` no longer has, and pass the others to a renamed stack. Idempotent."""
+    api, owner_ids = kube_client(instance_ref_of(news), retry_s=WRITE_RETRY_S), owners(olds, news)
+    targets = _targets_of(news)
+    _delete(api, [target for target in _targets_of(olds) if target not in targets], owner_ids, engine)
+    for target in targets if changed(olds, news, ("owner",)) else ():
+        with _explaining(target):
+            if target.find(api, owner_ids) is not None:
+                api.merge(target.path, {"metadata": {"annotations": {OWNER_ANNOTATION: owner_ids[0]}}})
+
+
+def delete(props: Props, engine: Engine) -> None:
+    """Delete all connection Secrets in the outputs of `Preflight`, and the agents' access to them. Idempotent."""
+    _delete(kube_client(instance_ref_of(props)), _targets_of(props), owners({}, props), engine)
+
+
+def _delete(api: Api, targets: Sequence[Target], owner_ids: Sequence[str], engine: Engine) -> None:
+    for target in reversed(targets):
+        try:
+            found = api.find(target.path)
+            if found is not None and owner_of(found) in owner_ids:
+                api.delete(target.path, uid=str(found["metadata"]["uid"]))
+        except ApiForbiddenError as error:  # The deployer's Role disappears with the namespace.
+            engine.warn(f"cannot delete {target}: {error.cause}. If it still exists, delete it with kubectl.")
+
+
+@dataclass(frozen=True)
+class PodAcls:
+    """The `Acls` of an instance, as `pulumi up` queries them."""
+
+    api: Api
+    desired: AssignmentInputs
+
+    @cached_property
+    def servers(self) -> Sequence[Acl]:
+        """The ACL of each ready server."""
+        pods = filter(is_ready, servers_using(self.api, self.desired.namespace, self.desired.instance))
+        acls = list_hashes(self.api, self.desired.transport, pods).values()
+        return [acl for acl in acls if not isinstance(acl, ValkeyctlError)]
+
+    @cached_property
+    def sentinels(self) -> Sequence[Acl]:
+        """The ACL of each Sentinel."""
+        if (config := self.desired.sentinel_config) is None:
+            return []
+        access = sentinel_access_of(config, self.desired.group, self.api, self.desired.transport, Credentials())
+        with ConnectionPool(access.dialer, timeout_s=TIMEOUT_S) as pool:
+            acls = pool.each(access.discovery(), lambda client: listed_hashes(client.execute([("ACL", "LIST")])[0]))
+        return [acl for acl in acls.values() if acl and not isinstance(acl, ValkeyctlError)]
+
+
+def _addresses(desired: AssignmentInputs, spec: ConnectionSecretSpec) -> Mapping[str, bytes]:
+    """Return the keys of a connection Secret that only `pulumi up` changes."""
+    endpoints = endpoint_outputs(desired)["endpoints"]
+    host, port = endpoints["host"], endpoints["port"]
+    values = {"type": BINDING_TYPE, "provider": "valkey", "host": host, "port": str(port), "username": spec.user}
+    values["ssl"] = "true" if (desired.credentials or {}).get("tls") else "false"
+    if desired.replication is None:
+        values["cluster.nodes"] = f"{host}:{port}"
+    if (sentinels := desired.sentinel_config) is not None:
+        # With a user name, Sentinels that have `anonymousDiscovery` accept the password too.
+        values |= {"sentinel.master": sentinels.name, "sentinel.username": DEFAULT}
+        values["sentinel.nodes"] = ",".join(sentinels.hosts)
+    return {key: value.encode() for key, value in values.items()}
+
+
+def _writer(desired: AssignmentInputs, api: Api) -> CredentialWriter:
+    return CredentialWriter(api, desired.namespace, desired, PodAcls(api, desired))
+
+
+def describe_drift(desired: AssignmentInputs, api: Api) -> list[str]:
+    """Return a line for each object that `write` would change, or for the error that it would raise. Read-only."""
+    ref, specs, lines = desired.ref, desired.connection_secrets, list[str]()
+    try:
+        data = {spec: with_uri({**_addresses(desired, spec), **_writer(desired, api).read(spec)}) for spec in specs}
+        secrets = {target: {"data": encode_data(data[spec])} for target, spec in _secrets(ref, specs).items()}
+        for target, fields in {**secrets, **_grants(ref, specs)}.items():
+            with _explaining(target):
+                if not _has_fields(target.find(api, [ref.owner]), fields):
+                    lines.append(f"write {target}, which is missing or outdated")
+    except KubeError as error:
+        lines.append(f"update the connection Secrets: {error}")
+    return lines
+
+
+def _has_fields(found: Object | None, fields: Object) -> bool:
+    return found is not None and all(found.get(key) == value for key, value in fields.items())
+
+
+def write(desired: AssignmentInputs, api: Api, engine: Engine) -> None:
+    """Write the connection Secrets, and let the agents update the copies. Idempotent.
+
+    Warns if a Secret keeps its previous password. Raises KubeError or ReconcileInterruptedError.
+    """
+    ref, specs = desired.ref, desired.connection_secrets
+    pending = _secrets(ref, specs)
+    for _ in Poll("the servers to accept the passwords", ACCEPT_TIMEOUT_S, _POLL_S, engine):
+        writer = _writer(desired, api)
+        pending = {target: spec for target, spec in pending.items() if not _write_secret(writer, desired, target, spec)}
+        if not pending:
+            break
+    for target in pending:
+        engine.warn(f"{target} keeps the previous password until the servers or Sentinels accept the new one")
+    for target, fields in _grants(ref, specs).items():
+        with _explaining(target):
+            if (found := target.find(api, [ref.owner])) is None:
+                _create(api, desired, target, fields)
+            elif not _has_fields(found, fields):
+                api.merge(target.path, fields)
+
+
+def _write_secret(
+    writer: CredentialWriter, desired: AssignmentInputs, target: Target, spec: ConnectionSecretSpec
+) -> bool:
+    """Create or update one Secret, and return whether it is up to date."""
+    addresses = _addresses(desired, spec)
+    with suppress(ApiConflictError), _explaining(target):
+        if (found := target.find(writer.api, [desired.owner])) is not None:
+            return writer.update(spec, found, addresses)
+        data = encode_data(with_uri({**addresses, **writer.read(spec)}))
+        _create(writer.api, desired, target, {"type": f"servicebinding.io/{BINDING_TYPE}", "data": data})
+        return True
+    return False
+
+
+def _create(api: Api, desired: AssignmentInputs, target: Target, fields: Object) -> None:
+    """Create the object by server-side apply, so that the deployer's Role can be limited to its name."""
+    metadata = {
+        "name": target.name,
+        "namespace": target.namespace,
+        "labels": instance_labels(desired.instance, desired.architecture),
+        "annotations": {OWNER_ANNOTATION: desired.owner},
+    }
+    api.apply(target.path, {"apiVersion": target.api_version, "kind": target.kind, "metadata": metadata, **fields})
