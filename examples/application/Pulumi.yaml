@@ -9,9 +9,6 @@ options:
   # Refresh before every update, so that drift is detected and reverted.
   refresh: always
 config:
-  # A new password updates the Secret in place, and the running servers apply it.
-  kubernetes:enableSecretMutable:
-    value: true
   namespace:
     type: string
     description: Namespace to create for the application and its Valkey
@@ -23,7 +20,3 @@ config:
     type: string
     description: Registry or mirror that serves valkey/valkey
     default: docker.io
-  password:
-    type: string
-    description: Password with which the application authenticates
-    secret: true

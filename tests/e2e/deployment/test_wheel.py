@@ -9,12 +9,12 @@ from pathlib import Path
 
 from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.leaks import secret_of
 from tests.e2e.harness.program import CONTEXT, Stack
 from tests.e2e.harness.sandbox import Sandbox
 from tests.package import build_wheel, create_venv
 
 WRITE_TIMEOUT_S = 60
-PASSWORD = "a-password-for-the-example"  # noqa: S105
 STORAGE_CLASS = "local-path"
 
 
@@ -30,7 +30,7 @@ def test_example_application_writes_to_its_valkey(sandbox: Sandbox, kube: Kube, 
     sandbox.stacks.append(stack)
     stack.init()
     plain = (f"kubernetes:context={CONTEXT}", f"namespace={namespace}", f"storageClass={STORAGE_CLASS}")
-    stack.run("config", "set-all", *(f"--plaintext={pair}" for pair in plain), f"--secret=password={PASSWORD}")
+    stack.run("config", "set-all", *(f"--plaintext={pair}" for pair in plain))
 
     previewed = stack.run("preview").changes()
     assert kube.namespace(namespace) is None
@@ -47,8 +47,7 @@ def test_example_application_writes_to_its_valkey(sandbox: Sandbox, kube: Kube, 
     assert [claim["spec"]["storageClassName"] for claim in claims] == [STORAGE_CLASS] * 2
     for pod in kube.items("pods", namespace, "app.kubernetes.io/instance=carts"):
         assert pod["spec"]["containers"][0]["image"] == "docker.io/valkey/valkey:9.1.2"
-    assert kube.get("secrets", namespace, "carts-auth") is None
-    assert PASSWORD not in json.dumps(stack.export())
+    assert secret_of(kube, namespace, "carts-connection", "password") not in json.dumps(stack.export())
 
     command = [python.with_name("valkeyctl"), "status", "--namespace", namespace]
     status = subprocess.run(
