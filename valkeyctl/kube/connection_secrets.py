@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Protocol
 from urllib.parse import quote
 
@@ -28,16 +29,14 @@ Acl = frozenset[tuple[str, str]]
 
 
 class Acls(Protocol):
-    """The ACLs of an instance. Each property queries once, omits those that do not respond, and may raise KubeError."""
+    """The ACLs of an instance. Both methods omit the processes that do not respond, and may raise KubeError."""
 
-    @property
     def servers(self) -> Sequence[Acl]:
-        """The ACL of each ready server."""
+        """Return the ACL of each ready server."""
         ...
 
-    @property
     def sentinels(self) -> Sequence[Acl]:
-        """The ACL of each Sentinel."""
+        """Return the ACL of each Sentinel."""
         ...
 
 
@@ -135,6 +134,14 @@ class CredentialWriter:
         """
         if self.desired.paused:
             return True
-        user, acls = (spec.user, self.acls.servers) if key == PASSWORD_KEY else (DEFAULT, self.acls.sentinels)
+        user, acls = (spec.user, self._servers) if key == PASSWORD_KEY else (DEFAULT, self._sentinels)
         with_old, with_new = (sum((user, password_hash(password)) in acl for acl in acls) for password in (old, new))
         return bool(acls) and with_new >= with_old
+
+    @cached_property
+    def _servers(self) -> Sequence[Acl]:
+        return self.acls.servers()
+
+    @cached_property
+    def _sentinels(self) -> Sequence[Acl]:
+        return self.acls.sentinels()

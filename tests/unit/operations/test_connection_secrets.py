@@ -25,8 +25,8 @@ from valkeyctl.operations.props import AssignmentInputs, parse_inputs
 from valkeyctl.operations.session import kube_client
 
 PASSWORD = "p@ss/wörd: %41#?\n"  # noqa: S105 - test data
-COPIED = {"connectionSecret": {"namespaces": ["shop"]}}
-TLS = {"networking": {"tls": {"certificate": {"secretName": "tls"}}}}
+COPIED: dict[str, Any] = {"connectionSecret": {"namespaces": ["shop"]}}
+TLS: dict[str, Any] = {"networking": {"tls": {"certificate": {"secretName": "tls"}}}}
 USER = {"name": "App_RW", "passwordSecret": {"name": "logins", "keys": ["current", "previous"]}, **COPIED}
 SECRET = "sessions-connection"  # noqa: S105 - a name
 
@@ -71,7 +71,7 @@ class World:
 
 @pytest.fixture
 def world(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> World:
-    world = World(fake, Mock(servers=[], sentinels=[]), Mock())
+    world = World(fake, Mock(), Mock())
     monkeypatch.setattr(connection_secrets, "PodAcls", lambda *_: world.acls)
     monkeypatch.setattr(connection_secrets, "ACCEPT_TIMEOUT_S", 0.0)
     monkeypatch.setattr(agent, "MemberAcls", lambda *_: world.acls)
@@ -87,7 +87,7 @@ def test_secret_has_what_a_client_needs(world: World) -> None:
     world.up({}, world.props(**TLS, **COPIED, users=[USER]))
     secret, host = world.read(), "sessions-rw.valkey.svc"
     assert secret == world.read(namespace="shop")
-    parsed = parse_url(secret.pop("uri"))
+    parsed: Any = parse_url(secret.pop("uri"))
     assert [parsed[key] for key in ("username", "password", "host", "port")] == ["default", PASSWORD, host, 6379]
     assert parsed["connection_class"].__name__ == "SSLConnection"
     assert secret == {
@@ -133,7 +133,7 @@ def test_password_is_published_when_the_servers_accept_it(
     props = {**world.props("cluster"), "paused": paused}
     world.up({}, props)
     world.put("sessions-auth", {"password": "next"})
-    world.acls.servers = [accepting(*passwords) for passwords in servers]
+    world.acls.servers.return_value = [accepting(*passwords) for passwords in servers]
     world.up(props, props)
     assert world.read()["password"] == expected
     assert world.engine.warn.called == (expected == PASSWORD)
@@ -214,14 +214,15 @@ def test_agent_follows_the_sources_in_every_copy(world: World, sync: agent.Conne
                 return
         pytest.fail(f"{key} did not change")
 
-    world.acls.servers, world.acls.sentinels = [accepting(PASSWORD)], [accepting("for-sentinels")]
+    world.acls.servers.return_value = [accepting(PASSWORD)]
+    world.acls.sentinels.return_value = [accepting("for-sentinels")]
     world.put("sessions-auth", {"password": "next"})
     world.put("sessions-sentinel", {"password": "edited"})
     world.put("tls", {"ca.crt": "both CAs"})
     sync_until("ca.crt", "both CAs")
     assert (world.read()["password"], world.read()["sentinel.password"]) == (PASSWORD, "for-sentinels")
-    world.acls.servers = [accepting(PASSWORD, "next")]
+    world.acls.servers.return_value = [accepting(PASSWORD, "next")]
     sync_until("uri", "rediss://default:next@sessions-rw.valkey.svc:6379")
-    world.acls.sentinels = [accepting("edited")]
+    world.acls.sentinels.return_value = [accepting("edited")]
     sync_until("sentinel.password", "edited")
     assert connection_secrets.describe_drift(desired, kube_client(desired.ref)) == []

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import partial
 
 from valkeyctl.agent.config.files import read_system_secret
 from valkeyctl.agent.config.passwords import CONFIRM_TIMEOUT_S, list_hashes
@@ -32,7 +32,7 @@ from valkeyctl.kube.records.desired_state import DesiredState, parse_desired_sta
 
 SOURCE = "connection"
 WRITERS = 3
-"""The number of members whose agents write the Secrets. Each queries all servers, so it must not grow with them."""
+"""The number of members whose agents write the Secrets. It is fixed, because each writer queries all servers."""
 MIN_RETRY_S, MAX_RETRY_S = 0.5, 16.0
 """The bounds, in seconds, of the backoff while a Secret is not up to date."""
 
@@ -45,18 +45,16 @@ class MemberAcls:
     api: Api
     desired: DesiredState
 
-    @cached_property
     def servers(self) -> Sequence[Acl]:
-        """The ACL of each ready server."""
+        """Return the ACL of each ready server."""
         # The agent of a replica may not know the addresses of its peers.
         pods = self.environment.discovery(self.api, self.desired.members, skip_forbidden=True).pods()
         addresses = [pod["status"]["podIP"] for pod in pods if is_ready(pod) and pod["status"].get("podIP")]
         with ThreadPoolExecutor(max_workers=8) as pool:
             return list(filter(None, pool.map(partial(list_hashes, self.environment), addresses)))
 
-    @cached_property
     def sentinels(self) -> Sequence[Acl]:
-        """The ACL of each Sentinel."""
+        """Return the ACL of each Sentinel."""
         config = self.desired.sentinel_config
         return list(filter(None, map(self._sentinel, config.addresses if config else ())))
 

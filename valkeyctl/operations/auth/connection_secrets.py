@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
-from functools import cached_property
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, listed_hashes
 from valkeyctl.dataplane.auth.system_secret import decode_data
@@ -199,16 +198,14 @@ class PodAcls:
     api: Api
     desired: AssignmentInputs
 
-    @cached_property
     def servers(self) -> Sequence[Acl]:
-        """The ACL of each ready server."""
+        """Return the ACL of each ready server."""
         pods = filter(is_ready, servers_using(self.api, self.desired.namespace, self.desired.instance))
         acls = list_hashes(self.api, self.desired.transport, pods).values()
         return [acl for acl in acls if not isinstance(acl, ValkeyctlError)]
 
-    @cached_property
     def sentinels(self) -> Sequence[Acl]:
-        """The ACL of each Sentinel."""
+        """Return the ACL of each Sentinel."""
         if (config := self.desired.sentinel_config) is None:
             return []
         access = sentinel_access_of(config, self.desired.group, self.api, self.desired.transport, Credentials())
@@ -271,7 +268,7 @@ def write(desired: AssignmentInputs, api: Api, engine: Engine) -> None:
         engine.warn(f"{target} keeps the previous password until the servers or Sentinels accept the new one")
     for target, fields in _grants(ref, specs).items():
         with _explaining(target):
-            if (found := target.find(api, [ref.owner])) is None:
+            if (found := _find_and_label(api, desired, target)) is None:
                 _create(api, desired, target, fields)
             elif not _has_fields(found, fields):
                 api.merge(target.path, fields)
@@ -283,12 +280,20 @@ def _write_secret(
     """Create or update one Secret, and return whether it is up to date."""
     addresses = _addresses(desired, spec)
     with suppress(ApiConflictError), _explaining(target):
-        if (found := target.find(writer.api, [desired.owner])) is not None:
+        if (found := _find_and_label(writer.api, desired, target)) is not None:
             return writer.update(spec, found, addresses)
         data = encode_data(with_uri({**addresses, **writer.read(spec)}))
         _create(writer.api, desired, target, {"type": f"servicebinding.io/{BINDING_TYPE}", "data": data})
         return True
     return False
+
+
+def _find_and_label(api: Api, desired: AssignmentInputs, target: Target) -> Object | None:
+    """Return the object like `Target.find`, after updating its labels, one of which names the topology."""
+    found, labels = target.find(api, [desired.owner]), instance_labels(desired.instance, desired.architecture)
+    if found is None or _has_fields(found["metadata"].get("labels"), labels):
+        return found
+    return api.merge(target.path, {"metadata": {"labels": labels}})
 
 
 def _create(api: Api, desired: AssignmentInputs, target: Target, fields: Object) -> None:
