@@ -327,6 +327,7 @@ metadata:
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
+    valkeyctl/storage: 'null'
   labels:
     app.kubernetes.io/component: cluster
     app.kubernetes.io/instance: sessions
@@ -752,6 +753,7 @@ metadata:
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
+    valkeyctl/storage: 'null'
   labels:
     app.kubernetes.io/component: cluster
     app.kubernetes.io/instance: sessions
@@ -1177,6 +1179,7 @@ metadata:
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/sessions
+    valkeyctl/storage: 'null'
   labels:
     app.kubernetes.io/component: cluster
     app.kubernetes.io/instance: sessions

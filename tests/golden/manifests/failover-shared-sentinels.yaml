@@ -879,6 +879,7 @@ metadata:
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
+    valkeyctl/storage: 'null'
   labels:
     app.kubernetes.io/component: failover
     app.kubernetes.io/instance: carts
@@ -1319,6 +1320,7 @@ metadata:
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
+    valkeyctl/storage: 'null'
   labels:
     app.kubernetes.io/component: failover
     app.kubernetes.io/instance: orders
@@ -1759,6 +1761,7 @@ metadata:
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/orders
+    valkeyctl/storage: 'null'
   labels:
     app.kubernetes.io/component: sentinel
     app.kubernetes.io/instance: orders

@@ -687,6 +687,7 @@ metadata:
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/carts
+    valkeyctl/storage: 'null'
   labels:
     app.kubernetes.io/component: replica
     app.kubernetes.io/instance: carts

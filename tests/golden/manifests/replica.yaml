@@ -918,6 +918,7 @@ metadata:
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/cache
+    valkeyctl/storage: 'null'
   labels:
     app.kubernetes.io/component: replica
     app.kubernetes.io/instance: cache

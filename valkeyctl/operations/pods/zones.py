@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from contextlib import suppress
+from typing import Any
 
 from valkeyctl.dataplane.connection.client import Client, raise_errors
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
@@ -66,7 +67,7 @@ def set_server_zones(session: Session[SpecT], zones: Mapping[str, str], operatio
                 operation.warn(f"cannot set {ZONE_DIRECTIVE} on {member}: {result.problem}")
 
 
-def _endpoints(session: AnySession, zones: Mapping[str, str]) -> list[Endpoint]:
+def _endpoints(session: Session[Any], zones: Mapping[str, str]) -> list[Endpoint]:
     return [endpoint.with_zone(zones) for member, endpoint in session.discovery().items() if member in session.members]
 
 
