@@ -76,11 +76,9 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
             published = current == replace(topology.desired.published(formed=query.formed), release=release)
         # An update may have been killed after it canceled a bootstrap, and before it admitted the clients.
         published &= topology.desired.paused or not parse_lockout(config_map)
-        if not topology.desired.replicas and has_temporary_replica(status):
-            topology, published = topology.with_desired(with_temporary_replica(topology.desired)), False
-        elif not topology.desired.replicas:  # Pulumi does not set the size of these StatefulSets.
-            published &= not departing_members(ref, 0)
-        observation = _compare_paused(topology, api) if topology.desired.paused else topology.compare(status, query)
+        observation = (
+            _compare_paused(topology, api) if topology.desired.paused else _compare_running(topology, status, query)
+        )
     except ValkeyctlError as error:
         # All other outputs keep their last known values.
         outputs = health_outputs(Phase.UNREACHABLE, [Condition("Reachable", Status.FALSE, "Unreachable", str(error))])
@@ -92,6 +90,17 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
     if not query.spec_changed and (stale := describe_drift(topology.desired, api)):
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *map(PlanLine, stale)))
     return replace(observation, published=published)
+
+
+def _compare_running(topology: Topology, status: InstanceStatus | None, query: DriftQuery) -> Observation:
+    """Compare an instance that is not paused. Without replicas, Pulumi does not notice surplus Pods (ADR 32)."""
+    desired = topology.desired
+    if not desired.replicas and has_temporary_replica(status):
+        observation = topology.with_desired(with_temporary_replica(desired)).compare(status, query)
+        return replace(observation, up_to_date=False, rollout=(*observation.rollout, "remove the temporary replicas"))
+    observation = topology.compare(status, query)
+    has_surplus = not desired.replicas and departing_members(desired.ref, 0)
+    return replace(observation, up_to_date=False) if has_surplus else observation
 
 
 def _compare_paused(topology: Topology, api: Api) -> Observation:

@@ -81,8 +81,8 @@ class VolumePlan:
         if not self.provisions:
             return ""
         change = f"replace the volumes{owner}: {self.before} ->" if self.before.size else f"add volumes{owner}:"
-        fate = "their PersistentVolumes are retained" if self.after.retain else "their data is deleted"
-        deleted = f"; delete {pluralize(len(self.replaced), 'PVC')}, and {fate}" if self.replaced else ""
+        fate = ", but retain the PersistentVolumes" if self.after.retain else ""
+        deleted = f"; delete {pluralize(len(self.replaced), 'old PVC')}{fate}" if self.replaced else ""
         return f"{change} {self.after}, one Pod at a time{deleted}"
 
 
