@@ -20,7 +20,7 @@ from valkeyctl.kube.labels import ZONE_LABEL, replicas_service_name
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.pods.placement import read_node_zones
 from valkeyctl.kube.records.status import write_zones
-from valkeyctl.operations.session import AnySession, Session, SpecT
+from valkeyctl.operations.session import AnySession, ReplicationSession, Session, SpecT
 
 _MAX_LISTED_PODS = 4
 
@@ -71,7 +71,7 @@ def _endpoints(session: Session[Any], zones: Mapping[str, str]) -> list[Endpoint
     return [endpoint.with_zone(zones) for member, endpoint in session.discovery().items() if member in session.members]
 
 
-def changed_zone_hints(session: AnySession, zones: Mapping[str, str]) -> Object | None:
+def changed_zone_hints(session: ReplicationSession, zones: Mapping[str, str]) -> Object | None:
     """Return the `-ro` EndpointSlice with the hints of the spec, or None if it needs no change. Raises KubeError."""
     current = session.api.find(slice_path(session.ref.namespace, replicas_service_name(session.ref.instance)))
     if current is None:
@@ -79,7 +79,7 @@ def changed_zone_hints(session: AnySession, zones: Mapping[str, str]) -> Object 
     return with_zone_hints(current, _endpoints(session, zones) if session.desired.has_zone_hints else None)
 
 
-def are_zone_hints_outdated(session: AnySession, recorded: Mapping[str, str]) -> bool:
+def are_zone_hints_outdated(session: ReplicationSession, recorded: Mapping[str, str]) -> bool:
     """Return whether the spec requests hints, and an update would correct them. Read-only. Raises KubeError."""
     if not session.desired.has_zone_hints:
         return False
@@ -89,7 +89,7 @@ def are_zone_hints_outdated(session: AnySession, recorded: Mapping[str, str]) ->
     return changed_zone_hints(session, zones) is not None
 
 
-def zone_hints_warning(session: AnySession, zones: Mapping[str, str]) -> str:
+def zone_hints_warning(session: ReplicationSession, zones: Mapping[str, str]) -> str:
     """Return why `trafficDistribution` has no effect, or "" if it has one or is not set. Raises KubeError."""
     if not session.desired.has_zone_hints:
         return ""
