@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.e2e.changes.steps import deploy, lossless, volumes
-from tests.e2e.harness import replication
+from tests.e2e.harness import probe, replication
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.replication import FAILOVER, REPLICA
@@ -40,7 +40,7 @@ def test_adding_volumes_resumes_after_a_kill(deployment: Deployment[Any], kube: 
     with lossless(deployment):
         steps.kill_update(deployment.stack, lambda mark: "SlotAssignment" in mark and "replaced Pod" in mark)
         assert not is_persistent(deployment, kube, "sessions")
-        assert steps.on_every_server(deployment, "CONFIG GET appendonly")["sessions-s1-1"].split()[-1] == "no"
+        assert probe.command(kube, deployment.stack.namespace, "sessions-s1-1", "CONFIG GET appendonly").split()[-1] == "no"
         deployment.apply()
     assert volumes(deployment) == {("local-path", "256Mi")}
     assert None not in volumes(deployment, sentinels=True)
