@@ -27,6 +27,7 @@ from valkeyctl.kube.ownership import ObjectRef
 from valkeyctl.kube.pods.discovery import MemberDiscovery, PodDiscovery, SentinelDiscovery
 from valkeyctl.kube.pods.volumes import Claim, claim_name, claims_path, read_claims, retain_volume
 from valkeyctl.kube.records.compatibility import is_newer
+from valkeyctl.kube.records.status import read_status
 from valkeyctl.kube.records.storage import Storage, has_claim, storage_from
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.servers import read_servers
@@ -148,7 +149,7 @@ def refuse_unsafe_plans(
 ) -> None:
     """Raise ChangeRefusedError if the volumes cannot be changed safely. `running` are the running Pods. Read-only."""
     is_unfinished = has_servers(news) and news.get("paused") and not all(map(has_claim, running))
-    if is_unfinished or (plans and (olds.get("paused") or news.get("paused"))):
+    if is_unfinished or (plans and (olds.get("paused") or news.get("paused") or _is_paused(news))):
         raise ChangeRefusedError(
             "cannot change the volumes of an instance that is paused, or in the update that pauses or resumes it",
             where="persistence",
@@ -161,6 +162,13 @@ def refuse_unsafe_plans(
             _refuse_previous_agents(plan, news)
             _refuse_small_volumes(plan, news)
         _refuse_unless_retainable(plan, news)
+
+
+def _is_paused(props: Props) -> bool:
+    """Return whether the status records a pause, as after an unfinished update with a downtime."""
+    ref = instance_ref_of(props)
+    status = read_status(kube_client(ref), ref.namespace, ref.instance)
+    return status is not None and status.desired is not None and status.desired.paused
 
 
 def refuse_stale_claims(
