@@ -203,7 +203,9 @@ def _roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateCon
     release = _publish(desired, context.api, formed=context.formed)
     prune_stale_managed_fields(context.api, session.ref.namespace, session.discovery.workloads())
     create_temporary_claims(desired, session.discovery)
-    reporter.record_steps(restore_replica_counts(session.discovery, session.spec.members))
+    reporter.record_steps(
+        restore_replica_counts(session.discovery, session.spec.members, temporary=desired.has_temporary_replica)
+    )
     reporter.record_steps(
         restore_selector_labels(context.api, read_pod_states(session.discovery, session.spec.all_members))
     )

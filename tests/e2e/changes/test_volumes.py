@@ -40,7 +40,10 @@ def test_adding_volumes_resumes_after_a_kill(deployment: Deployment[Any], kube: 
     with lossless(deployment):
         steps.kill_update(deployment.stack, lambda mark: "SlotAssignment" in mark and "replaced Pod" in mark)
         assert not is_persistent(deployment, kube, "sessions")
-        assert probe.command(kube, deployment.stack.namespace, "sessions-s1-1", "CONFIG GET appendonly").split()[-1] == "no"
+        assert (
+            probe.command(kube, deployment.stack.namespace, "sessions-s1-1", "CONFIG GET appendonly").split()[-1]
+            == "no"
+        )
         deployment.apply()
     assert volumes(deployment) == {("local-path", "256Mi")}
     assert None not in volumes(deployment, sentinels=True)

@@ -27,7 +27,7 @@ from valkeyctl.dataplane.view import Absent, ReplicaLink, View
 from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout import evict
+from valkeyctl.operations.rollout import evict, volumes
 from valkeyctl.operations.rollout.evict import PodReplacer
 from valkeyctl.operations.rollout.execute import Rollout
 from valkeyctl.operations.rollout.model import (
@@ -68,7 +68,7 @@ class LargeCluster(Rollout[Spec, View, Action]):
         self._members = {f"t-{member}": member for member in SPEC.members}
         for module in (deadline, reconcile, evict, wait):
             monkeypatch.setattr(module, "time", self)
-        monkeypatch.setattr(evict, "read_pod_states", self._read_pods)
+        monkeypatch.setattr(volumes, "read_pod_states", self._read_pods)
         monkeypatch.setattr(evict, "evict", self._evict)
         monkeypatch.setattr(evict, "delete_pod", self._delete)
         self.deadline = deadline.Deadline.after(TIMEOUT_S)
@@ -76,6 +76,7 @@ class LargeCluster(Rollout[Spec, View, Action]):
             discovery=None,
             api=Mock(find=self._find_pod),
             ref=InstanceRef("valkey", "t", "owner"),
+            desired=SimpleNamespace(volumes=None, temporary_members=()),
             spec=SPEC,
             members=SPEC.members,
         )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
@@ -25,8 +24,7 @@ def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, m
     found: Any = SimpleNamespace(api=None, discovery=None, dialer=None, spec=spec, observe=lambda: view)
     deadlines = list[float]()
     monkeypatch.setattr(scale_in, "find_instance", lambda *_a, **_k: found)
-    monkeypatch.setattr(scale_in, "hold_update_lease", lambda *_a: nullcontext())
     monkeypatch.setattr(scale_in, "reconcile_cluster", lambda *_a, deadline_s, **_k: deadlines.append(deadline_s))
     unused: Any = None
-    scale_in.move_primaries_off_departing_members(unused, scale_in.ReplicaScaleIn(replicas=1), unused)
+    scale_in.move_primaries(unused, scale_in.ReplicaScaleIn(replicas=1), unused)
     assert deadlines == [scale_in.SCALE_IN_TIMEOUT_S + extra * EXTRA_SWITCHOVER_S]

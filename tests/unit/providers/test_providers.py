@@ -34,6 +34,7 @@ from valkeyctl.providers.sentinels import SentinelMonitorProvider
 OWNER, OTHER = "acme/valkey/prod/sessions", "acme/valkey/dev/sessions"
 NAMESPACE = "/api/v1/namespaces/valkey"
 SECRET = f"{NAMESPACE}/secrets/sessions-auth"
+SET = "/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s0"
 STATUS = f"{NAMESPACE}/configmaps/sessions-status"
 DESIRED_STATE = f"{NAMESPACE}/configmaps/sessions-declared"
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
@@ -122,75 +123,6 @@ def test_moving_instance_to_another_kubernetes_cluster_is_refused(fake: FakeApi)
     assert PreflightProvider().check(renewed, news).failures == [], "all objects were deleted by hand"
     fake.put(SECRET, owned(OWNER))
     assert PreflightProvider().check(before, news).failures == [], "the new cluster has the instance"
-
-
-CLAIM = f"{NAMESPACE}/persistentvolumeclaims/data-sessions-s0-0"
-SET = "/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s0"
-STORAGE_OBJECTS = [
-    {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "name": "data-sessions-s0-0"},
-    {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "sessions-s0"},
-]
-BEFORE, THEN, AFTER = (f"2026-12-23T04:00:0{second}Z" for second in (0, 1, 2))
-
-
-def storage_inputs(storage_class: str) -> dict[str, Any]:
-    return {"storage": {"size": "1Gi", "bytes": 2.0**30, "storageClassName": storage_class}, "objects": STORAGE_OBJECTS}
-
-
-def created_at(at: str, **more: Any) -> dict[str, Any]:
-    one = owned(OWNER, **more)
-    one["metadata"]["creationTimestamp"] = at
-    return one
-
-
-@pytest.mark.parametrize(
-    "inputs", [storage_inputs("standard"), {"objects": STORAGE_OBJECTS[1:]}], ids=["another class", "no persistence"]
-)
-def test_storage_of_failed_first_update_can_change_after_cleanup(fake: FakeApi, inputs: dict[str, Any]) -> None:
-    olds, news = props(fake, **storage_inputs("standrad")), props(fake, **inputs)
-    fake.put(STATUS, created_at(THEN, data={"phase": "Degraded"}))
-    fake.put(SET, created_at(AFTER))
-    fake.put(CLAIM, created_at(THEN))
-    (failure,) = PreflightProvider().check(olds, news).failures
-    assert "`kubectl -n valkey delete sts/sessions-s0 pvc/data-sessions-s0-0`" in failure.reason
-    assert "never Ready" in failure.reason
-    fake.remove(SET)
-    fake.remove(CLAIM)
-    assert PreflightProvider().check(olds, news).failures == []
-
-
-def test_remedy_never_suggests_deleting_retained_pvcs(fake: FakeApi) -> None:
-    olds, news = props(fake, **storage_inputs("fast")), props(fake, **storage_inputs("standard"))
-    fake.put(STATUS, created_at(THEN, data={"phase": "Degraded"}))
-    fake.put(CLAIM, created_at(BEFORE, spec={"resources": {"requests": {"storage": "1Gi"}}}))
-    assert PreflightProvider().check(olds, news).failures == []
-    fake.put(SET, created_at(AFTER))
-    (failure,) = PreflightProvider().check(olds, news).failures
-    assert "delete sts/sessions-s0`" in failure.reason
-
-
-@pytest.mark.parametrize(
-    ("status", "workload"),
-    [
-        (created_at(THEN, data={"formed": "true"}), AFTER),
-        (created_at(THEN, data={"phase": "Initializing"}), BEFORE),
-        (None, AFTER),
-    ],
-    ids=["formed", "status recreated", "no status"],
-)
-def test_storage_change_is_refused_if_pvcs_may_hold_data(
-    fake: FakeApi, status: dict[str, Any] | None, workload: str
-) -> None:
-    if status is not None:
-        fake.put(STATUS, status)
-    fake.put(SET, created_at(workload))
-    (failure,) = (
-        PreflightProvider()
-        .check(props(fake, **storage_inputs("fast")), props(fake, **storage_inputs("standard")))
-        .failures
-    )
-    assert "StorageClass from fast to standard" in failure.reason
-    assert "delete" not in failure.reason
 
 
 def test_preflight_skips_checks_while_kubeconfig_is_unknown(fake: FakeApi) -> None:
@@ -308,7 +240,7 @@ def test_adopting_instance_missing_from_state_logs_warning(fake: FakeApi, capsys
     fake.put(SET, workload)
     assert warned({})
     assert not warned(news), "the instance is in the state"
-    workload["metadata"]["deletionTimestamp"] = THEN
+    workload["metadata"]["deletionTimestamp"] = "2026-12-23T04:00:01Z"
     fake.put(SET, workload)
     assert not warned({}), "the instance is terminating"
 

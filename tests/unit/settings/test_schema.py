@@ -27,6 +27,7 @@ STACKS = sorted(path.name for path in (CHECKOUT / "stacks").glob("Pulumi.*.yaml"
 
 #: Invalid configs that only the program can detect, with the reason.
 PROGRAM_ONLY = {
+    "users with the same connection Secret": "compares the names of users",
     "a gap": "arithmetic on slots",
     "an overlap": "arithmetic on slots",
     "a shard without slots": "depends on how many shards there are",

@@ -40,13 +40,15 @@ def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[Complete
     return steps
 
 
-def restore_replica_counts(discovery: MemberDiscovery, members: Collection[Member]) -> list[CompletedStep]:
+def restore_replica_counts(
+    discovery: MemberDiscovery, members: Collection[Member], *, temporary: bool = False
+) -> list[CompletedStep]:
     """Scale the workloads of the desired shards to run `members`, and return one step for each. Idempotent.
 
     Pulumi updates the workloads before this runs, but only if they differ from its state. After an interrupted pause or
     a `kubectl scale`, that state is stale until the next refresh. Two kinds are scaled down: a StatefulSet without
     replicas, whose size Pulumi does not set, and the Deployments of removed replicas. Pulumi deletes those after the
-    update, which in turn waits until their servers have stopped.
+    update, which in turn waits until their servers have stopped. `temporary` only changes the message.
     """
     steps: list[CompletedStep] = []
     for workload in discovery.workloads():
@@ -54,8 +56,8 @@ def restore_replica_counts(discovery: MemberDiscovery, members: Collection[Membe
         in_shard = [member for member in members if member.shard == shard_of(name, discovery.instance)]
         desired = sum(discovery.workload_of(member, kind) == name for member in in_shard)
         if current < desired or (in_shard and current > desired and (kind is WorkloadKind.DEPLOYMENT or desired == 1)):
-            change = f"from {current} to {pluralize(desired, 'Pod')}" if desired else "to 0: its member is removed"
-            steps.append(_scale(discovery, workload, desired, change))
+            change = f"from {current} back to {pluralize(desired, 'Pod')}" if desired else "to 0: its member is removed"
+            steps.append(_scale(discovery, workload, desired, "to add a temporary replica" if temporary else change))
     return steps
 
 

@@ -196,7 +196,7 @@ def _check_data_loss(plan: VolumePlan, news: Props, engine: Engine) -> None:
     """Refuse to give up volumes without consent, and preview the loss if the members cannot pass their data on."""
     has_consent = news.get("allow_data_loss")
     # Reverting an unfinished addition needs no consent, because the instance has not been persistent yet.
-    removes = not plan.after.size and all(plan.pods.values())
+    removes = not plan.after.size and all(plan.pods.values()) and not all(claim.pending for claim in plan.claims)
     discards = removes or any(not claim.pending for claim in plan.replaced)
     if discards and not (news.get("replicas") or news.get("may_add_replica")):
         if not has_consent:

@@ -124,6 +124,7 @@ def test_token_is_mounted_only_in_agent_container() -> None:
 @pytest.mark.parametrize(("shards", "replicas"), [(3, 0), (3, 1), (5, 2)])
 def test_role_has_agent_rules_for_all_pods(shards: int, replicas: int) -> None:
     stack = program(ClusterArgs(shards=shards, replicas=replicas))
+    replicas = replicas or 1  # A rollout adds a temporary replica.
     objects = {"config_map": "sessions-config", "secret": "sessions-auth"}
     expected = rules("sessions", shards=shards, replicas=replicas, **objects)
     expected += connection_rules(["sessions-connection"], [])
