@@ -159,7 +159,10 @@ def test_a_broken_release_is_reverted_although_no_pod_has_the_old_code(sandbox: 
     """`cache` has a single Pod, and `sessions` resumes from a pause."""
     stack, persistence = editable_stack(sandbox), {"size": "256Mi"}
     stack.configure(
-        {"cache": small(REPLICA, replicas=0, persistence=persistence), "sessions": tiny(persistence=persistence)}
+        {
+            "cache": small(REPLICA, replicas=0, persistence=persistence, allowDowntime=True),
+            "sessions": tiny(persistence=persistence),
+        }
     )
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     cache = wrap_deployed(sandbox, stack, REPLICA, 0, name="cache")

@@ -138,8 +138,8 @@ def test_unvalidated_bad_setting_stops_rollout_at_first_pod(sandbox: Sandbox, ku
     assert client.lost(INSTANCE, written) == []
 
 
-def test_only_copy_on_volume_is_replaced_without_consent(sandbox: Sandbox, kube: Kube) -> None:
-    config = tiny(replicas=0, persistence={"size": "64Mi"})
+def test_only_copy_on_volume_restarts_in_place_if_downtime_is_allowed(sandbox: Sandbox, kube: Kube) -> None:
+    config = tiny(replicas=0, persistence={"size": "64Mi"}, allowDowntime=True)
     stack = sandbox.stack(config=config)
     stack.up()
     before, client = uids(kube, sandbox.namespace), sandbox.client(stack)
