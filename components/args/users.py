@@ -161,6 +161,8 @@ def _password_problems(user: User) -> Iterator[Problem]:
         yield Problem(("passwordSecret",), None, "the password of default is set by auth.passwordSecret")
     elif user.name == DEFAULT and user.connection_secret:
         yield Problem(("connectionSecret",), None, "that of default is set by the instance's connectionSecret")
+    elif user.nopass and user.connection_secret:
+        yield Problem(("connectionSecret",), None, "needs a password, or clients connect as default; remove nopass")
     elif user.name == DEFAULT and user.resetpass:
         yield Problem(("resetpass",), user.resetpass, "is not supported for default; set enabled: false")
     elif name_is_key and not re.fullmatch(SECRET_KEY, user.name):

@@ -6,7 +6,7 @@ The module also updates the EndpointSlices during a reconcile.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.model import Endpoint, Member
@@ -170,12 +170,14 @@ class EndpointUpdater:
     """A writer that keeps the EndpointSlices in line with each observation during a reconcile.
 
     `operation` receives a progress line for each slice that is written and for each failure other than a conflict.
+    `zones` has the zones of the nodes, as `Endpoint.with_zone` takes them.
     """
 
     api: Api
     namespace: str
     instance: str
     operation: Operation
+    zones: Mapping[str, str] = field(default_factory=dict[str, str])
     _written: DesiredEndpoints | None = None
 
     def update(self, spec: ReplicationSpec, view: ReplicationView) -> None:
@@ -187,7 +189,8 @@ class EndpointUpdater:
         primary_known = spec.external_election or spec.last_primary is not None
         if primary_known and settled_primary(ReplicationState(spec, view)) is None:
             return
-        desired = desired_endpoints_of(spec, view, {member: node.endpoint for member, node in view.nodes.items()})
+        endpoints = {member: node.endpoint.with_zone(self.zones) for member, node in view.nodes.items()}
+        desired = desired_endpoints_of(spec, view, endpoints)
         if desired == self._written:
             return
         try:

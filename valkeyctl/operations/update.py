@@ -199,8 +199,10 @@ def _roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateCon
     bootstrap.prepare(updater)
     if reporter.status.desired != (spec := desired.published(formed=False)):
         reporter.write(replace(reporter.status, desired=spec))
-    _record_new_warnings(reporter.recorder, context.previous.desired if context.previous else None, spec)
+    previous = context.previous.desired if context.previous else None
+    _record_new_warnings(reporter.recorder, previous, spec)
     release = _publish(desired, context.api, formed=context.formed)
+    connection_secrets.write_before_rollout(desired, previous, context.api)
     prune_stale_managed_fields(context.api, session.ref.namespace, session.discovery.workloads())
     create_temporary_claims(desired, session.discovery)
     reporter.record_steps(

@@ -173,11 +173,26 @@ def test_secret_of_another_owner_is_neither_written_nor_deleted(world: World) ->
     theirs = world.fake.put(path(SECRET, "shop"), {"metadata": {"annotations": {OWNER_ANNOTATION: "other"}}})
     with pytest.raises(OwnershipError, match="belongs to other"):
         connection_secrets.check({}, props, world.engine, planning=True)
-    with pytest.raises(OwnershipError):
-        world.up(props, props)
+    world.up(props, props)
+    assert "belongs to other" in world.engine.warn.call_args.args[0]
     connection_secrets.delete(props, world.engine)
     assert world.fake.objects[path(SECRET, "shop")] is theirs
     assert world.in_shop() == [f"secrets/{SECRET}"]
+
+
+def test_lost_namespace_of_a_copy_does_not_block_the_update(world: World) -> None:
+    props = world.props(**COPIED)
+    world.fake.fault = lambda _method, target: 403 if "/shop" in target else None
+    world.up(props, props)
+    assert world.read()["password"] == PASSWORD
+    assert world.engine.warn.call_count == 1
+
+
+def test_tls_reaches_the_secrets_before_the_rollout(world: World) -> None:
+    plain, secured = world.up({}, world.props(**COPIED)), parse_inputs(world.props(**TLS, **COPIED, users=[USER]))
+    connection_secrets.write_before_rollout(secured, plain, kube_client(plain.ref))
+    assert (world.read()["ssl"], world.read(namespace="shop")["ca.crt"]) == ("true", "the CA")
+    assert path(f"{SECRET}-app-rw") not in world.fake.objects  # The servers do not have this user yet.
 
 
 def test_errors_name_their_cause(world: World) -> None:

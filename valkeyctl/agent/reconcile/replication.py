@@ -133,7 +133,7 @@ class ReplicationHealer:
         spec = state.replication_spec(state.instance, formed=state.formed or status.formed, empty=status.empty)
         self._spec = replace(spec, last_primary=_last_primary(status, state), member_timeout_s=MEMBER_TIMEOUT_S)
         env = context.local.environment
-        self._endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter)
+        self._endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter, status.zones)
         self._sentinels = SentinelReconciler(context.local, mode) if env.architecture == FAILOVER else None
         self._sentinel_report: SentinelReport | None = None
 

@@ -24,6 +24,7 @@ from valkeyctl.kube.labels import OWNER_ANNOTATION, agent_name, connection_secre
 from valkeyctl.kube.ownership import PLURALS
 from valkeyctl.kube.pods.discovery import is_ready
 from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
+from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.kube.sentinels import sentinel_access_of
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
@@ -255,23 +256,59 @@ def _has_fields(found: Object | None, fields: Object) -> bool:
 def write(desired: AssignmentInputs, api: Api, engine: Engine) -> None:
     """Write the connection Secrets, and let the agents update the copies. Idempotent.
 
-    Warns if a Secret keeps its previous password. Raises KubeError or ReconcileInterruptedError.
+    Warns if a Secret keeps its previous password, or if a copy cannot be written: an application's namespace must not
+    block the update of the instance. Raises KubeError or ReconcileInterruptedError.
     """
-    ref, specs = desired.ref, desired.connection_secrets
-    pending = _secrets(ref, specs)
+    pending, failed = _secrets(desired.ref, desired.connection_secrets), set[str]()
     for _ in Poll("the servers to accept the passwords", ACCEPT_TIMEOUT_S, _POLL_S, engine):
         writer = _writer(desired, api)
-        pending = {target: spec for target, spec in pending.items() if not _write_secret(writer, desired, target, spec)}
+        for target, spec in list(pending.items()):
+            try:
+                if not _write_secret(writer, desired, target, spec):
+                    continue
+            except KubeError as error:
+                if target.namespace == desired.namespace:
+                    raise
+                engine.warn(str(error))
+                failed.add(target.namespace)
+            del pending[target]
         if not pending:
             break
     for target in pending:
         engine.warn(f"{target} keeps the previous password until the servers or Sentinels accept the new one")
-    for target, fields in _grants(ref, specs).items():
-        with _explaining(target):
-            if (found := _find_and_label(api, desired, target)) is None:
-                _create(api, desired, target, fields)
-            elif not _has_fields(found, fields):
-                api.merge(target.path, fields)
+    for target, fields in _grants(desired.ref, desired.connection_secrets).items():
+        try:
+            _write_grant(api, desired, target, fields)
+        except KubeError as error:
+            if target.namespace not in failed:
+                engine.warn(str(error))
+            failed.add(target.namespace)
+
+
+def write_before_rollout(desired: AssignmentInputs, previous: DesiredState | None, api: Api) -> None:
+    """Update the existing Secrets if TLS or their list has changed, so that they are right if the rollout fails.
+
+    Does not wait, and leaves errors for `write` to report. Idempotent.
+    """
+    if previous is None:
+        return
+    if (previous.credentials, previous.connection_secrets) == (desired.credentials, desired.connection_secrets):
+        return
+    for target, spec in _secrets(desired.ref, desired.connection_secrets).items():
+        with suppress(KubeError):
+            if target.find(api, [desired.owner]) is not None:
+                _write_secret(_writer(desired, api), desired, target, spec)
+    for target, fields in _grants(desired.ref, desired.connection_secrets).items():
+        with suppress(KubeError):
+            _write_grant(api, desired, target, fields)
+
+
+def _write_grant(api: Api, desired: AssignmentInputs, target: Target, fields: Object) -> None:
+    with _explaining(target):
+        if (found := _find_and_label(api, desired, target)) is None:
+            _create(api, desired, target, fields)
+        elif not _has_fields(found, fields):
+            api.merge(target.path, fields)
 
 
 def _write_secret(

@@ -115,6 +115,7 @@ def test_all_channels_exclude_the_channel_of_the_sentinels(
         ({"permissions": "+get\0"}, "permissions", "control characters"),
         ({"nopass": True, "passwordSecret": {"name": "x"}}, "nopass", "mutually exclusive"),
         ({"nopass": True, "resetpass": True}, "resetpass", "mutually exclusive"),
+        ({"nopass": True, "connectionSecret": {}}, "connectionSecret", "needs a password"),
         ({"password": "hunter2"}, "password", "passwordSecret"),
         ({"name": "default", "passwordSecret": {"name": "x"}}, "passwordSecret", "auth.passwordSecret"),
         ({"name": "default", "resetpass": True}, "resetpass", "enabled: false"),
