@@ -451,10 +451,7 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
         reason = "persistence requires workloadType: StatefulSet; remove one of the two keys"
         yield Problem(("workloadType",), args.workload_type, reason)
     if args.paused and args.persistence is None:
-        reason = (
-            "requires persistence, because stopping the Pods would lose their data; remove paused, or create a new "
-            "instance with persistence"
-        )
+        reason = "requires persistence, because stopping the Pods would lose their data; add it in an earlier update"
         yield Problem(("paused",), args.paused, reason)
     if args.bootstrap is not None:
         yield from bootstrap_problems(args.bootstrap, own=args.backup, can_follow=args.can_follow)

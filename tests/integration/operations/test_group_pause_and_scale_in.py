@@ -47,6 +47,13 @@ def env(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[GroupEnv]:
         yield created
 
 
+def create_with_volumes(env: GroupEnv) -> None:
+    env.create(persistent=True)
+    for path, pod in env.fake.objects.items():
+        if "/pods/" in path:
+            pod["spec"]["volumes"] = [{"name": "data", "persistentVolumeClaim": {}}]
+
+
 def preflight_inputs(env: GroupEnv, **more: Any) -> dict[str, Any]:
     keys = ("kubeconfig", "transport", "owner", "namespace", "instance", "architecture", "replicas", "port")
     inputs = env.inputs()
@@ -58,7 +65,7 @@ def run_preflight(env: GroupEnv, **more: Any) -> bool:
     """Run `Preflight` as `pulumi up` does, and return whether its diff found changes."""
     inputs = preflight_inputs(env, **more)
     checked = PreflightProvider().check({}, inputs)
-    assert checked.failures == []
+    assert [failure.reason for failure in checked.failures] == []
     # Old and new inputs are equal, as after an interrupted update.
     if not PreflightProvider().diff("valkey/sessions", checked.inputs, checked.inputs).changes:
         return False
@@ -202,7 +209,7 @@ def test_change_from_replica_to_failover_is_allowed(env: GroupEnv) -> None:
 
 
 def test_architecture_change_on_resume_is_refused_before_any_write(env: GroupEnv, fake: FakeApi) -> None:
-    env.create(persistent=True)
+    create_with_volumes(env)
     run_preflight(env, paused=True)
     env.sets.scale(0)
     env.update(persistent=True, paused=True)
@@ -297,7 +304,7 @@ def test_replicas_scale_in_and_out(env: GroupEnv) -> None:
 
 @pytest.mark.core
 def test_pause_stops_writes_before_pods_are_deleted(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
-    env.create(persistent=True)
+    create_with_volumes(env)
     env.group.write(FIRST, "kept")
     assert run_preflight(env, paused=True)
     output = capsys.readouterr().err
@@ -316,14 +323,14 @@ def test_pause_stops_writes_before_pods_are_deleted(env: GroupEnv, capsys: pytes
 
 def test_pause_without_aof_enables_save_on_shutdown(env: GroupEnv) -> None:
     """`Preflight` sets the directive itself, because an agent may apply it too late."""
-    env.create(persistent=True)
+    create_with_volumes(env)
     assert run_preflight(env, paused=True, settings={"appendonly": "no", "shutdown-on-sigterm": "save"})
     for member in (FIRST, SECOND, THIRD):
         assert env.group.execute(member, "CONFIG", "GET", "shutdown-on-sigterm") == ["shutdown-on-sigterm", "save"]
 
 
 def test_pause_is_blocked_until_aof_is_enabled(env: GroupEnv) -> None:
-    env.create(persistent=True)
+    create_with_volumes(env)
     with pytest.raises(BlockedError, match="s0-0: AOF is not enabled yet"):
         run_preflight(env, paused=True, settings={"appendonly": "yes", "shutdown-on-sigterm": "default"})
     assert takes_writes(env, FIRST)
@@ -331,7 +338,7 @@ def test_pause_is_blocked_until_aof_is_enabled(env: GroupEnv) -> None:
 
 
 def test_pause_stops_writes_on_briefly_unresponsive_primary(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    env.create(persistent=True)
+    create_with_volumes(env)
     real_serving_primary, timeouts = pause.serving_primary, iter((True,))
     monkeypatch.setattr(
         pause, "serving_primary", lambda *of: None if next(timeouts, False) else real_serving_primary(*of)
@@ -341,7 +348,7 @@ def test_pause_stops_writes_on_briefly_unresponsive_primary(env: GroupEnv, monke
 
 
 def test_update_reports_paused_after_last_pod_stops(env: GroupEnv) -> None:
-    env.create(persistent=True)
+    create_with_volumes(env)
     run_preflight(env, paused=True)
     env.sets.scale(0)
     outs = env.update(persistent=True, paused=True)
@@ -355,7 +362,7 @@ def test_paused_group_has_no_endpoints_and_keeps_its_primary(env: GroupEnv) -> N
 
     Only the EndpointSlice records the last failover.
     """
-    env.create(persistent=True)
+    create_with_volumes(env)
     env.sets.scale(0)
     moved = Endpoint(SECOND, "sessions-s0-1", "", env.group.servers[SECOND].address, PORT)
     write_endpoints(connect(env.fake.kubeconfig, None), "valkey", "sessions", DesiredEndpoints(rw=(moved,)))

@@ -81,8 +81,8 @@ BAD: dict[str, Bad] = {
     # Pause.
     "paused without persistence": _bad(
         {"paused": True},
-        ".paused = true: requires persistence, because stopping the Pods would lose their data; remove paused, or "
-        "create a new instance with persistence",
+        ".paused = true: requires persistence, because stopping the Pods would lose their data; add it in an "
+        "earlier update",
     ),
     "paused as a string": _bad({"paused": "yes", "persistence": VOLUME}, '.paused = "yes": must be true or false'),
     "unknown pause key": _bad({"pausedUntil": 1}, ".pausedUntil = 1: unknown key, did you mean paused?"),

@@ -146,7 +146,7 @@ BAD_REPLICATION: dict[str, Bad] = {
     ),
     "replication group paused without persistence": _replica(
         {"paused": True},
-        ".paused = true: requires persistence, because stopping the Pods would lose their data; remove paused, or "
-        "create a new instance with persistence",
+        ".paused = true: requires persistence, because stopping the Pods would lose their data; add it in an "
+        "earlier update",
     ),
 }

@@ -156,7 +156,7 @@ def check_conflicts(olds: Props, news: Props, engine: Engine) -> dict[str, Any]:
     require_downtime(olds, news, pods, conflict)
     engine.log_planned(
         f"accept DOWNTIME because `allowDowntime` is set: pause and resume the instance to {conflict.change}. "
-        f"No client is served while its {pluralize(len(pods.own), 'Pod')} stop, start and load the data",
+        f"No client is served during the restart of its {pluralize(len(pods.own), 'Pod')} and the loading of the data",
         warn=True,
     )
     return {DOWNTIME_KEY: pods.credentials(news.get("credentials"))}

@@ -199,6 +199,14 @@ def _check_data_loss(plan: VolumePlan, news: Props, engine: Engine) -> None:
     removes = not plan.after.size and all(plan.pods.values()) and not all(claim.pending for claim in plan.claims)
     discards = removes or any(not claim.pending for claim in plan.replaced)
     if discards and not (news.get("replicas") or news.get("may_add_replica")):
+        # The consent to remove `persistence` must not combine with a forgotten `allowDowntime` to lose the data.
+        if news.get("allow_downtime"):
+            raise ChangeRefusedError(
+                "changing the volumes would lose all data",
+                where="allowDowntime",
+                cause="each Pod holds the only copy of its data, and `allowDowntime` turns off the temporary replica",
+                remedy="Remove `allowDowntime`.",
+            )
         if not has_consent:
             raise ChangeRefusedError(
                 "changing the volumes would lose all data",

@@ -258,6 +258,7 @@ def test_pvc_that_a_removal_has_left_is_not_reused(fake: FakeApi) -> None:
     [
         ({"paused": True}, "separate runs"),
         ({"replicas": 0}, "would lose all data"),
+        ({"replicas": 0, "allow_downtime": True, "allow_data_loss": True}, "Remove `allowDowntime`"),
         (
             {"storage": {"size": "1Gi", "storageClassName": "fast", "retain": True}},
             "Grant `patch` on `persistentvolumes`",
