@@ -211,5 +211,5 @@ def test_previous_release_cannot_destroy_the_stack(deployment: Deployment[Any], 
 
 def assert_refused(stack: Stack, needed: Release, *command: str) -> None:
     output = stack.run(*command, expect=-1).output
-    assert f"needs valkey-pulumi {needed.version.rpartition('.')[0]} or later" in output
+    assert f"needs valkey-pulumi {'.'.join(needed.version.split('.')[:2])} or later" in output
     assert "Traceback" not in output
