@@ -160,7 +160,7 @@ def _password_problems(user: User) -> Iterator[Problem]:
     elif user.name == DEFAULT and user.password_secret:
         yield Problem(("passwordSecret",), None, "the password of default is set by auth.passwordSecret")
     elif user.name == DEFAULT and user.connection_secret:
-        yield Problem(("connectionSecret",), None, "that of default is set by the instance's connectionSecret")
+        yield Problem(("connectionSecret",), None, "is not supported for default; set it on the instance instead")
     elif user.nopass and user.connection_secret:
         yield Problem(("connectionSecret",), None, "needs a password, or clients connect as default; remove nopass")
     elif user.name == DEFAULT and user.resetpass:

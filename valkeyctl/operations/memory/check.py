@@ -18,7 +18,7 @@ from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import CLIENT_PORT, Member
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower, limits_of, maxmemory_of, read_limits
@@ -58,7 +58,7 @@ def check_lower_memory(olds: Props, news: Props) -> str:
         return f"{_NOT_CHECKED}the instance is paused. A server cannot start with more data than its limit"
     try:
         live = find_instance(
-            instance_ref_of(news), port=int(news.get("port") or 6379), credentials=news.get("credentials")
+            instance_ref_of(news), port=int(news.get("port") or CLIENT_PORT), credentials=news.get("credentials")
         )
         if live is None:
             return ""

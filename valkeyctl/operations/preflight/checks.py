@@ -12,6 +12,7 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
+from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, KubeError, SecretMissingError
 from valkeyctl.kube.api.objects import Object, terminating
@@ -199,7 +200,7 @@ def check_version_change(olds: Props, props: Props) -> None:
         shards=shards_of(props),
         version=str(props.get("version") or ""),
         previous_version=str(olds.get("version") or ""),
-        port=int(props.get("port") or 6379),
+        port=int(props.get("port") or CLIENT_PORT),
         credentials=props.get("credentials"),
         persistent=props.get("storage") is not None,
     )

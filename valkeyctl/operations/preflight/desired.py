@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
+from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA, SENTINEL, WorkloadKind, selector
@@ -61,7 +62,7 @@ def pause_spec_of(props: Props) -> PauseSpec:
     """Return what a pause or a resume needs to reach and prepare the servers."""
     return PauseSpec(
         settings=settings_of(props),
-        port=int(props.get("port") or 6379),
+        port=int(props.get("port") or CLIENT_PORT),
         credentials=props.get("credentials"),
         shards=shards_of(props),
         is_cluster=not is_replication_group(props),

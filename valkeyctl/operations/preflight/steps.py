@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Member, pluralize
+from valkeyctl.dataplane.model import CLIENT_PORT, Member, pluralize
 from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import selector
 from valkeyctl.kube.leases.reconcile import ensure_lease
@@ -142,7 +142,7 @@ def dry_run_config(olds: Props, news: Props, engine: Engine) -> None:
     spec = ConfigUnderTest(
         live=settings_of(news),
         version=str(news.get("version") or ""),
-        port=int(news.get("port") or 6379),
+        port=int(news.get("port") or CLIENT_PORT),
         credentials=news.get("credentials"),
         image=str(start.get("image") or ""),
         at_start=settings_of(start),
@@ -217,7 +217,7 @@ def check_capacity(props: Props, engine: Engine) -> None:
         replicas=int(props.get("replicas") or 0),
         slots=layout_of(slots) if slots else None,
         settings=settings_of(props),
-        port=int(props.get("port") or 6379),
+        port=int(props.get("port") or CLIENT_PORT),
         credentials=props.get("credentials"),
         revision=str(props.get("workload_revision") or ""),
     )
@@ -241,7 +241,7 @@ def prepare_scale_in(props: Props, engine: Engine) -> None:
 def _replica_scale_in(props: Props) -> ReplicaScaleIn:
     return ReplicaScaleIn(
         int(props.get("replicas") or 0),
-        int(props.get("port") or 6379),
+        int(props.get("port") or CLIENT_PORT),
         props.get("credentials"),
         is_cluster=not is_replication_group(props),
     )

@@ -17,7 +17,7 @@ from typing import Any
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.memory_budget import MIB
-from valkeyctl.dataplane.model import join_names, pluralize
+from valkeyctl.dataplane.model import CLIENT_PORT, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object
@@ -241,7 +241,7 @@ def _refuse_small_volumes(plan: VolumePlan, news: Props) -> None:
         return
     sizes: dict[int, int] = {}
     with suppress(ValkeyctlError):
-        port = int(news.get("port") or 6379)
+        port = int(news.get("port") or CLIENT_PORT)
         if live := find_instance(instance_ref_of(news), port=port, credentials=news.get("credentials")):
             with ConnectionPool(live.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
                 sizes = {one.memory.data: member.shard for member, one in read_servers(pool, live.discovery()).items()}

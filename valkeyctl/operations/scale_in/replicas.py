@@ -87,7 +87,7 @@ def move_primaries_off_departing_members(ref: InstanceRef, desired: ReplicaScale
 
 
 def move_primaries(ref: InstanceRef, desired: ReplicaScaleIn, operation: Operation) -> None:
-    """Do the same for a caller that holds the Lease."""
+    """Switch each primary on a departing member over to one that remains. The caller must hold the Lease."""
     try:
         if (instance := _connect(ref, desired, api_retry_s=_API_RETRY_S)) is not None:
             instance.move_primaries(operation)
