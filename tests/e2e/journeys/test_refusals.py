@@ -152,21 +152,28 @@ def test_replacing_the_dynamic_resources_deletes_nothing(deployment: Deployment[
     assert list(result.changes().values()).count("delete-replaced") == len(urns) > 0
 
 
-def test_only_copy_gets_a_volume_through_a_temporary_replica(deployment: Deployment[Cluster]) -> None:
-    with lossless(deployment):
-        deployment.apply(persistence={"size": "256Mi", "reclaimPolicy": "Delete"})
-    assert volumes(deployment) == {("local-path", "256Mi")}
-
-
 def test_data_loss_is_accepted_with_consent_and_reported(deployment: Deployment[Cluster]) -> None:
     (cluster,), before = deployment.instances, deployment.pod_uids()
-    deployment.change(persistence=None, allowDowntime=True, allowDataLoss=True)
+    deployment.change(restart="now", allowDowntime=True, allowDataLoss=True)
     # With these flags the engine passes extra arguments to the provider process, which must still report progress.
     result = deployment.stack.up("--logflow", "-v=9", "--logtostderr")
     assert any(mark.text.startswith("say SlotAssignment") and "s0-0" in mark.text for mark in result.log.marks)
     cluster.ready()
     assert set(deployment.pod_uids().values()).isdisjoint(before.values())
     assert cluster.client.count(INSTANCE) == 0
+
+
+def test_only_copy_gets_a_volume_through_a_temporary_replica(deployment: Deployment[Cluster]) -> None:
+    emptied = Deployment(deployment.stack, deployment.instances)
+    emptied.write(500)
+    with lossless(emptied):
+        emptied.apply(persistence={"size": "256Mi", "reclaimPolicy": "Delete"}, allowDowntime=None, allowDataLoss=None)
+    assert volumes(emptied) == {("local-path", "256Mi")}
+
+
+def test_forgotten_allow_downtime_does_not_lose_the_data_with_the_volume(deployment: Deployment[Cluster]) -> None:
+    deployment.change(persistence=None, allowDowntime=True, allowDataLoss=True)
+    steps.assert_refused(deployment.stack.run("preview", expect=None), "would lose all data", "allowDowntime")
 
 
 def test_destroy_leaves_nothing(deployment: Deployment[Cluster], kube: Kube) -> None:
