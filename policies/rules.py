@@ -239,6 +239,7 @@ RULES: tuple[Rule, ...] = (
         "copy all data",
         "in `users`, replace `nopass` with a `passwordSecret`, and add `@admin` to `commands.deny`",
         check=users.privileged_users,
+        parameters={"standbyUsers": _strings(["standby"], "The names of the users that may run PSYNC, for a standby.")},
         valkey_only=True,
         limitations="users of servers that the Valkey components did not create",
     ),

@@ -189,12 +189,13 @@ def _env_has_secret(container: Any) -> bool:
     return by_key or any(at(source, "secretRef") for source in as_list(env_from))
 
 
-def privileged_users(resource: Resource, _params: Params, _: Context) -> Iterator[Violation]:
+def privileged_users(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
     """Report enabled application users that need no password, or that may run administrative commands."""
     for user in _application_users(resource):
         if at(user, "nopass"):
             yield Violation(resource, f"user {at(user, 'name')} needs no password")
-        if commands := _allowed_commands(user, _ADMIN_COMMANDS):
+        permitted = ("psync",) if at(user, "name") in params["standbyUsers"] else ()
+        if commands := _allowed_commands(user, [command for command in _ADMIN_COMMANDS if command not in permitted]):
             named = ", ".join(command.replace("|", " ").upper() for command in commands[:3])
             yield Violation(resource, f"user {at(user, 'name')} may run administrative commands, such as {named}")
 

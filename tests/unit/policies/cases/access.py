@@ -37,7 +37,7 @@ def with_certificate(instance: str, secret: str, shard: int = 0) -> Resource:
     return statefulset(f"{instance}-s{shard}", template={"metadata": {"labels": labels}, "spec": spec})
 
 
-def with_user(rules: str, **fields: bool) -> Resource:
+def with_user(rules: str, **fields: object) -> Resource:
     """Return the ConfigMap in which a component lists the application user `app`."""
     users = [{"name": "app", "enabled": True, "nopass": False, "rules": rules, **fields}]
     return resource("ConfigMap", "cache-config", {"data": {"users.json": json.dumps(users)}})
@@ -115,6 +115,7 @@ BAD: Cases = {
         "container command": one(with_user("+cluster"), "CLUSTER FAILOVER"),
         "broad category": one(with_user("+@slow"), "administrative"),
         "selector": one(with_user("+@read (~a +replicaof) -@admin"), "such as REPLICAOF"),
+        "replication": one(with_user("+info +psync +replconf"), "such as PSYNC"),
         "first argument": one(with_user("+debug|sleep"), "such as DEBUG"),
     },
     "no-config-get": {
@@ -233,6 +234,7 @@ BAD: Cases = {
 GOOD: Cases = {
     "application-users": {
         "administration denied": one(with_user("~* allcommands -@admin +role +client|list (&a +publish)")),
+        "standby": one(with_user("+info +psync +replconf", name="standby")),
         "disabled": one(with_user("+@all", enabled=False, nopass=True)),
     },
     "no-config-get": {"denied": one(with_user("+@all -config|get"))},
