@@ -21,6 +21,7 @@ from .args import (
     resources,
     scheduling,
     sentinel,
+    standby,
     users,
     validation,
 )
@@ -124,12 +125,16 @@ __all__ = [
     "SentinelResourcesDict",
     "Source",
     "SourceDict",
+    "SourceServer",
+    "SourceServerDict",
     "SourceTls",
     "SourceTlsDict",
     "Spread",
     "SpreadDict",
     "SpreadRule",
     "SpreadRuleDict",
+    "Standby",
+    "StandbyDict",
     "Switchover",
     "SwitchoverDict",
     "Takeover",
@@ -325,6 +330,7 @@ class ClusterArgsDict(TypedDict, total=False):
     monitoring: monitoring.Monitoring | MonitoringDict
     backup: backup.Backup | BackupDict | None
     bootstrap: bootstrap.Bootstrap | BootstrapDict | None
+    standby: standby.Standby | StandbyDict | None
     timeout_s: Input[int]
     restart: Input[str | None]
     paused: bool
@@ -404,6 +410,7 @@ class FailoverArgsDict(TypedDict, total=False):
     monitoring: monitoring.Monitoring | MonitoringDict
     backup: backup.Backup | BackupDict | None
     bootstrap: bootstrap.Bootstrap | BootstrapDict | None
+    standby: standby.Standby | StandbyDict | None
     timeout_s: Input[int]
     restart: Input[str | None]
     paused: bool
@@ -565,6 +572,7 @@ class ReplicaArgsDict(TypedDict, total=False):
     monitoring: monitoring.Monitoring | MonitoringDict
     backup: backup.Backup | BackupDict | None
     bootstrap: bootstrap.Bootstrap | BootstrapDict | None
+    standby: standby.Standby | StandbyDict | None
     timeout_s: Input[int]
     restart: Input[str | None]
     paused: bool
@@ -728,6 +736,16 @@ class SourceDict(TypedDict, total=False):
 class Source(bootstrap.Source):
     def __init__(self, **args: Unpack[SourceDict]) -> None: ...
 
+class SourceServerDict(TypedDict, total=False):
+    host: Required[Input[str]]
+    port: Input[int]
+    username: Input[str | None]
+    password_secret: Input[validation.SecretKey | SecretKeyDict | None]
+    tls: Input[bootstrap.SourceTls | SourceTlsDict | None]
+
+class SourceServer(bootstrap.SourceServer):
+    def __init__(self, **args: Unpack[SourceServerDict]) -> None: ...
+
 class SourceTlsDict(TypedDict, total=False):
     ca_secret: Input[backup.CaSecret | CaSecretDict | None]
     certificate_secret: Input[str | None]
@@ -749,6 +767,14 @@ class SpreadRuleDict(TypedDict, total=False):
 
 class SpreadRule(scheduling.SpreadRule):
     def __init__(self, **args: Unpack[SpreadRuleDict]) -> None: ...
+
+class StandbyDict(TypedDict, total=False):
+    source: Required[Input[bootstrap.SourceServer | SourceServerDict]]
+    enabled: bool
+    promotion_token: Input[str | None]
+
+class Standby(standby.Standby):
+    def __init__(self, **args: Unpack[StandbyDict]) -> None: ...
 
 class SwitchoverDict(TypedDict, total=False):
     to: Input[int | str]

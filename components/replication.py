@@ -49,10 +49,13 @@ class ValkeyReplicationGroup(ValkeyInstance):
 
     Attributes:
         primary: Name of the primary Pod after the last `pulumi up`.
+        promotion_token: The token that promotes the other instance, after the update that has made this one a standby.
+            Otherwise "".
         sentinels: The instance's own `ValkeySentinel`, or None if it has no Sentinels or references shared ones.
     """
 
     primary: pulumi.Output[str]
+    promotion_token: pulumi.Output[str]
 
     def __init__(self, servers: GroupServers[ReplicaArgs | FailoverArgs], opts: ResourceOptions | None) -> None:
         """Create the child resources."""
@@ -72,12 +75,14 @@ class ValkeyReplicationGroup(ValkeyInstance):
 
         self._set_outputs(assignment)
         self.primary = assignment.primary
+        self.promotion_token = assignment.issued_token.apply(lambda token: token or "")
         self.register_outputs(self.summary)
 
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
         """All outputs, keyed by their stack export names. They include the password's Secret, never the password."""
-        return {**super().summary, "primary": self.primary}
+        token = {"promotionToken": self.promotion_token} if self._servers.args.is_standby else {}
+        return {**super().summary, "primary": self.primary, **token}
 
     def _create_sentinels(self, after: Sequence[pulumi.Resource]) -> ValkeySentinel | None:  # noqa: ARG002
         """Create the instance's own Sentinels, if it has any. Their StatefulSet depends on `after`."""
@@ -122,13 +127,14 @@ class GroupServers(Servers[GroupArgsT_co]):
             "automatic_failover_s": derive(lambda: args.lease_duration_s),
             "min_replicas_to_write": derive(lambda: min_replicas_to_write(args)),
             "source": derive(self._source),
+            "promotion_token": derive(lambda: args.standby and args.standby.promotion_token),
             "zone_hints": derive(lambda: bool(args.networking.access.traffic_distribution) or None),
         }
 
     def _source(self) -> Mapping[str, Any] | None:
         """Return the `source` input of `PrimaryAssignment`, or None if the instance follows no source."""
         source = self.args.followed_source
-        return None if source is None else encode(source_config(source))
+        return None if source is None else encode(source_config(source, standby=self.args.is_standby))
 
     def _environment(self) -> Mapping[str, str]:
         """Return the additional environment variables of the server and agent containers."""

@@ -3,7 +3,7 @@
 # `make test` runs these, always all of them and in this order.
 SUITES := unit core journeys node-loss
 # `make test-full` runs these. Together they contain every test that is not in `make test`.
-E2E_PARTS := deployment config rollouts scaling storage changes kills recovery replication security customization monitoring backup memory upgrade
+E2E_PARTS := deployment config rollouts scaling storage changes kills recovery replication security customization monitoring backup memory standby upgrade
 EXCLUSIVE_PARTS := chaos outages platform
 PARTS := properties integration dataplane dataplane-large agent agent-faults versions clients $(E2E_PARTS) $(EXCLUSIVE_PARTS)
 
@@ -80,9 +80,10 @@ test-clients:
 	$(PYTEST) tests/clients
 
 # Tests that share a deployment are in one xdist group. Three workers can starve the servers of CPU on two cores.
-# `replication` and `memory` have one worker, because their write load keeps both cores busy. `upgrade` is a journey.
+# `replication` and `memory` have one worker, because their write load keeps both cores busy.
+# `standby` and `upgrade` are journeys.
 E2E_WORKERS = 2
-test-replication test-memory test-upgrade: E2E_WORKERS = 1
+test-replication test-memory test-standby test-upgrade: E2E_WORKERS = 1
 $(addprefix test-,$(E2E_PARTS)): test-%: local-cluster
 	$(E2E) -n $(E2E_WORKERS) --dist loadgroup tests/e2e/$*
 

@@ -106,8 +106,8 @@ class SourceTls(Model):
     )
 
 
-class Source(Model):
-    """A running Redis or Valkey server or cluster. It is never modified."""
+class SourceServer(Model):
+    """A server outside the instance, and the credentials for it. It is never modified."""
 
     host: Host = Field(
         description="DNS name or IP address of the primary, or of any node of a cluster.", examples=["redis.legacy.svc"]
@@ -122,21 +122,26 @@ class Source(Model):
     )
     password_secret: SecretKey | None = Field(
         default=None,
-        description="Secret with the password, in the namespace of the new instance.",
+        description="Secret with the password, in the namespace of this instance.",
         examples=[{"name": "legacy-redis", "key": "redis-password"}],
     )
     tls: SourceTls | None = Field(default=None, description="Connects with TLS. Write `{}` for the defaults.")
-    follow: Plain[bool] = Field(
-        default=False,
-        description="Keeps replicating from the source instead of copying it once. The instance is read-only, and "
-        "automatic failover is suspended, until you remove `bootstrap`. Requires `architecture: replica`.",
-    )
 
     @model_validator(mode="after")
     def _validate(self) -> Self:
         if self.username is not None and self.password_secret is None:
             raise_problems([Problem(("username",), self.username, "requires passwordSecret")])
         return self
+
+
+class Source(SourceServer):
+    """A running Redis or Valkey server or cluster. It is never modified."""
+
+    follow: Plain[bool] = Field(
+        default=False,
+        description="Keeps replicating from the source instead of copying it once. The instance is read-only, and "
+        "automatic failover is suspended, until you remove `bootstrap`. Not for `architecture: cluster`.",
+    )
 
 
 class InPlace(Model):
@@ -221,7 +226,7 @@ class Bootstrap(JobSettings):
         return self.model_copy(update={"backup": backup, **inherited})
 
 
-def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None, can_follow: bool) -> Iterator[Problem]:
+def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None, is_cluster: bool) -> Iterator[Problem]:
     """Yield the conflicts with other keys. `own` is the instance's key `backup`."""
     backup, source, in_place = bootstrap.backup, bootstrap.source, bootstrap.in_place
     if backup is not None and backup.s3 is None and backup.pvc is None and own is None:
@@ -240,6 +245,6 @@ def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None, can_follow: 
     elif in_place is not None and in_place.backup_first and own is None:
         reason = "requires backup.destination for a backup of the current data; set backupFirst: false to take none"
         yield Problem(("bootstrap", "inPlace"), in_place, reason)
-    if source is not None and source.follow and not can_follow:
-        reason = "requires architecture: replica; omit the key to copy the source once"
+    if source is not None and source.follow and is_cluster:
+        reason = "requires architecture: replica or failover; omit the key to copy the source once"
         yield Problem(("bootstrap", "source", "follow"), source.follow, reason)

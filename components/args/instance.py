@@ -33,7 +33,7 @@ from ..config.versions import (
 )
 from ..names import Names, SentinelNames, cron_job_name_problem, namespace_problem
 from .backup import Backup
-from .bootstrap import Bootstrap, Source, bootstrap_problems
+from .bootstrap import Bootstrap, SourceServer, bootstrap_problems
 from .deferred import Plain
 from .modules import Modules, is_module_setting, module_setting_problems
 from .monitoring import Monitoring
@@ -41,6 +41,7 @@ from .networking import Networking, Tls
 from .pod import KubernetesObject, PodSettings
 from .resources import Amounts, Resources, VolumeSize
 from .scheduling import SCHEDULING_KEYS
+from .standby import Standby, standby_problems
 from .users import ConnectionSecret, UserPasswords, Users
 from .validation import (
     MIN_BYTES,
@@ -254,8 +255,6 @@ class InstanceSettings(PodSettings):
 
     #: Whether the servers run in cluster mode.
     cluster_mode: ClassVar[bool] = False
-    #: Whether the topology supports `bootstrap.source.follow`.
-    can_follow: ClassVar[bool] = False
 
     image: Image | None = Field(
         default=None,
@@ -341,6 +340,12 @@ class InstanceSettings(PodSettings):
         "is verified. Afterward, keeping or removing the key changes nothing.",
         examples=[{"backup": {"name": "latest", "s3": {"bucket": "backups", "path": "prod/sessions"}}}],
     )
+    standby: Plain[Standby | None] = Field(
+        default=None,
+        description="Makes the instance a read-only standby of another one, usually in another Kubernetes cluster. "
+        "Promotion is never automatic. Not for `architecture: cluster`.",
+        examples=[{"source": {"host": "sessions-rw.east.example.com", "tls": {}}}],
+    )
     timeout_s: Annotated[int, between(10, 86400, "must be 10 to 86400 seconds")] = Field(
         default=600,
         description="Seconds for which `pulumi up` waits for the instance without progress. The timer restarts "
@@ -387,8 +392,15 @@ class InstanceSettings(PodSettings):
         return self.networking.tls
 
     @property
-    def followed_source(self) -> Source | None:
+    def is_standby(self) -> bool:
+        """Whether the instance is the standby of another one."""
+        return self.standby is not None and self.standby.enabled
+
+    @property
+    def followed_source(self) -> SourceServer | None:
         """The source from which the instance keeps replicating, if any."""
+        if self.standby is not None and self.standby.enabled:
+            return self.standby.source
         source = self.bootstrap.source if self.bootstrap else None
         return source if source is not None and source.follow else None
 
@@ -454,7 +466,11 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
         reason = "requires persistence, because stopping the Pods would lose their data; add it in an earlier update"
         yield Problem(("paused",), args.paused, reason)
     if args.bootstrap is not None:
-        yield from bootstrap_problems(args.bootstrap, own=args.backup, can_follow=args.can_follow)
+        yield from bootstrap_problems(args.bootstrap, own=args.backup, is_cluster=args.cluster_mode)
+    if args.standby is not None:
+        yield from standby_problems(
+            args.standby, is_cluster=args.cluster_mode, has_bootstrap=args.bootstrap is not None
+        )
     yield from _config_problems(args, replicas)
 
 
@@ -471,6 +487,8 @@ def config_warnings(args: InstanceSettings) -> Iterator[str]:
             f"config.maxmemory is 0, which means unlimited, so a server is OOM-killed when it reaches its memory limit "
             f"of {limit}. Omit maxmemory to derive it from the limit"
         )
+    if args.standby is not None and args.standby.source.tls is None:
+        yield "standby.source has no tls, so its password and all data cross the network unencrypted"
     known = settings_of(args.server_image)
     for name in args.config:
         if name in OBSOLETE_DIRECTIVES and name not in known:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Annotated, ClassVar, Self, TypeVar
+from typing import Annotated, Self, TypeVar
 
 from pydantic import BaseModel, BeforeValidator, Field, PlainValidator, model_validator
 
@@ -44,7 +44,8 @@ def _problems(args: ReplicationSettings) -> Iterator[Problem]:
         reason = too_few_replicas_reason(args.replicas)
         yield Problem(("minReplicasToWrite",), args.min_replicas_to_write, reason)
     if args.followed_source is not None:
-        reason = "requires a primary, which an instance with bootstrap.source.follow lacks; set it after the cutover"
+        role = "a standby" if args.is_standby else "an instance with bootstrap.source.follow"
+        reason = f"requires a primary, which {role} lacks; set it once the instance accepts writes"
         values = {
             "paused": args.paused,
             "primary": args.primary,
@@ -152,8 +153,6 @@ class ReplicationGroupSettings(InstanceSettings):
 
 class ReplicaSettings(ReplicationGroupSettings):
     """Spec of the `replica` topology, a replication group without Sentinels."""
-
-    can_follow: ClassVar[bool] = True
 
     replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")]] = Field(
         default=1, description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}.", examples=[2]

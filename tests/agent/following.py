@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import select
+import socket
 import threading
 from collections.abc import Generator, Mapping
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from tests.agent.group_pods import INSTANCE, OWNER, PODS, GroupPods
 from tests.agent.pods import NAMESPACE
+from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT, REDIS, Server, new_address
 from tests.desired_states import group_state
 from tests.passwords import secret_object
@@ -81,15 +84,20 @@ class FollowingPods(GroupPods):
 
     def start_pod(self, member: Member, *, empty: bool = False) -> None:
         """Start a Pod of the current revision, with the desired state as the kubelet would mount it now."""
-        if (published := read_desired_state(self.api, NAMESPACE, INSTANCE)) is not None:
-            (self.root / KEY).write_text(render_desired_state(published))
+        self.mount_desired_state()
         super().start_pod(member, empty=empty)
         pod = self.pods[member]
         manifest = pod_builders.pod(0, member.ordinal, revision=self.revision, podIP=pod.address)
         manifest["metadata"] |= {"name": pod.name, "namespace": NAMESPACE, "generateName": f"{INSTANCE}-s0-"}
+        manifest["spec"]["nodeName"] = pod.environment["NODE_NAME"]
         manifest["metadata"]["labels"] |= pod_builders.labels(0, INSTANCE)
         manifest["metadata"]["ownerReferences"][0]["name"] = f"{INSTANCE}-s0"
         self.fake.put(f"{PODS}/{pod.name}", manifest)
+
+    def mount_desired_state(self) -> None:
+        """Update the mounted copy, as the kubelet does up to a minute after a change."""
+        if (published := read_desired_state(self.api, NAMESPACE, INSTANCE)) is not None:
+            (self.root / KEY).write_text(render_desired_state(published))
 
     def pulumi_up(self, source: Mapping[str, Any] | None, **more: Any) -> None:
         """Run `check`, and then `create` or `update`. A failure leaves Pulumi's state unchanged."""
@@ -118,13 +126,41 @@ class FollowingPods(GroupPods):
         }
 
     def recreate_evicted_pods(self, stopping: threading.Event) -> None:
-        """Act as the StatefulSet controller until `stopping` is set."""
+        """Act as the StatefulSet controller until `stopping` is set. Running Pods get only the first desired state."""
         while not stopping.wait(0.05):
+            if not (self.root / KEY).exists():
+                self.mount_desired_state()
             for member, pod in list(self.pods.items()):
                 if f"{PODS}/{pod.name}" not in self.fake.objects:
                     pod.stop()
                     self.replaced.append(member)
                     self.start_pod(member, empty=True)
+
+
+class LoadBalancer(Background):
+    """A TCP proxy for the `-rw` Service of `target`. While `is_cut` is set, it closes every connection."""
+
+    def __init__(self, target: GroupPods) -> None:
+        super().__init__()
+        self.target, self.address, self.is_cut = target, new_address(), False
+        self._listener = socket.create_server((self.address, PORT))
+        self._listener.settimeout(0.1)
+
+    def _run(self) -> None:
+        with self._listener:
+            while not self._ending.is_set():
+                with suppress(TimeoutError):
+                    threading.Thread(target=self._forward, args=self._listener.accept()[:1], daemon=True).start()
+
+    def _forward(self, client: socket.socket) -> None:
+        with suppress(OSError, LookupError), ExitStack() as sockets:
+            sockets.enter_context(client)
+            server = sockets.enter_context(socket.create_connection((self.target.addresses_behind_rw()[0], PORT), 5))
+            while not (self.is_cut or self._ending.is_set()):
+                for sender in select.select([client, server], [], [], 0.1)[0]:
+                    if not (data := sender.recv(1 << 16)):
+                        return
+                    (server if sender is client else client).sendall(data)
 
 
 @contextmanager

@@ -13,7 +13,6 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
-from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.env import Environment, read_environment
 from valkeyctl.agent.failover.base import StartAs
 from valkeyctl.agent.failover.lease.mode import LeaseFailover
@@ -28,7 +27,7 @@ from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.ranking import DataState
-from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.dataplane.replication.model import NO_PRIMARY, ReplicationSpec
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.api.client import Api, connect
 
@@ -113,6 +112,7 @@ def main() -> None:
     group: Any = SimpleNamespace(
         spec=spec,
         lease_failover_disabled=False,
+        has_source=False,
         endpoint_of=endpoint_of,
         peers=SimpleNamespace(addresses=lambda: agents),
     )

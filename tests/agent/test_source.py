@@ -21,7 +21,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.operations.primary import lease as lease_mode
-from valkeyctl.operations.topology import source as source_update
+from valkeyctl.operations.topology.source import reports
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 LIBRARY = """#!lua name=lib
@@ -47,7 +47,7 @@ class SourceWriter(Background):
 
 @pytest.fixture(autouse=True)
 def _fail_sooner(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(source_update, "PROBLEM_TIMEOUT_S", 2.5)
+    monkeypatch.setattr(reports, "PROBLEM_TIMEOUT_S", 2.5)
 
 
 def run(source: Server, *command: str | bytes | int) -> Any:
@@ -108,7 +108,7 @@ def test_follows_through_restarts_and_a_rollout_and_resumes_a_killed_cutover(
         assert (status.phase, status.source.link, status.source.lag, status.source.keys) == ("Ready", "up", 0, 3)
         # The source has one replica, without an address at which its Sentinels could promote it.
         replication = info(source, "replication")
-        assert (replication["connected_slaves"], replication["slave0"]["port"]) == (1, 0)
+        assert (replication["connected_slaves"], replication["slave0"]["port"]) == (1, 65536)
 
         pods.pods[FIRST].kill_agent()
         pods.pods[FIRST].start_agent()
@@ -119,11 +119,12 @@ def test_follows_through_restarts_and_a_rollout_and_resumes_a_killed_cutover(
         pods.kill_pod(FIRST)
         pods.start_pod(FIRST, empty=True)
         arrives(pods, source, "after the loss of the first Pod")
-        eventually(lambda: pods.addresses_behind_rw() == (pods.pods[FIRST].address,), pods)
+        eventually(lambda: pods.addresses_behind_rw() == (pods.pods[SECOND].address,), pods)
 
         pods.declare("r2")
         pods.pulumi_up(spec)
         assert (pods.replaced, pods.primaries(), holder(pods)) == ([THIRD, SECOND, FIRST], [], None)
+        assert info(source, "stats")["sync_full"] == 1
         assert_no_password(pods)
 
         with SourceWriter(source):

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from functools import lru_cache
 
 from valkeyctl.agent.env import Environment
@@ -10,6 +11,10 @@ from valkeyctl.agent.peers.client import Peers
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.kube.records.desired_state import KEY, DesiredState, parse_desired_state
+
+SOURCE_MARKER = "has-source"
+"""The file that exists while the API server's copy has a source. It outlives the agent, and the mounted copy may not
+have that source yet when the agent restarts. A fenced server could then start writable."""
 
 
 def read_mounted_state(environment: Environment) -> DesiredState | None:
@@ -35,6 +40,7 @@ class DesiredStateCache:
     def __init__(self, environment: Environment, peers: Peers) -> None:
         self._environment = environment
         self._peers = peers
+        self._marker = environment.run / SOURCE_MARKER
         self._from_api: DesiredState | None = None
         self._mounted: DesiredState | None = None
         self._mounted_at_read: DesiredState | None = None
@@ -45,6 +51,11 @@ class DesiredStateCache:
         """Store a desired state that was read from the API server. None and a cluster's state are ignored."""
         if state is not None and state.replication is not None:
             self._from_api, self._mounted_at_read = state, self._read_mounted()
+            with suppress(OSError):
+                if state.source is None:
+                    self._marker.unlink(missing_ok=True)
+                else:
+                    self._marker.touch()
 
     @property
     def current(self) -> DesiredState | None:
@@ -62,7 +73,7 @@ class DesiredStateCache:
     def has_source(self) -> bool:
         """Return whether the instance replicates a server outside it, as far as is known."""
         desired = self.current
-        return desired is not None and desired.source is not None
+        return (desired is not None and desired.source is not None) or self._marker.exists()
 
     @property
     def others(self) -> tuple[Member, ...]:

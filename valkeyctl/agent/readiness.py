@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from valkeyctl.agent.desired_state import read_mounted_state
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.state import ServerPhase, ServerState, is_unattached_primary
 from valkeyctl.agent.startup.gate import StartupGate
@@ -25,7 +26,8 @@ class Readiness:
         """Return whether the server can serve clients and counts as a copy of the data, and the reason."""
         state = self._local.monitor.state
         # A drain may evict Pods that are not ready, so a replica stays ready while a failover may need its data.
-        reason = ("" if state.may_be_promoted else state.not_ready_reason) or self._write_refusal(state)
+        is_needed = state.may_be_promoted or self._is_copy_of_source(state)
+        reason = ("" if is_needed else state.not_ready_reason) or self._write_refusal(state)
         if (
             not reason
             and not state.is_replica
@@ -33,6 +35,13 @@ class Readiness:
         ):
             reason = "is not yet a replica of its shard's primary"
         return not reason, reason or "ready"
+
+    def _is_copy_of_source(self, state: ServerState) -> bool:
+        """Return whether the server has data of a source that it cannot reach, and that may be lost for good."""
+        if state.link_up or not state.has_keys or state.fields.get("master_sync_in_progress") != "0":
+            return False
+        desired = read_mounted_state(self._local.environment)
+        return desired is not None and desired.source is not None
 
     def _write_refusal(self, state: ServerState) -> str:
         """Return why the server refuses writes, or "". Changes are logged, since Kubernetes shows no reason."""

@@ -6,6 +6,7 @@ import argparse
 import os
 import signal
 import sys
+import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import contextmanager
 from datetime import UTC, datetime
@@ -40,6 +41,8 @@ Handler = Callable[[Job, argparse.Namespace], Result]
 
 #: The default `terminationMessagePath` of a container.
 TERMINATION_LOG = "/dev/termination-log"
+#: Seconds by which an instance may lag behind its source before a backup warns of it.
+STALE_COPY_S = 60.0
 
 
 def main() -> NoReturn:
@@ -109,12 +112,13 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
         backup.name += SAFETY_SUFFIX
         return backup.run().summary()
     backup.max_shrink_percent = int(job.variables.get(SHRINK_VARIABLE, MAX_SHRINK_PERCENT))
+    copied_until = _copied_until(job)
     manifest = backup.run()
     _warn_if_shrunken(manifest, report)
     with _warning_on_error(report):
         last = LastBackup(
             manifest.name,
-            manifest.started_at,
+            copied_until or manifest.started_at,
             manifest.keys,
             manifest.size_bytes,
             manifest.shrunk_from,
@@ -129,6 +133,20 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
         with _warning_on_error(report):
             delete_expired(storage, retention.expired(backup.earlier, manifest), report)
     return {**manifest.summary(), "location": storage.location}
+
+
+def _copied_until(job: Job) -> str:
+    """Return the time up to which the instance has all writes of its source, or "" if it has none.
+
+    A backup of a standby is only as fresh as that, so the alert on overdue backups must not use its own time.
+    """
+    status = read_status(job.api(), job.namespace, job.instance)
+    if status is None or status.source is None or status.desired is None or status.desired.source is None:
+        return ""
+    copied_until = timestamp(datetime.fromtimestamp(status.source.current_at, UTC))
+    if time.time() - status.source.current_at > STALE_COPY_S:
+        job.report.warning(f"the instance lags behind its source: the backup has its writes only up to {copied_until}")
+    return copied_until
 
 
 def _require_series(storage: Storage, series: str) -> None:

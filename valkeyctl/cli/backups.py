@@ -19,6 +19,7 @@ from valkeyctl.backup.dataset import format_keys
 from valkeyctl.backup.names import SAFETY_SUFFIX
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
@@ -27,8 +28,6 @@ from valkeyctl.kube.records.status import BackupEvent, InstanceStatus
 from valkeyctl.operations.backup.commands import Backups, describe_contents
 from valkeyctl.operations.backup.diagnosis import failure_of, start_problem
 from valkeyctl.operations.backup.jobs import JobState, job_path, job_state, main_container, pods_of, read_template
-
-_MINUTE_S, _HOUR_S, _DAY_S = 60, 3600, 86400
 
 
 @dataclass(frozen=True)
@@ -137,16 +136,6 @@ def _latest_problem(api: Api, jobs: list[Object], command: str, last: BackupEven
 
 def _created_at(job: Object) -> float:
     return datetime.fromisoformat(job["metadata"]["creationTimestamp"]).timestamp()
-
-
-def format_age(seconds: float) -> str:
-    """Format an age in its largest units, as kubectl does: `42s`, `7m`, `3h12m` or `2d5h`."""
-    whole = max(0, int(seconds))
-    if whole < _HOUR_S:
-        return f"{whole}s" if whole < _MINUTE_S else f"{whole // _MINUTE_S}m"
-    if whole < _DAY_S:
-        return f"{whole // _HOUR_S}h{whole % _HOUR_S // _MINUTE_S}m"
-    return f"{whole // _DAY_S}d{whole % _DAY_S // _HOUR_S}h"
 
 
 @dataclass

@@ -35,7 +35,7 @@ from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pl
 from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.dataplane.view import Condition, Phase
+from valkeyctl.dataplane.view import Condition, Phase, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, DesiredStateError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of
@@ -79,6 +79,12 @@ from valkeyctl.operations.memory.limits import PodLimits, read_limits
 from valkeyctl.operations.pods.code import code_conditions
 
 _MAX_PARALLEL = 4
+_UNFINISHED_FENCE = Condition(
+    "SourceLinked",
+    Status.FALSE,
+    "FenceInterrupted",
+    "an update was interrupted while it made the instance a standby, and failover is suspended; run `pulumi up`",
+)
 
 
 @dataclass(frozen=True)
@@ -237,9 +243,14 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
             tolerance = check.conditions(result.phase, observation.report.primaries, observation.pods)
             result = replace(result, conditions=(*result.conditions, *tolerance))
     if (source := found.desired.source) is not None:
-        from valkeyctl.operations.topology.source import request_report  # noqa: PLC0415 - slow import
+        from valkeyctl.operations.topology.source.reports import request_report  # noqa: PLC0415 - slow import
 
-        result = replace(result, source=source_overview(source.address, request_report(discovery, transport)))
+        observed = None
+        with suppress(ValkeyctlError):  # `problem` has the cause.
+            observed = request_report(discovery, transport)
+        result = replace(result, source=source_overview(source, observed, found.status and found.status.source))
+    if found.status and found.status.source and found.status.source.is_fencing and not result.busy:
+        result = replace(result, conditions=(*result.conditions, _UNFINISHED_FENCE))
     secret = (found.desired.credentials or {}).get("tls")
     certificate = certificate_conditions(api, found.namespace, secret)
     code = code_conditions(api, found.namespace, found.instance)
@@ -396,9 +407,12 @@ def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance,
     api, namespace, instance = discovery.api, found.namespace, found.instance
     desired, status, credentials = found.desired, found.status, credentials_of(api, found)
     spec = desired.replication_spec(
-        instance, formed=bool(status and status.formed), empty=bool(status and status.empty)
+        instance,
+        formed=bool(status and status.formed),
+        empty=bool(status and status.empty),
+        awaits_promotion=bool(status and status.promotion_token),
     )
-    watch = trusted_sentinel_config(desired.sentinel_config, namespace, instance)
+    watch = trusted_sentinel_config(desired.monitored_by, namespace, instance)
     members = GroupMembers(
         namespace, instance, desired.replicas, desired.port, desired.cluster_domain, desired.announced
     )

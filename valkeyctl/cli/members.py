@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.dataplane.connection.tls import verify_certificates
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Address, Member, Spec
+from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.replication.state import ReplicationState
@@ -18,6 +19,8 @@ from valkeyctl.dataplane.view import Absent, Condition, NodeView, Role, Status, 
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.pods.diagnosis import pod_remarks, unreachable_reason
 from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.records.desired_state import SourceConfig
+from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.kube.replication import ReplicationObservation
 from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.operations.memory.limits import PodLimits
@@ -80,6 +83,9 @@ class SourceOverview:
         lag: The bytes that are not replicated yet, or None if unknown.
         server: The source's product and version, or "" if it does not respond.
         idle_seconds: The seconds since the source last accepted a write, as far as the agent has observed it.
+        standby: Whether the instance is the source's standby.
+        lag_seconds: The seconds since the last moment up to which the instance has all writes of the source.
+        promotion_token: The token of a fenced instance whose source has not been promoted yet.
     """
 
     address: str
@@ -89,13 +95,25 @@ class SourceOverview:
     keys: int | None = None
     idle_seconds: int | None = None
     problem: str = ""
+    standby: bool = False
+    lag_seconds: int | None = None
+    promotion_token: str = ""
 
 
-def source_overview(address: Address, report: SourceReport | None) -> SourceOverview:
-    """Return the overview of the source at `address`, from the report of the agent that replicates it."""
+def source_overview(source: SourceConfig, report: SourceReport | None, record: SourceRecord | None) -> SourceOverview:
+    """Return the overview of the source, from the report of the agent that replicates it and from the status."""
+    overview = SourceOverview(str(source.address), standby=source.standby)
+    if record is not None:
+        lag_s = max(0, round(time.time() - record.current_at)) if record.current_at else None
+        overview = replace(overview, lag_seconds=lag_s, promotion_token=record.promotion_token)
     if report is None:
-        return SourceOverview(str(address))
-    overview = SourceOverview(str(address), "up" if report.linked else "down", problem=str(report.problem or ""))
+        return overview
+    overview = replace(
+        overview,
+        link="up" if report.linked else "down",
+        problem=str(report.problem or ""),
+        lag_seconds=overview.lag_seconds if report.lag_s is None else round(report.lag_s),
+    )
     if not report.server:
         return overview
     return replace(

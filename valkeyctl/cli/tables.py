@@ -17,6 +17,7 @@ from valkeyctl.cli.doctor import Finding, Level
 from valkeyctl.cli.logs import LogLine
 from valkeyctl.cli.members import MemberOverview, SentinelOverview, SourceOverview
 from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.records.compatibility import is_newer
 from valkeyctl.operations.memory.limits import format_limit
@@ -76,11 +77,15 @@ def _show(console: Console, overview: Overview) -> None:
 
 
 def _source_line(source: SourceOverview) -> str:
-    facts = [f"link {source.link}", *([] if source.lag is None else [f"lag {source.lag:,} B"])]
+    if source.promotion_token:
+        return f"fenced: promote {source.address} with the token {source.promotion_token}"
+    lags = [*([] if source.lag is None else [f"{source.lag:,} B"])]
+    lags += [] if source.lag_seconds is None else [format_age(source.lag_seconds)]
+    facts = [f"link {source.link}", *([f"lag {' and '.join(lags)}"] if lags else [])]
     if source.server:
         writes = f"no writes for {source.idle_seconds} s" if source.idle_seconds else "accepting writes"
         facts += [source.server, pluralize(source.keys or 0, "key"), writes]
-    return f"read-only copy of {source.address}: {', '.join(facts)}"
+    return f"{'standby' if source.standby else 'read-only copy'} of {source.address}: {', '.join(facts)}"
 
 
 def _member_table(members: Sequence[MemberOverview]) -> Table:

@@ -141,6 +141,7 @@ class AssignmentInputs(DesiredState):
         prefer_ordinal_zero: Whether to prefer ordinal 0 among equally well spread placements.
         parallel_shards: The number of shards whose Pods a rollout replaces at the same time, or None for the default.
         switchover: A replication group's requested switchover. Mutually exclusive with `primary_ordinal`.
+        promotion_token: The value of `standby.promotionToken`, or "".
         access: The Services for outside clients, from which an update reads `external`.
         bootstrap: The data with which to fill the instance once.
         bootstrapped: The origin of the complete bootstrap according to Pulumi's state, or "".
@@ -172,6 +173,7 @@ class AssignmentInputs(DesiredState):
     prefer_ordinal_zero: bool = False
     parallel_shards: int | None = None
     switchover: SwitchoverSpec | None = None
+    promotion_token: str = ""
     access: ExternalAccess | None = None
     bootstrap: BootstrapSpec | None = None
     bootstrapped: str = field(default="", metadata=COMPUTED)

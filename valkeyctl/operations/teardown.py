@@ -124,7 +124,7 @@ class SentinelRemoveFailedError(ValkeyctlError):
 def recorded_sentinels(status: InstanceStatus | None, ref: InstanceRef) -> SentinelConfig | None:
     """Return the Sentinels that monitor the instance according to its status. Raises UntrustedStatusError."""
     spec = status.desired if status else None
-    return trusted_sentinel_config(spec.sentinel_config if spec else None, ref.namespace, ref.instance)
+    return trusted_sentinel_config(spec.monitored_by if spec else None, ref.namespace, ref.instance)
 
 
 def leave_shared_sentinels(config: SentinelConfig | None, desired: AssignmentInputs, api: Api) -> None:
@@ -136,6 +136,12 @@ def leave_shared_sentinels(config: SentinelConfig | None, desired: AssignmentInp
         ref = desired.ref
         credentials = read_credentials(api, ref.namespace, desired.credentials, instance=ref.instance)
         _remove_from_sentinels(config, desired, api, credentials)
+
+
+def leave_sentinels(desired: AssignmentInputs, api: Api, credentials: Credentials) -> list[CompletedStep]:
+    """Remove the group from all of its Sentinels, if it has any. Idempotent. Raises like `leave_shared_sentinels`."""
+    config = desired.sentinel_config
+    return [] if config is None else _remove_from_sentinels(config, desired, api, credentials, require_all=True)
 
 
 def leave_previous_sentinels(
@@ -152,7 +158,7 @@ def leave_previous_sentinels(
 
     Raises UntrustedStatusError, SentinelRemoveFailedError or KubeError.
     """
-    recorded, new = recorded_sentinels(previous, desired.ref), desired.sentinel_config
+    recorded, new = recorded_sentinels(previous, desired.ref), desired.monitored_by
     former = [
         config
         for config in (desired.previous_sentinel_config, recorded)

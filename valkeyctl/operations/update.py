@@ -230,7 +230,8 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
             engine.warn(warning)
         verify_modules(session, topology.desired.modules)
         wait_for_sidecars(updater.watch, session.members, reporter.deadline, context)
-        _await_ready_pod(updater, context)
+        if not updater.is_fenced:
+            _await_ready_pod(updater, context)
         _try_new_release(release, updater, context)
         context.check_interrupted()
         release = _publish(topology.desired, context.api, formed=context.formed, rolled_out=True)

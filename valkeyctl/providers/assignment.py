@@ -195,21 +195,16 @@ def _preview_bootstrap(olds: Props, news: Props) -> None:
 
 
 def _preview_source(olds: Props, news: Props) -> None:
-    """Preview a new, changed or removed source to follow. Like `_preview_bootstrap`, this is part of `check`."""
-    if not changed(olds, news, ("source",)):
+    """Preview what the source, or its removal, does to the data. Like `_preview_bootstrap`, this is part of `check`."""
+    if not (olds.get("source") or news.get("source")):
         return
-    if is_unknown(news):
-        action = "replicate the source" if news.get("source") else "cut over from the source, which cannot be undone"
-        engine().log_planned(f"{action}. It can be checked only when all inputs are known")
-        return
-    from valkeyctl.operations.bootstrap.preview import preview_first_sync
-    from valkeyctl.operations.topology.source import preview_source
+    if not is_unknown(news):
+        from valkeyctl.operations.topology.source.preview import preview_source
 
-    desired = parse_inputs(news, olds)
-    if desired.source is not None:
-        preview_first_sync(desired, desired.source, engine())
-    for line, warn in preview_source(desired):
-        engine().log_planned(line, warn=warn)
+        preview_source(parse_inputs(news, olds), engine())
+    elif changed(olds, news, ("source",)):
+        action = "replicate the source" if news.get("source") else "stop replicating the source, and accept writes"
+        engine().log_planned(f"{action}. It can be checked only when all inputs are known")
 
 
 def _refuse_newer_state(outputs: Props) -> None:
@@ -365,6 +360,7 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
     conditions: pulumi.Output[list[dict[str, str]]]
     endpoints: pulumi.Output[dict[str, Any]]
     primary: pulumi.Output[str]
+    issued_token: pulumi.Output[str | None]
     server_version: pulumi.Output[str]
 
     def __init__(self, name: str, connection: Connection, inputs: Props, opts: pulumi.ResourceOptions) -> None:
@@ -378,6 +374,7 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
             "conditions": None,
             "endpoints": None,
             "primary": None,
+            "issued_token": None,
             "server_version": None,
         }
         super().__init__(PrimaryAssignmentProvider(), name, props, with_secret_outputs(opts))

@@ -11,7 +11,7 @@ from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.operations.bootstrap.spec import BootstrapSpec, BucketAccess, SecretKeyRef
 
 from ...args.backup import S3, CaSecret, Destination
-from ...args.bootstrap import Bootstrap, Source, SourceTls
+from ...args.bootstrap import Bootstrap, Source, SourceServer, SourceTls
 from ...args.instance import InstanceSettings
 from ...args.validation import SecretKey
 from ..metadata import Identity
@@ -114,7 +114,7 @@ def _source_secrets(source: Source) -> list[Object]:
     ]
 
 
-def source_config(source: Source) -> SourceConfig:
+def source_config(source: SourceServer, *, standby: bool = False) -> SourceConfig:
     """Return the address of a source and the references to its Secrets, for the agents and for the preview."""
     tls = source.tls or SourceTls()
     password, ca = (
@@ -129,6 +129,7 @@ def source_config(source: Source) -> SourceConfig:
         ca=ca,
         certificate_secret=tls.certificate_secret,
         server_name=tls.server_name,
+        standby=standby,
     )
 
 

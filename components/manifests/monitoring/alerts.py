@@ -24,6 +24,8 @@ ALERT_NAMES = (
     "ValkeyNoPrimary",
     "ValkeySlotsUncovered",
     "ValkeySentinelQuorumLost",
+    "ValkeySourceLinkDown",
+    "ValkeySourceLagging",
     "ValkeyReplicaDown",
     "ValkeyReplicaLagging",
     "ValkeyNotFaultTolerant",
@@ -136,7 +138,9 @@ def _availability(scope: AlertScope) -> Iterator[_Alert]:
             "Some hash slots are not served.",
             "{{ $value }} slots are unassigned or belong to a failed node.",
         )
-    if not scope.has_source:
+    if scope.has_source:
+        yield from _source(scope)
+    else:
         yield _Alert(
             "ValkeyNoPrimary",
             "critical",
@@ -164,7 +168,7 @@ def _availability(scope: AlertScope) -> Iterator[_Alert]:
             "The instance would not survive the loss of one node or zone.",
             "too many copies, primaries or Sentinels share a node or zone; `valkeyctl status` names it.",
         )
-    if scope.architecture == FAILOVER:
+    if scope.architecture == FAILOVER and not scope.has_source:
         # Shared Sentinels carry their owner's labels. If none is scraped, the agents' condition still applies.
         group = f'namespace="{scope.namespace}", master_name="{monitored_name(scope.instance, scope.namespace)}"'
         condition = scope.series("valkey_agent_instance_condition", f'condition="{QUORUM}"', 'status="true"')
@@ -176,6 +180,25 @@ def _availability(scope: AlertScope) -> Iterator[_Alert]:
             "The Sentinels cannot fail over.",
             "too few Sentinels are reachable to authorize a failover.",
         )
+
+
+def _source(scope: AlertScope) -> Iterator[_Alert]:
+    yield _Alert(
+        "ValkeySourceLinkDown",
+        "critical",
+        f"(max({scope.series('valkey_agent_source_link_up')}) or vector(0)) == 0",
+        "2m",
+        "The instance does not replicate its source.",
+        "its data is getting older; `valkeyctl status` shows the cause.",
+    )
+    yield _Alert(
+        "ValkeySourceLagging",
+        "warning",
+        f"min({scope.series('valkey_agent_source_lag_seconds')}) > 30",
+        "2m",
+        "The instance is lagging behind its source.",
+        "a promotion would lose up to {{ $value | humanizeDuration }} of writes.",
+    )
 
 
 def _agent(scope: AlertScope) -> Iterator[_Alert]:

@@ -13,6 +13,7 @@ from functools import partial
 from tests.e2e.harness import direct
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.probe import NoResponseError, command, parse_info
+from valkeyctl.agent.source.relay import ANNOUNCED_PORT
 
 ROLE = "valkeyctl/role"
 _SERVER_QUERIES = ("INFO replication", "INFO server")
@@ -108,7 +109,8 @@ def faults(state: GroupState, instance: str, replicas: int, sentinels: int = 0) 
     if len(primaries) != 1:
         return [*problems, f"{len(primaries)} primaries: {[item.pod for item in primaries]}"]
     primary = primaries[0]
-    if (attached := primary.replication.get("connected_slaves")) != str(replicas):
+    standbys = sum(f",port={ANNOUNCED_PORT}," in entry for entry in primary.replication.values())
+    if (attached := primary.replication.get("connected_slaves")) != str(replicas + standbys):
         problems.append(f"{primary.pod}: connected_slaves:{attached}")
     for server in state.replicas:
         problems += [f"{server.pod}: {text}" for text in _faults_of_replica(server, primary)]

@@ -130,7 +130,7 @@ metadata:
 ---
 apiVersion: v1
 data:
-  valkey.valkey.queue.json: <sha256:9a94d30256f34952>
+  valkey.valkey.queue.json: <sha256:47125d97a325a13a>
 kind: ConfigMap
 metadata:
   annotations:

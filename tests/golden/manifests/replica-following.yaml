@@ -237,6 +237,28 @@ spec:
   groups:
   - name: valkey.valkey.carts
     rules:
+    - alert: ValkeySourceLinkDown
+      annotations:
+        description: 'valkey/carts: its data is getting older; `valkeyctl status` shows the cause.'
+        runbook_url: docs/runbook.md#valkeysourcelinkdown
+        summary: The instance does not replicate its source.
+      expr: (max(valkey_agent_source_link_up{namespace="valkey", valkey_instance="carts", shard!=""}) or vector(0)) == 0
+      for: 2m
+      labels:
+        namespace: valkey
+        severity: critical
+        valkey_instance: carts
+    - alert: ValkeySourceLagging
+      annotations:
+        description: 'valkey/carts: a promotion would lose up to {{ $value | humanizeDuration }} of writes.'
+        runbook_url: docs/runbook.md#valkeysourcelagging
+        summary: The instance is lagging behind its source.
+      expr: min(valkey_agent_source_lag_seconds{namespace="valkey", valkey_instance="carts", shard!=""}) > 30
+      for: 2m
+      labels:
+        namespace: valkey
+        severity: warning
+        valkey_instance: carts
     - alert: ValkeyReplicaDown
       annotations:
         description: 'valkey/carts: {{ $value }} of 2 replicas are down or not in sync.'

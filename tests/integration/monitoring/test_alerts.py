@@ -34,6 +34,9 @@ DRILLED = replace(REPLICA, has_backup=True, max_drill_age_s=600)
 BACKED_UP = replace(REPLICA, max_backup_age_s=600)
 AT_RISK = 'valkey_agent_instance_condition condition="FaultTolerant",status="false"'
 QUORUM = 'valkey_agent_instance_condition condition="Quorum",status="true"'
+STANDBY = replace(FAILOVER, has_source=True)
+LINK, SOURCE_LAG = "valkey_agent_source_link_up", "valkey_agent_source_lag_seconds"
+LINKED = {PRIMARY: 0, "valkey_agent_replica_in_sync": 1, LINK: 1, SOURCE_LAG: 1}
 
 #: `<metric> <labels>` → a constant, or values in promtool's notation.
 Series = Mapping[str, float | str]
@@ -107,6 +110,13 @@ CASES = {
     "all Pods gone": Case(REPLICA, {"0-0": None, "0-1": None}, {"ValkeyNoPrimary": "1 of 1"}, at="2m"),
     "no promotion": Case(REPLICA, {"0-0": {PRIMARY: 0}}, {"ValkeyNoPrimary": "shop/carts"}),
     "replica not in sync": Case(REPLICA, {"0-1": {"valkey_agent_replica_in_sync": 0}}, {"ValkeyReplicaDown": "1 of 1"}),
+    "healthy standby": Case(STANDBY, {"0-0": LINKED}, sentinels=(0,)),
+    "standby cut off": Case(
+        STANDBY,
+        {"0-0": {**LINKED, LINK: 0, SOURCE_LAG: rising(30)}},
+        {"ValkeySourceLinkDown": "getting older", "ValkeySourceLagging": "19m"},
+    ),
+    "no member attached to the source": Case(STANDBY, {}, {"ValkeySourceLinkDown": "shop/carts"}, at="3m"),
     "single server": Case(replace(REPLICA, replicas=0), {}),
     "replica lagging": Case(REPLICA, {"0-0": {OFFSET: rising(500 * MIB)}}, {"ValkeyReplicaLagging": "carts-s0-0"}),
     "primaries colocated": Case(CLUSTER, {"*": {AT_RISK: 1}}, {"ValkeyNotFaultTolerant": "shop/carts"}),

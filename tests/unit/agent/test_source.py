@@ -6,15 +6,23 @@ import socket
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
+from typing import Any
 
 import pytest
 
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.agent.server.client import ServerConnection
-from valkeyctl.agent.source.follower import MAX_FULL_SYNCS, SourceSession
+from valkeyctl.agent.source.designation import designated_replica
+from valkeyctl.agent.source.position import Position, SourceSample, divergence
 from valkeyctl.agent.source.relay import Relay
-from valkeyctl.agent.source.report import capacity_problem, incompatibility
-from valkeyctl.kube.records.desired_state import SourceConfig
+from valkeyctl.agent.source.report import capacity_problem, incompatibility, link_problem
+from valkeyctl.agent.source.session import MAX_FULL_SYNCS, RetryLimit
+from valkeyctl.agent.status.member import MemberStatus, ProcessState
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import DataKind, DataState
+from valkeyctl.dataplane.replication.model import History
+from valkeyctl.dataplane.view import Role
+from valkeyctl.kube.records.source import SourceRecord
 
 REDIS = {"redis_version": "7.2.5", "redis_mode": "standalone"}
 
@@ -35,7 +43,7 @@ REDIS = {"redis_version": "7.2.5", "redis_mode": "standalone"}
     ],
 )
 def test_compatibility_of_a_source(info: dict[str, str], local: str, expected: str) -> None:
-    problem = incompatibility(info, local)
+    problem = incompatibility(info, local) or link_problem(info)
     assert expected in str(problem) if expected else problem is None
 
 
@@ -77,7 +85,7 @@ def test_relay_does_not_connect_without_the_replication_password(link: Link, com
 
 
 def test_relay_withholds_password_and_address_and_ends_the_stream_when_closed(link: Link) -> None:
-    replies = link.server.execute(("PING",), ("AUTH", "u", "own\r\nsecret"), ("REPLCONF", "listening-port", 6379))
+    replies = link.server.execute(("PING",), ("AUTH", "u", "own\r\nsecret"), ("REPLCONF", "ip-address", "s0-0"))
     assert replies == [b"PONG", b"OK", b"OK"]
     link.server.send(("PSYNC", "?", "-1"))
     request, stream = b"*3\r\n$5\r\nPSYNC\r\n$1\r\n?\r\n$2\r\n-1\r\n", b"\n+FULLRESYNC id 0\r\n$3\r\nRDB"
@@ -85,19 +93,81 @@ def test_relay_withholds_password_and_address_and_ends_the_stream_when_closed(li
         assert source.recv(len(request), socket.MSG_WAITALL) == request
         source.sendall(stream)
         assert received.read(len(stream)) == stream
-        assert link.relay.full_syncs == 1
+        assert (link.relay.full_syncs, link.relay.stream_id) == (1, "id")
         link.relay.close()
         assert received.read() == b""
 
 
 def test_repeated_full_syncs_are_delayed(link: Link, monkeypatch: pytest.MonkeyPatch) -> None:
-    session = SourceSession(SourceConfig(host="old"), link.relay)
-    session.is_usable, link.relay.full_syncs = True, MAX_FULL_SYNCS
-    assert not session.may_connect
-    monkeypatch.setattr("valkeyctl.agent.source.follower.FULL_SYNC_RETRY_S", 0.0)
-    assert session.retry_problem() is None
-    assert session.may_connect
+    limit, link.relay.full_syncs = RetryLimit(link.relay), MAX_FULL_SYNCS
+    assert limit.is_reached
+    monkeypatch.setattr("valkeyctl.agent.source.session.FULL_SYNC_RETRY_S", 0.0)
+    assert limit.problem() is None
+    assert not limit.is_reached
     link.relay.full_syncs += 1
     monkeypatch.undo()
-    assert "failed 3 times" in str(session.retry_problem())
-    assert not session.may_connect
+    assert "failed 3 times" in str(limit.problem())
+    assert limit.is_reached
+
+
+@pytest.mark.parametrize(
+    ("source", "uptime_s", "was_primary", "expected"),
+    [
+        pytest.param(History("old", 900), 500, False, "", id="same stream"),
+        pytest.param(History("new", 900, "old", 800), 500, False, "", id="failover"),
+        pytest.param(History("new", 900, "old", 700), 500, False, "", id="failover that lost writes"),
+        pytest.param(History("new", 900, "old", 800), 5, False, "", id="restart from a current snapshot"),
+        pytest.param(History("new", 900, "old", 700), 5, False, "100 bytes behind", id="restart from an old snapshot"),
+        pytest.param(History("new", 9000, "other", 8000), 500, False, "another instance", id="unrelated"),
+        pytest.param(History("new", 0), 5, False, "has restarted", id="empty"),
+        pytest.param(History("new", 900, "old", 800), 500, True, "", id="planned switchover"),
+        pytest.param(History("new", 900, "old", 700), 500, True, "last 100 bytes", id="forced promotion"),
+    ],
+)
+def test_only_a_source_that_continues_the_data_may_replace_it(
+    source: History, uptime_s: int, *, was_primary: bool, expected: str
+) -> None:
+    sample = SourceSample(1000.0, source, uptime_s)
+    cause = divergence(SourceRecord(replication_id="old", offset=800, was_primary=was_primary, heard_at=990.0), sample)
+    assert expected in cause if expected else not cause
+    assert divergence(None, sample) == ""
+    assert divergence(SourceRecord(), sample)
+
+
+def test_data_is_as_old_as_the_last_observation_that_it_has_caught_up_with() -> None:
+    position = Position()
+
+    def current_at(at: float, source_offset: int, local_offset: int | None) -> float | None:
+        linked = None if local_offset is None else History("id", local_offset)
+        position.advance(SourceSample(at, History("id", source_offset), 0), linked)
+        return position.record and position.record.current_at
+
+    assert current_at(1, 100, None) is None
+    assert [current_at(2, 200, 200), current_at(3, 300, 250), current_at(4, 400, None)] == [2, 2, 2]
+    assert [current_at(5, 500, 450), current_at(6, 500, 500)] == [4, 6]
+
+
+def replica(ordinal: int, offset: int | None, **changes: Any) -> MemberStatus:
+    data = DataState() if offset is None else DataState(DataKind.IN_MEMORY, "id", offset)
+    return MemberStatus(Member(0, ordinal), ProcessState.UP, **{"role": Role.REPLICA, "data": data, **changes})
+
+
+@pytest.mark.parametrize(
+    ("me", "peer", "all_known", "expected"),
+    [
+        pytest.param(replica(0, None), replica(1, None), True, 0, id="new instance"),
+        pytest.param(replica(1, None), replica(0, None), True, None, id="only one attaches"),
+        pytest.param(replica(0, None), replica(1, None), False, None, id="a silent peer may be attached"),
+        pytest.param(replica(1, 90), replica(0, 80), False, 1, id="most data"),
+        pytest.param(replica(0, 90), replica(1, None, is_designated=True), True, 1, id="a full sync is not abandoned"),
+        pytest.param(replica(1, 80), replica(0, 90, is_designated=True, stopping=True), True, 1, id="rollout"),
+        pytest.param(replica(1, 90), replica(0, 90, linked=True, upstream=Member(0, 1)), True, 1, id="former primary"),
+        pytest.param(replica(0, 90), replica(1, 80, role=Role.PRIMARY), True, None, id="primary"),
+        pytest.param(replica(1, None), replica(0, 90, linked=True), True, 0, id="agent of release 0.1"),
+    ],
+)
+def test_choice_of_the_designated_replica(
+    me: MemberStatus, peer: MemberStatus, *, all_known: bool, expected: int | None
+) -> None:
+    chosen = designated_replica(me, {peer.member: peer}, all_known=all_known)
+    assert (None if chosen is None else chosen.ordinal) == expected

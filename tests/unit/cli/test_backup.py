@@ -13,8 +13,8 @@ from typer.testing import CliRunner, Result
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup.fake_jobs import INSTANCE, JOBS, NAMESPACE, FakeJobs, cron_job
 from valkeyctl.backup.report import timestamp
-from valkeyctl.cli.backups import format_age
 from valkeyctl.cli.main import app
+from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import (

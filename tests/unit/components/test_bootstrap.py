@@ -147,7 +147,30 @@ def test_followed_source_excludes_keys_that_need_a_primary(more: dict[str, Any])
     instances = {"carts": {**spec, "bootstrap": {"source": {**SOURCE, "follow": True}}}}
     (problem,), _ = parse({"valkey:instances": json.dumps(instances)})
     assert problem.startswith(f"valkey:instances.carts.{next(iter(more))}")
-    assert "after the cutover" in problem
+    assert "once the instance accepts writes" in problem
+
+
+@pytest.mark.parametrize(
+    ("spec", "fact"),
+    [
+        ({"architecture": "cluster"}, "frequent backups"),
+        ({"bootstrap": {"source": SOURCE}}, "remove bootstrap"),
+        ({"standby": {"source": SOURCE, "promotionToken": "id:1"}}, "requires enabled: false"),
+        ({"switchover": {"token": "now"}}, "which a standby lacks"),
+    ],
+)
+def test_invalid_standby_is_rejected(spec: dict[str, Any], fact: str) -> None:
+    instances = {"carts": {"architecture": "failover", "standby": {"source": SOURCE}, **spec}}
+    (problem,), _ = parse({"valkey:instances": json.dumps(instances)})
+    assert fact in problem
+
+
+@pytest.mark.parametrize("architecture", ["replica", "failover"])
+def test_change_of_the_sites_role_replaces_no_pod(architecture: str) -> None:
+    standby, active = (declared(architecture, standby={"source": SOURCE, "enabled": on}) for on in (True, False))
+    assert standby["StatefulSet carts-s0"].inputs == active["StatefulSet carts-s0"].inputs
+    assert standby["PrimaryAssignment carts"].inputs["source"]["standby"] is True
+    assert not active["PrimaryAssignment carts"].inputs.get("source")
 
 
 def test_source_may_be_an_output() -> None:

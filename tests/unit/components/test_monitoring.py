@@ -128,7 +128,7 @@ def test_pod_monitor_matches_the_pods_and_their_ports(failover: Program, monitor
 def test_rules_follow_the_assignment_and_carry_the_settings(failover: Program) -> None:
     assert "PrimaryAssignment carts" in failover["PrometheusRule carts"].depends_on
     rules = rules_of(failover)
-    assert set(ALERT_NAMES) - set(rules) == {"ValkeySlotsUncovered"}
+    assert set(ALERT_NAMES) - set(rules) == {"ValkeySlotsUncovered", "ValkeySourceLinkDown", "ValkeySourceLagging"}
     rule = rules["ValkeyNoPrimary"]
     assert rule["labels"] == {"severity": "critical", "team": "a", "namespace": "shop", "valkey_instance": "carts"}
     assert rule["annotations"]["runbook_url"] == "https://r/b#valkeynoprimary"
@@ -145,6 +145,7 @@ def test_rules_depend_on_the_spec() -> None:
     assert rules["ValkeyEvictingKeys"]["labels"]["severity"] == "info"
     omitted = {"StartupHeld", "ReplicaDown", "ReplicaLagging", "MemoryNearMaxmemory", "CertificateExpiring"}
     omitted |= {"BackupShrank", "RestoreDrillTooOld", "RestoreDrillMissing", "NotFaultTolerant"}
+    omitted |= {"SourceLinkDown", "SourceLagging"}
     assert set(ALERT_NAMES) - set(rules) == {
         f"Valkey{name}" for name in (*omitted, "SentinelQuorumLost", "BackupTooOld", "BackupMissing")
     }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from dataclasses import replace
 from typing import Any
 
@@ -13,24 +14,27 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.test_rollout_plan_replication import A, B, C, next_step, pods
 from tests.unit.providers.test_providers import OWNER, props
 from valkeyctl.agent.source.report import SourceProblem, SourceReport
+from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
-from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.model import History, ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Replicate
 from valkeyctl.dataplane.view import Phase, ReplicaLink, Role
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
+from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.preflight.source import check_source
 from valkeyctl.operations.props import parse_inputs
 from valkeyctl.operations.rollout.model import Replace
-from valkeyctl.operations.topology import source as source_update
-from valkeyctl.operations.topology.source import IDLE_S, cutover_obstacle, preview_source
+from valkeyctl.operations.topology.source.preview import LiveSource, describe_changes
+from valkeyctl.operations.topology.source.rules import IDLE_S, cutover_obstacle, promotion_obstacle
 
 SPEC = ReplicationSpec("t", 2, formed=True, has_source=True)
 SOURCE = {"host": "old", "port": 6379.0}
+STANDBY = {**SOURCE, "standby": True}
 CAUGHT_UP = SourceReport(server="Redis 7.0.15", linked=True, lag_bytes=0, comparable=True, idle_s=IDLE_S)
 
 
@@ -62,7 +66,7 @@ def test_member_that_was_promoted_by_hand_is_not_demoted() -> None:
     assert (planned.members, "remove `bootstrap`" in planned.remedy) == ((B,), True)
 
 
-def test_rollout_replaces_the_replica_of_the_source_last_without_a_switchover() -> None:
+def test_rollout_replaces_the_replica_of_the_source_without_a_switchover() -> None:
     assert next_step(following(), pods(A, B, C), SPEC) == Replace((C,))
     assert next_step(following(), pods(A), SPEC) == Replace((A,))
 
@@ -114,16 +118,70 @@ def test_cutover_cannot_be_combined_with(fake: FakeApi, api: Api, more: dict[str
         check_source(inputs(fake, source=SOURCE), inputs(fake, **more))
 
 
-def test_preview_of_the_cutover_warns_of_writes(fake: FakeApi, api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    def preview(observed: SourceReport, **more: Any) -> list[tuple[str, bool]]:
-        monkeypatch.setattr(source_update, "request_report", lambda _discovery, _transport: observed)  # pyright: ignore[reportUnknownLambdaType, reportUnknownArgumentType]
-        news = inputs(fake, automatic_failover_s=10.0, **more)
-        return list(preview_source(parse_inputs(news, inputs(fake, source=SOURCE))))
+@pytest.mark.parametrize("more", [{"replicas": 2.0}, {"workload_revision": "new"}, {"architecture": "failover"}])
+def test_fence_must_be_an_update_of_its_own(fake: FakeApi, api: Api, more: dict[str, Any]) -> None:
+    publish(api, has_source=False)
+    check_source(inputs(fake), inputs(fake, source=STANDBY))
+    with pytest.raises(ChangeRefusedError, match="in the update that makes the instance a standby"):
+        check_source(inputs(fake), inputs(fake, source=STANDBY, **more))
 
-    publish(api, has_source=True)
-    ((line, warns),) = preview(CAUGHT_UP)
-    assert all(fact in line for fact in ("cut over from old:6379", "automatic failover", "cannot be undone"))
-    assert not warns
-    busy = replace(CAUGHT_UP, idle_s=0.0)
-    assert preview(busy)[1] == ("the cutover cannot finish yet: the source still accepts writes", True)
-    assert "DATA LOSS" in preview(busy, allow_data_loss=True)[1][0]
+
+FENCED = SourceRecord(replication_id="id", offset=100, was_primary=True, awaits_promotion=True)
+READ_ONLY = SourceReport(history=History("id", 100))
+
+
+@pytest.mark.parametrize(
+    ("token", "record", "source", "expected"),
+    [
+        ("id:100", None, READ_ONLY, ""),
+        ("id:100", None, None, ""),
+        ("id:100", None, replace(READ_ONLY, is_primary=True), "not fenced"),
+        ("id:130", None, READ_ONLY, "last 30 bytes"),
+        ("earlier:50", None, None, "not from the last fence"),
+        ("id:", None, None, "not from the last fence"),
+        ("", None, READ_ONLY, "is not set"),
+        ("id:100", FENCED, READ_ONLY, ""),
+        ("id:100", FENCED, SourceReport(), "may be active"),
+        ("", SourceRecord(was_primary=True), None, ""),
+    ],
+)
+def test_promotion_needs_the_position_of_a_fenced_source(
+    token: str, record: SourceRecord | None, source: SourceReport | None, expected: str
+) -> None:
+    obstacle = promotion_obstacle(token, record, change(following(), B, history=History("id", 100)), source)
+    assert expected in obstacle if expected else not obstacle
+
+
+def preview(fake: FakeApi, live: LiveSource, **more: Any) -> list[str]:
+    """Return the lines of the preview. Warnings begin with an exclamation mark."""
+    lines = describe_changes(parse_inputs(inputs(fake, automatic_failover_s=10.0, **more)), live)
+    return [f"{'!' * warns}{line}" for line, warns in lines]
+
+
+def test_preview_of_the_cutover_warns_of_writes(fake: FakeApi) -> None:
+    live = LiveSource(SourceConfig(host="old"), None, following(), CAUGHT_UP)
+    (line,) = preview(fake, live)
+    assert line.startswith("cut over from old:6379")
+    assert all(fact in line for fact in ("automatic failover", "cannot be undone"))
+    busy = replace(live, report=replace(CAUGHT_UP, idle_s=0.0))
+    assert preview(fake, busy)[1] == "!the cutover cannot finish yet: the source still accepts writes"
+    assert "DATA LOSS" in preview(fake, busy, allow_data_loss=True)[1]
+
+
+def test_preview_of_a_forced_promotion_shows_the_last_contact(fake: FakeApi) -> None:
+    record = SourceRecord(replication_id="id", heard_at=time.time() - 130, current_at=time.time() - 430)
+    live = LiveSource(SourceConfig(host="old", standby=True), record, following(), None)
+    with pytest.raises(BlockedError, match="last heard from the source 2m ago"):
+        preview(fake, live)
+    loss, risk = preview(fake, live, allow_data_loss=True)
+    assert all(fact in loss for fact in ("!accept DATA LOSS", "2m ago", "up to 7m ago"))
+    assert "NOT fenced" in risk
+
+
+def test_preview_shows_data_that_a_standby_would_discard(fake: FakeApi) -> None:
+    diverged = SourceReport(problem=SourceProblem("it keeps its data"), diverged=True)
+    standby = LiveSource(SourceConfig(host="old", standby=True), None, following(), diverged)
+    active = LiveSource(None, None, formed().view(), None)
+    for live in (standby, active):
+        assert "DATA LOSS" not in preview(fake, live, source=STANDBY)[0]
+        assert preview(fake, live, source=STANDBY, allow_data_loss=True)[0].startswith("!accept DATA LOSS")

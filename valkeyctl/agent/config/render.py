@@ -16,6 +16,7 @@ from valkeyctl.agent.config.zone import zone_settings
 from valkeyctl.agent.env import SOCKET, Environment
 from valkeyctl.agent.server.datadir import loads_aof, persistence
 from valkeyctl.dataplane.model import Address, ExternalAddress, client_announcement
+from valkeyctl.dataplane.replication.model import NO_PRIMARY
 from valkeyctl.dataplane.settings import changed_settings, directive
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
@@ -26,8 +27,6 @@ ANNOUNCE_FILE = "announce"
 """The file with the directives that announce the server's external address at its next start, if it has one."""
 START_DIR = "start"
 """The IPC directory of the startup gate."""
-NO_PRIMARY = Address("127.0.0.1", 1)
-"""An address at which nothing listens. A replica of it rejects writes and cannot serve a full sync."""
 
 _lock = threading.Lock()
 

@@ -117,6 +117,13 @@ def _recorded_metrics() -> Iterator[Metric]:
         ("memory_limit", "Memory limit of the server container; 0 if it has none.", counters.memory_limit_bytes),
     ):
         yield GaugeMetricFamily(f"valkey_agent_{name}_bytes", description, size)
+    for name, description in (
+        ("link_up", "Whether the source responds, and the local server is linked to it."),
+        ("lag_bytes", "Bytes of the source's replication stream that the local server has not applied."),
+        ("lag_seconds", "Time since the last moment up to which the instance has all writes of the source."),
+    ):
+        value = counters.source.get(name)
+        yield _gauge(f"valkey_agent_source_{name}", description, [], {} if value is None else {(): value})
     yield HistogramMetricFamily(
         "valkey_agent_failover_duration_seconds",
         "Time from the last contact with the failed primary to the promotion of the local server.",

@@ -3,6 +3,8 @@
 They are plain numbers that `collector` exports, so that only a scrape imports prometheus_client.
 """
 
+from collections.abc import Mapping
+
 
 class Counters:
     """The recorded values. Each has one writing thread, so there is no lock.
@@ -23,6 +25,8 @@ class Counters:
         self.children_ended = 0
         self.memory_usage_bytes = 0
         self.memory_limit_bytes = 0
+        self.source: Mapping[str, float] = {}
+        """The state of the link to the source, by metric name. It is empty unless this member is attached to one."""
 
 
 counters = Counters()

@@ -15,7 +15,7 @@ from valkeyctl.agent.server.state import ReplicationServerState, ServerState, re
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.replication.model import SOURCE_REPLICA
+from valkeyctl.dataplane.replication.model import is_relay
 from valkeyctl.dataplane.view import NodeView, Peer, Role
 
 DEBOUNCE_S = 1.0
@@ -160,15 +160,15 @@ def check_replication(
         primary: The primary according to the failover mode, or None if unknown.
         announced_host: The host that the local server should announce. Defaults to the Pod's DNS name.
         other_problems: Problems that other parts of the agent have found.
-        has_source: Whether the group replicates a source, so that `SOURCE_REPLICA` takes the place of the primary.
+        has_source: Whether the group replicates a source, whose replica takes the place of the primary.
     """
     live = replication_state(state)
     if live is None:
         return HealthResult()
     me = environment.member
     role = Role.PRIMARY if live.is_primary else Role.REPLICA
-    primary = SOURCE_REPLICA if has_source else primary
-    if role is Role.PRIMARY or (has_source and me == SOURCE_REPLICA):
+    primary = None if has_source else primary
+    if role is Role.PRIMARY or (has_source and is_relay(live.upstream)):
         listed = _listed_replicas(live, member_at)
         alive = {me, *(member for member, online in listed.items() if online)}
         problems = list(_primary_problems(me, listed, desired, primary))

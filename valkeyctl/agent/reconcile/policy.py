@@ -20,7 +20,6 @@ if TYPE_CHECKING:
     from valkeyctl.agent.peers.group import ReplicationGroup
     from valkeyctl.agent.reconcile.heal import Healer, ReconcileReporter
     from valkeyctl.agent.reconcile.routing import ClientRouter
-    from valkeyctl.agent.source.loop import SourceLoop
     from valkeyctl.dataplane.connection.client import Dialer
 
 
@@ -52,7 +51,6 @@ class ReplicationReconcilePolicy(ReconcilePolicy):
     group: ReplicationGroup
     mode: FailoverMode
     router: ClientRouter
-    source: SourceLoop | None
     labels_own_pod = False
 
     def check_health(self, state: ServerState, members: tuple[Member, ...]) -> HealthResult:
@@ -65,7 +63,7 @@ class ReplicationReconcilePolicy(ReconcilePolicy):
             member_at=desired.member_at,
             primary=self.mode.primary,
             announced_host=desired.address_of(self.environment.member).host,
-            other_problems=(*self.mode.problems, *self.router.problems, *(self.source.problems if self.source else ())),
+            other_problems=(*self.mode.problems, *self.router.problems),
             has_source=desired.has_source,
         )
 

@@ -130,11 +130,17 @@ class ReplicationHealer:
         self._reporter, self._dialer = reporter, dialer
         self._local_status, self._group, self._mode = local_status, group, mode
         state, status, context = reporter.state, reporter.status, reporter.context
-        spec = state.replication_spec(state.instance, formed=state.formed or status.formed, empty=status.empty)
+        spec = state.replication_spec(
+            state.instance,
+            formed=state.formed or status.formed,
+            empty=status.empty,
+            awaits_promotion=bool(status.promotion_token),
+        )
         self._spec = replace(spec, last_primary=_last_primary(status, state), member_timeout_s=MEMBER_TIMEOUT_S)
         env = context.local.environment
         self._endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter, status.zones)
-        self._sentinels = SentinelReconciler(context.local, mode) if env.architecture == FAILOVER else None
+        is_monitored = env.architecture == FAILOVER and state.source is None
+        self._sentinels = SentinelReconciler(context.local, mode) if is_monitored else None
         self._sentinel_report: SentinelReport | None = None
 
     def find_problems(self) -> Sequence[str] | None:

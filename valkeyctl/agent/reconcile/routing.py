@@ -1,4 +1,4 @@
-"""The routing loop, which maintains the EndpointSlices while the local server is the primary.
+"""The routing loop, which maintains the EndpointSlices while the local server is the primary, or replicates a source.
 
 It writes them when the primary role is confirmed and when the set of in-sync replicas changes, and checks them
 periodically. If they select another member, it confirms the role after reading them, because a frozen or partitioned
@@ -22,6 +22,7 @@ from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replica
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.replication.model import is_relay
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import path_of
@@ -33,6 +34,7 @@ from valkeyctl.kube.endpointslices import (
     update_slices,
 )
 from valkeyctl.kube.pods.discovery import endpoint_of
+from valkeyctl.kube.records.desired_state import read_desired_state
 from valkeyctl.kube.records.status import write_empty
 
 SOURCE = "routing"
@@ -100,6 +102,8 @@ class ClientRouter:
         self._last_observed: tuple[str, float] | None = None
         """The version of the EndpointSlices, and the monotonic time at which it was first read."""
         self._due_at = float("-inf")
+        self._copy_routed: tuple[list[Member], float] | None = None
+        """The replicas at the last check by the designated replica, and the monotonic time of the next check."""
         self._last_warning = ""
         self._key_presence = KeyPresenceReporter(local, group.desired)
         self._labels = RoleLabels(local, group.desired)
@@ -131,9 +135,12 @@ class ClientRouter:
         """Process one poll, and update endpoints, labels, connections and key presence as due. Raises KubeError."""
         self._disconnector.update(now, is_primary=live.is_primary)
         if not live.is_primary:
-            self._routed_replicas, self._last_observed, self._due_at, self.problems = None, None, float("-inf"), ()
+            self._routed_replicas, self._due_at = None, float("-inf")
+            self._route_to_copy(live, now)
+            self._last_observed = None
             self._labels.update(Role.REPLICA, now)
             return
+        self._copy_routed = None
         if not self._manual and self._mode.primary != self._local.environment.member:
             if self._routed_replicas is not None:
                 self._routed_replicas, self._due_at = None, float("-inf")
@@ -154,13 +161,34 @@ class ClientRouter:
             self._routed_replicas, self._due_at = None, now + (RETRY_S if self._manual else 0.0)
             return
         self._write(slices, DesiredEndpoints(rw=(env.endpoint,)))  # Writers need not wait for the replicas' addresses.
-        readers = desired_endpoints(env.endpoint, self._endpoints_of(replicas)).ro or ()
-        zones = read_mounted_zones(env)
-        self._write(slices, DesiredEndpoints(ro=tuple(endpoint.with_zone(zones) for endpoint in readers)))
+        self._write_readers(slices, replicas)
         if replicas != self._routed_replicas:
             self._labels.label_all()
         self._labels.update(Role.PRIMARY, now)
         self._routed_replicas, self._due_at = replicas, now + ENDPOINTS_CHECK_S
+
+    def _route_to_copy(self, live: ReplicationServerState, now: float) -> None:
+        """Route reads to the designated replica, which takes the place of the primary, and to its replicas."""
+        if not (is_relay(live.upstream) and self._group.desired.has_source):
+            self._copy_routed, self.problems = None, ()
+            return
+        members = (self._group.desired.member_at(replica.at.host) for replica in live.online_replicas)
+        replicas, env = sorted(filter(None, members)), self._local.environment
+        if self._copy_routed is not None and self._copy_routed[0] == replicas and now < self._copy_routed[1]:
+            return
+        self._copy_routed = replicas, now + RETRY_S
+        slices, _ = self._read_slices()
+        # Read after the slices, so that the writes below conflict with those of a member that is promoted meanwhile.
+        state = read_desired_state(self._local.api(), env.namespace, env.instance)
+        if state is not None and state.source is not None:
+            self._write(slices, DesiredEndpoints(rw=(env.endpoint,)))
+            self._write_readers(slices, replicas)
+            self._copy_routed = replicas, now + ENDPOINTS_CHECK_S
+
+    def _write_readers(self, slices: EndpointSlices, replicas: Sequence[Member]) -> None:
+        env = self._local.environment
+        readers, zones = desired_endpoints(env.endpoint, self._endpoints_of(replicas)).ro or (), read_mounted_zones(env)
+        self._write(slices, DesiredEndpoints(ro=tuple(endpoint.with_zone(zones) for endpoint in readers)))
 
     def _write(self, slices: EndpointSlices, desired: DesiredEndpoints) -> None:
         for line in update_slices(self._local.api(), slices, desired):
@@ -180,7 +208,7 @@ class ClientRouter:
         except ApiNotFoundError:
             self.problems = ("the EndpointSlices of the Services are missing",)
             raise
-        not_selected = self._manual and not slices.points_to(env.pod)
+        not_selected = self._manual and self._copy_routed is None and not slices.points_to(env.pod)
         self.problems = (
             ("this server is a primary, but the primary Service does not select it",) if not_selected else ()
         )

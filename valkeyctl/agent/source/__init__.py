@@ -1,5 +1,5 @@
-"""Continuous replication from a server outside the instance: `bootstrap.source` with `follow: true`.
+"""Continuous replication from a server outside the instance: `standby`, and `bootstrap.source` with `follow: true`.
 
-The agent of the first member relays replication between its server and the source. The other members replicate the
-first. No member is a primary and the primary Lease has no holder, so there is no failover. See ADR 0027.
+The agents attach one member, the designated replica, to the source through a relay. The other members replicate that
+one. No member is a primary, and neither a Lease nor Sentinels promote one. See ADR 0027.
 """

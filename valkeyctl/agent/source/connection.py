@@ -18,7 +18,6 @@ TIMEOUT_S = 5.0
 """Seconds to wait for a connection and for each reply. A large source does not reply while it forks."""
 PERMISSIONS_REMEDY = "Allow the source's user `+info +replconf +psync`. Most managed services do not allow replication."
 _CREDENTIALS_REMEDY = "Check `username` and `passwordSecret`. A password must not end with an unintended newline."
-_SETTING = "bootstrap.source"
 
 
 def connect(api: Api, namespace: str, source: SourceConfig) -> ServerConnection:
@@ -55,7 +54,7 @@ def read_info(link: ServerConnection, source: SourceConfig) -> Mapping[str, str]
 
 def read_password(api: Api, namespace: str, source: SourceConfig) -> str:
     """Return the source's password, or "" if it needs none. Raises SecretMissingError or another KubeError."""
-    return _read_value(api, namespace, source.password)
+    return _read_value(api, namespace, source.password, source.key)
 
 
 def tls_context(api: Api, namespace: str, source: SourceConfig) -> ssl.SSLContext | None:
@@ -64,25 +63,25 @@ def tls_context(api: Api, namespace: str, source: SourceConfig) -> ssl.SSLContex
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     try:
-        if ca_bundle := _read_value(api, namespace, source.ca):
+        if ca_bundle := _read_value(api, namespace, source.ca, source.key):
             context.load_verify_locations(cadata=ca_bundle.encode("ascii", "ignore").decode())
         else:
             context.load_default_certs()
         if name := source.certificate_secret:
-            load_pair(context, *read_keys(api, namespace, name, [CERT_FILE, KEY_FILE], _SETTING))
+            load_pair(context, *read_keys(api, namespace, name, [CERT_FILE, KEY_FILE], source.key))
     except OSError as error:
         raise ValkeyctlError(
-            "the Secrets in `bootstrap.source.tls` are invalid",
+            f"the Secrets in `{source.key}.tls` are invalid",
             cause=str(error),
             remedy="Store PEM certificates in them, and the unencrypted key of the client certificate.",
         ) from error
     return context
 
 
-def _read_value(api: Api, namespace: str, reference: SecretReference | None) -> str:
+def _read_value(api: Api, namespace: str, reference: SecretReference | None, setting: str) -> str:
     if reference is None:
         return ""
-    return read_keys(api, namespace, str(reference["secretName"]), [str(reference["key"])], _SETTING)[0]
+    return read_keys(api, namespace, str(reference["secretName"]), [str(reference["key"])], setting)[0]
 
 
 def _unreachable(source: SourceConfig, error: Exception) -> ValkeyctlError:

@@ -8,9 +8,10 @@ from __future__ import annotations
 import json
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.agent.threads import Worker
 from valkeyctl.kube.records.serialization import encode
 
@@ -24,25 +25,20 @@ INTERVAL_S = 1.0
 class SourceLoop:
     """The runner of the `SourceFollower`, which it creates on first use."""
 
-    def __init__(self, local: LocalMember, desired: DesiredStateCache) -> None:
-        self._local, self._desired = local, desired
+    def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
+        self._local, self._reporter, self._group = local, reporter, group
         self._follower: SourceFollower | None = None
         self._requested = False
-
-    @property
-    def problems(self) -> tuple[str, ...]:
-        """Return the problems that need a reconcile."""
-        return () if self._follower is None else self._follower.problems
 
     def run(self, worker: Worker) -> None:
         """Run a pass every `INTERVAL_S` seconds while the instance may have a source, until the agent stops."""
         while worker.keep_running(INTERVAL_S):
-            if self._requested or self._desired.has_source or (self._follower and self._follower.is_active):
+            if self._requested or self._group.desired.has_source or (self._follower and self._follower.is_active):
                 from valkeyctl.agent.source.follower import SourceFollower  # noqa: PLC0415 - slow import
 
-                self._requested = False
-                self._follower = self._follower or SourceFollower(self._local, self._desired)
-                self._follower.run_pass()
+                requested, self._requested = self._requested, False
+                self._follower = self._follower or SourceFollower(self._local, self._reporter, self._group)
+                self._follower.run_pass(refresh=requested)
 
     def handle_request(self, _request: Request) -> Response:
         """Respond with the latest `SourceReport`, or with `null`. The report has no secret, so it needs no signature.

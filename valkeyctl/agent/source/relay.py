@@ -26,8 +26,8 @@ POLL_S = 0.2
 CHUNK_BYTES = 256 << 10
 MAX_LINE_BYTES = 4096
 _OK = b"+OK\r\n"
-_PRIVATE_OPTIONS = frozenset({b"listening-port", b"ip-address"})
-"""The `REPLCONF` options that are not forwarded. With them, the source's Sentinels could try to promote this server."""
+ANNOUNCED_PORT = 65536
+"""The port that the source lists for this replica. It is out of range, so the source's Sentinels ignore the entry."""
 _FULL_SYNC_REPLIES = (b"+FULLRESYNC", b"+DUALCHANNELSYNC")
 
 
@@ -38,6 +38,7 @@ class Relay:
         address: The address for `REPLICAOF`.
         received_bytes: The bytes received from the source since the last handshake.
         full_syncs: The number of full syncs that the source has begun. The caller may reset it.
+        stream_id: The replication ID of the last full sync, or "".
         refusal: The error reply with which the source last refused to replicate, or "". The caller may reset it.
     """
 
@@ -61,13 +62,19 @@ class Relay:
         self._listener.settimeout(POLL_S)
         self.address = Address(*self._listener.getsockname())
         self.received_bytes = self.full_syncs = 0
-        self.refusal = ""
+        self.refusal = self.stream_id = ""
         threading.Thread(target=self._accept, name="relay", daemon=True).start()
 
     @property
     def is_connected(self) -> bool:
         """Return whether a connection to the source is open."""
         return bool(self._streams)
+
+    def disconnect(self) -> None:
+        """End the open connections to the source, so that the local server connects again."""
+        for stream in tuple(self._streams):
+            with suppress(OSError):
+                socket.socket.shutdown(stream, socket.SHUT_RDWR)  # `SSLSocket.shutdown` is not thread-safe.
 
     def close(self) -> None:
         """Stop listening and relaying within `POLL_S` seconds. Idempotent."""
@@ -106,10 +113,14 @@ class Relay:
     def _handshake(self, replica: socket.socket, source: socket.socket) -> None:
         """Forward `REPLCONF` and the request for a sync, and return when the source has accepted that request."""
         while (command := _read_command(replica))[0] == b"REPLCONF":
-            if _PRIVATE_OPTIONS.isdisjoint(command[1:2]):
-                _forward(command, replica, source)
+            if command[1:2] == [b"listening-port"]:
+                _forward([*command[:2], b"%d" % ANNOUNCED_PORT], replica, source)
+            elif command[1:2] == [b"ip-address"]:
+                replica.sendall(
+                    _OK
+                )  # The name could be that of a member of the source, in a namespace of the same name.
             else:
-                replica.sendall(_OK)
+                _forward(command, replica, source)
         if command[0] not in {b"PSYNC", b"SYNC"}:
             raise ValueError("unexpected command in the replication handshake")
         reply = _forward(command, replica, source)
@@ -117,7 +128,9 @@ class Relay:
             self.refusal = reply[1:].decode(errors="replace").strip()
             raise ConnectionRefusedError(self.refusal)
         self.received_bytes = 0
-        self.full_syncs += reply.startswith(_FULL_SYNC_REPLIES)
+        if reply.startswith(_FULL_SYNC_REPLIES):
+            self.full_syncs += 1
+            self.stream_id = b"".join(reply.split()[1:2]).decode(errors="replace")
 
     def _copy(self, replica: socket.socket, source: socket.socket) -> None:
         """Copy in both directions until a side disconnects or the relay is closed.

@@ -1,4 +1,4 @@
-"""The state of replication from a source, which the first member's agent reports to `pulumi up` and `status`."""
+"""The state of replication from a source, which the agents report to `pulumi up` and `status`."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, server_version
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.dataplane.replication.model import History
 
 PATH = "/source"
 """The agent's HTTP route that returns a `SourceReport` as one line of JSON."""
@@ -25,9 +26,9 @@ class SourceProblem:
     def __str__(self) -> str:
         return self.as_error().message
 
-    def as_error(self) -> ValkeyctlError:
-        """Return the problem as an error for the user."""
-        return ValkeyctlError(self.what, where="bootstrap.source", cause=self.cause, remedy=self.remedy)
+    def as_error(self, key: str = "") -> ValkeyctlError:
+        """Return the problem as an error for the user. `key` is the path of the source in the spec."""
+        return ValkeyctlError(self.what, where=key, cause=self.cause, remedy=self.remedy)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -35,6 +36,7 @@ class SourceReport:
     """One observation of the source and of the server that replicates it. It contains no secret.
 
     Attributes:
+        observes: The member is the designated replica, or a primary that is being fenced. Others report nothing else.
         age_s: Seconds since the observation began.
         server: The source's product and version, such as "Redis 7.0.15", or "" if it could not be queried.
         keys: The number of keys in the source.
@@ -42,11 +44,17 @@ class SourceReport:
         linked: The full sync has finished, and the replication link is up.
         received_bytes: The bytes that were received since the link was last established.
         lag_bytes: The bytes of the source's replication stream that are not applied yet, or None if unknown.
+        lag_s: Seconds since the last moment up to which the copy has all writes of the source, or None if unknown.
         comparable: The copy has a replication offset, by which the members' data can be ranked. A source that never
             had a replica provides one only with its first write or `PING`.
         idle_s: Seconds for which the source has accepted no write.
+        history: The source's position, or None if it could not be queried.
+        is_primary: The source is a primary.
+        diverged: The source lacks data that the instance has, so only the user may allow a sync.
+        continues: The source has the data of the instance and can serve it, so a server may sync.
     """
 
+    observes: bool = True
     age_s: float = 0.0
     server: str = ""
     keys: int = 0
@@ -54,9 +62,14 @@ class SourceReport:
     linked: bool = False
     received_bytes: int = 0
     lag_bytes: int | None = None
+    lag_s: float | None = None
     comparable: bool = False
     idle_s: float = 0.0
     problem: SourceProblem | None = None
+    history: History | None = None
+    is_primary: bool = False
+    diverged: bool = False
+    continues: bool = False
 
     @property
     def contents(self) -> str:
@@ -86,8 +99,8 @@ def incompatibility(source: Mapping[str, str], local_version: str) -> SourceProb
     if mode == "cluster" or source.get("cluster_enabled") == "1":
         return SourceProblem(
             "the source runs in cluster mode",
-            "a `replica` instance can replicate only one server, which has only a part of the keys",
-            "Remove `follow: true` to copy all shards once.",
+            "an instance can replicate only one server, which has only a part of the keys",
+            "Copy all shards once, with `bootstrap.source` and without `follow`.",
         )
     version, local = minor_version_tuple(server_version(source)), minor_version_tuple(local_version)
     unreadable = f"Valkey {local_version} cannot read the RDB format of {describe_server(source)}"
@@ -95,18 +108,23 @@ def incompatibility(source: Mapping[str, str], local_version: str) -> SourceProb
         return SourceProblem(
             unreadable,
             "Valkey can replicate Redis only up to version 7.2",
-            "Remove `follow: true` to copy it once, and set `config.rdb-version-check: relaxed` for that.",
+            "Copy it once, with `bootstrap.source`, without `follow`, and with `config.rdb-version-check: relaxed`.",
         )
     if "valkey_version" in source and version and local and version[0] > local[0]:
         remedy = f'Set `version: "{version[0]}.{version[1]}"` or later.'
         return SourceProblem(unreadable, "the source has a newer major version", remedy)
-    if source.get("master_link_status") == "down":
-        return SourceProblem(
-            "the source is a replica whose link to its primary is down",
-            "its data may be outdated",
-            "Repair the source, or set `host` to its primary.",
-        )
     return None
+
+
+def link_problem(source: Mapping[str, str]) -> SourceProblem | None:
+    """Return the problem if the source is a replica that cannot serve a sync, or None."""
+    if source.get("master_link_status") != "down":
+        return None
+    return SourceProblem(
+        "the source is a replica whose link to its primary is down",
+        "it is failing over, has been fenced, or has lost its own source",
+        "Repair or promote the source, or set `host` to its primary.",
+    )
 
 
 def capacity_problem(source: Mapping[str, str], settings: Mapping[str, str]) -> SourceProblem | None:

@@ -17,7 +17,6 @@ from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
-from valkeyctl.dataplane.replication.model import SOURCE_REPLICA
 
 PEER_DISCOVERY_S = 8.0
 """Seconds for which a start with files that have failed to load waits for the addresses and statuses of the peers."""
@@ -86,9 +85,9 @@ class ReplicationStartPolicy(StartPolicy):
         for peer in statuses.values():
             me = self.status_for(me, peer)
         verdict = self._mode.start_as(me, statuses, waited_s)
-        if self._desired.has_source and isinstance(verdict, StartAs) and verdict.replica_of is None:
-            upstream = None if me.member == SOURCE_REPLICA else SOURCE_REPLICA
-            return StartAs("the instance replicates a source", upstream)
+        if self._desired.has_source:
+            attached = (member for member, peer in statuses.items() if peer.is_designated and peer.linked)
+            return StartAs("the instance replicates a source", min(attached, default=None))
         return verdict
 
     def _prepare(self, verdict: StartAs, set_aside: str = "") -> None:

@@ -182,6 +182,7 @@ class MemberStatus:
         uptime_s: Seconds since the server started.
         candidate: Whether the server is a replica that Sentinels may promote.
         primary: The primary according to this agent's failover mode, or None if unknown.
+        is_designated: Whether the server is attached to the instance's source, even if that link is down.
 
     Lease failover:
         lease: The state of the HA loop. Only the messages between HA loops have it.
@@ -216,6 +217,7 @@ class MemberStatus:
     uptime_s: int = 0
     candidate: bool = False
     primary: Member | None = None
+    is_designated: bool = False
 
     # Lease failover.
     lease: LeaseSection | None = None

@@ -10,7 +10,7 @@ from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.ranking import DataKind, DataState
-from valkeyctl.dataplane.replication.model import ServerView
+from valkeyctl.dataplane.replication.model import ServerView, is_relay
 from valkeyctl.dataplane.view import Role
 
 
@@ -27,7 +27,7 @@ class ReplicationStatusReporter(StatusReporter):
         super().__init__(local)
         self._desired = desired
         self._upstream: Address | None = None
-        self._was_primary = False
+        self._was_primary = self._is_designated = False
 
     def _read_disk(self) -> MemberStatus:
         return MemberStatus(self.endpoint.member, data=self._local.files.data())
@@ -49,17 +49,20 @@ class ReplicationStatusReporter(StatusReporter):
             uptime_s=server.uptime_s,
             candidate=live.is_candidate,
             primary=self.mode.primary,
+            is_designated=is_relay(server.upstream),
         )
 
     def _without_server(self) -> MemberStatus:
-        return MemberStatus(self.endpoint.member, role=Role.REPLICA, primary=self.mode.primary)
+        member, primary = self.endpoint.member, self.mode.primary
+        return MemberStatus(member, role=Role.REPLICA, primary=primary, is_designated=self._is_designated)
 
     def _on_server_start(self) -> None:
         super()._on_server_start()
-        self._was_primary = False
+        self._was_primary = self._is_designated = False
 
     def _record_upstream(self, state: ServerState) -> None:
         live = _replication_state(state)
+        self._is_designated = is_relay(live.upstream)
         if live.is_primary:
             # A primary accepts writes, so its data may differ from what it loaded.
             self._upstream, self._synced, self._has_replicated, self._was_primary = None, None, True, True

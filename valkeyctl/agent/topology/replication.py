@@ -27,8 +27,6 @@ from valkeyctl.agent.startup.replication import ReplicationStartPolicy
 from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.agent.status.replication import ReplicationStatusReporter
 from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads
-from valkeyctl.dataplane.replication.model import SOURCE_REPLICA
-from valkeyctl.kube.labels import REPLICA
 
 
 class ReplicationTopology:
@@ -41,8 +39,7 @@ class ReplicationTopology:
         self._group = group = ReplicationGroup(local, self.peers)
         self._status = status = ReplicationStatusReporter(local, group.desired)
         self._mode = status.mode = mode_type(local, status, group)
-        may_follow = environment.architecture == REPLICA and environment.member == SOURCE_REPLICA
-        self._source = SourceLoop(local, group.desired) if may_follow else None
+        self._source = SourceLoop(local, status, group)
         self._policy = ReplicationStartPolicy(local, status, group, self._mode)
         self.gate = StartupGate(local, self._policy)
         self._shutdown = ReplicationShutdown(local, status, self._mode)
@@ -63,16 +60,18 @@ class ReplicationTopology:
 
     def routes(self) -> Mapping[str, http.Route]:
         """Return the peer API, the report on the source and the routes of the failover mode."""
-        source_routes = {} if self._source is None else {source_report.PATH: self._source.handle_request}
-        return {self._peer_api.path: self._peer_api.route(self._status_for), **source_routes, **self._mode.routes()}
+        own = {
+            self._peer_api.path: self._peer_api.route(self._status_for),
+            source_report.PATH: self._source.handle_request,
+        }
+        return {**own, **self._mode.routes()}
 
     def start(self, threads: Threads) -> None:
         """Start the threads that handle failover, a busy server, the preStop hook and the source."""
         self._mode.start(threads)
         threads.start("busy", 30.0, self._busy.run)
         threads.start("prestop", 30.0, self._pre_stop.run)
-        if self._source is not None:
-            threads.start("source", 120.0, self._source.run)
+        threads.start("source", 120.0, self._source.run)
 
     def start_reconcile(self, threads: Threads) -> None:
         """Import and start the client routing loop and the reconcile loop."""
@@ -82,7 +81,7 @@ class ReplicationTopology:
 
         local, group, mode = self.local, self._group, self._mode
         self._shutdown.router = router = ClientRouter(local, group, mode)
-        policy = ReplicationReconcilePolicy(local.environment, self._status, group, mode, router, self._source)
+        policy = ReplicationReconcilePolicy(local.environment, self._status, group, mode, router)
         threads.start("routing", API_HEARTBEAT_S, router.run)
         threads.start("leader", API_HEARTBEAT_S, Leader(local, self.peers, policy).run)
 

@@ -122,6 +122,16 @@ def format_migration(all_slots: SlotSet, left: SlotSet, weight: SlotSizes | None
     return ", ".join(parts)
 
 
+def format_age(seconds: float) -> str:
+    """Format an age in its largest units, as kubectl does: `42s`, `7m`, `3h12m` or `2d5h`."""
+    whole = max(0, int(seconds))
+    if whole < 3600:
+        return f"{whole}s" if whole < 60 else f"{whole // 60}m"
+    if whole < 86400:
+        return f"{whole // 3600}h{whole % 3600 // 60}m"
+    return f"{whole // 86400}d{whole % 86400 // 3600}h"
+
+
 def _format_duration(seconds: float) -> str:
     if seconds < 90:
         return f"{max(1, round(seconds))} s"

@@ -66,8 +66,8 @@ def report(spec: ReplicationSpec, view: ReplicationView) -> GroupReport:
         conditions=(
             ready_condition(planned),
             members_present({member: outcome for member, outcome in view.missing.items() if member in spec.members}),
-            _source_linked(primary) if spec.has_source else _one_primary(state, primary),
-            _replicas_in_sync(state, primary),
+            _source_linked(spec, primary) if spec.has_source else _one_primary(state, primary),
+            *(() if spec.awaits_promotion else (_replicas_in_sync(state, primary),)),
             *(() if spec.has_source else _writes_refused(primary)),
             *((disks_written(state.nodes.values()),) if spec.persistent else ()),
         ),
@@ -103,9 +103,11 @@ def _one_primary(state: ReplicationState, primary: ServerView | None) -> Conditi
     return Condition("OnePrimary", Status.TRUE, "SinglePrimary")
 
 
-def _source_linked(replica: ServerView | None) -> Condition:
+def _source_linked(spec: ReplicationSpec, replica: ServerView | None) -> Condition:
     if replica is None:
         return Condition("SourceLinked", Status.FALSE, "NoReplica", "no reachable member replicates the source")
+    if not replica.linked and spec.awaits_promotion:
+        return Condition("SourceLinked", Status.FALSE, "AwaitingPromotion", "the source has not been promoted yet")
     if not replica.linked:
         return Condition("SourceLinked", Status.FALSE, "LinkDown", f"{replica.member} is not in sync with the source")
     return Condition("SourceLinked", Status.TRUE, "Replicating")

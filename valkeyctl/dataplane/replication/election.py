@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.ranking import DataKind, Tier, failover_target, initial_primary, least_data_loss, tier_of
 from valkeyctl.dataplane.reconcile.plan import Blocked
-from valkeyctl.dataplane.replication.model import SOURCE_REPLICA, ServerView
+from valkeyctl.dataplane.replication.model import ServerView, is_relay
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.view import ACCESS_DENIED, Absent, Unreachable
 
@@ -41,7 +41,7 @@ class PrimaryChoice:
 def decide_primary(state: ReplicationState) -> PrimaryChoice:
     """Determine the primary or the candidate for promotion, and what must be resolved first."""
     if state.spec.has_source:
-        return _source_replica(state)
+        return _designated_replica(state)
     with_data = [node for node in state.nodes.values() if node.has_data]
     if not with_data:
         return _bootstrap(state)
@@ -72,18 +72,21 @@ def settled_primary(state: ReplicationState) -> Member | None:
     return primary.member if certain or primary.member.ordinal == recorded else None
 
 
-def _source_replica(state: ReplicationState) -> PrimaryChoice:
-    """Choose the member that replicates the source. A primary is never demoted, because it may have new writes."""
-    if not state.primaries:
-        return PrimaryChoice(primary=state.nodes.get(SOURCE_REPLICA))
-    promoted = tuple(node.member for node in state.primaries)
-    return PrimaryChoice(
-        problem=Blocked(
-            f"{' and '.join(map(str, promoted))} was promoted by hand, and no longer receives the source's writes",
-            "To keep its data, remove `bootstrap`. To replicate the source again, recreate the instance.",
-            promoted,
+def _designated_replica(state: ReplicationState) -> PrimaryChoice:
+    """Return the member that the agents have attached to the source. A primary may have new writes, so it blocks."""
+    if promoted := tuple(node.member for node in state.primaries):
+        return PrimaryChoice(
+            problem=Blocked(
+                f"{' and '.join(map(str, promoted))} accepts writes, and does not receive those of the source",
+                "To keep its data, remove `bootstrap`, or promote the standby. For a standby, `pulumi up` fences it.",
+                promoted,
+            )
         )
-    )
+    attached = [node for node in state.nodes.values() if is_relay(node.upstream)]
+    if not attached:
+        return PrimaryChoice(waits=tuple((member, "a member is attached to the source") for member in state.nodes))
+    # Not by offset, which would change the choice between two observations.
+    return PrimaryChoice(primary=max(attached, key=lambda node: (node.linked, node.has_data, -node.member.ordinal)))
 
 
 def _keep_primary(state: ReplicationState, claimants: Sequence[ServerView]) -> PrimaryChoice:

@@ -32,8 +32,13 @@ if TYPE_CHECKING:
 
 MEMBER_TIMEOUT_S = 10.0
 """Seconds to wait for unresponsive members before the best responding member is promoted."""
-SOURCE_REPLICA = Member(0, 0)
-"""The member that replicates the source of a group that has one. No scale-in removes it."""
+NO_PRIMARY = Address("127.0.0.1", 1)
+"""An address at which nothing listens. A replica of it rejects writes and cannot serve a full sync."""
+
+
+def is_relay(upstream: Address | None) -> bool:
+    """Return whether a server with this upstream replicates a source, through the relay in its own Pod (ADR 27)."""
+    return upstream is not None and upstream.host == NO_PRIMARY.host and upstream != NO_PRIMARY
 
 
 @dataclass(frozen=True)
@@ -59,8 +64,9 @@ class ReplicationSpec:
         leaving: Members that exist but are no longer desired. The primary role is moved away from them, and no replica
             stays attached to them.
         external: The address that each member announces in place of its DNS name, for outside Sentinel clients.
-        has_source: The group replicates a server outside the instance. `SOURCE_REPLICA` then takes the place of the
-            primary without accepting writes, and no server is promoted.
+        has_source: The group replicates a server outside the instance. The member that does so, the *designated
+            replica*, takes the place of the primary without accepting writes, and no server is promoted.
+        awaits_promotion: The group has been fenced for its source, so no link can be up until that is promoted.
     """
 
     instance: str
@@ -77,6 +83,7 @@ class ReplicationSpec:
     leaving: tuple[Member, ...] = ()
     external: Mapping[Member, Address] = field(default_factory=dict[Member, Address], hash=False)
     has_source: bool = False
+    awaits_promotion: bool = False
 
     def __post_init__(self) -> None:
         if not 0 <= self.replicas <= MAX_REPLICAS:
@@ -305,7 +312,7 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
         run_id=fields["run_id"],
         version=server_version(fields),
         keys=key_count(fields),
-        history=_history(fields, replica=replica),
+        history=history_of(fields),
         upstream=Address(fields["master_host"], int(fields["master_port"])) if replica else None,
         link=ReplicaLink.from_info(fields) if replica else None,
         replicas=listed_replicas(fields),
@@ -325,7 +332,9 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
     )
 
 
-def _history(info: Mapping[str, str], *, replica: bool) -> History:
+def history_of(info: Mapping[str, str]) -> History:
+    """Return a server's position according to its `INFO` fields. Raises KeyError or ValueError."""
+    replica = info["role"] == "slave"
     offset = int(info["slave_repl_offset"] if replica else info["master_repl_offset"])
     second = info["master_replid2"]
     return History(

@@ -248,12 +248,14 @@ def plan(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
     announce_names(state, builder)
     if choice.primary is None:
         plan_promotion(state, choice, builder)
-    elif spec.has_source and not choice.primary.linked:
-        # Its agent attaches it to the source. Until then, it cannot serve a sync to the other members.
-        builder.wait(choice.primary.member, "it is in sync with the source", WaitReason.REPLICA_SYNC)
-    else:
+    elif not spec.has_source:
         attach_replicas(state, choice.primary, builder)
         plan_switchover(state, choice.primary, builder)
+    elif choice.primary.linked:
+        attach_replicas(state, choice.primary, builder)
+    elif not spec.awaits_promotion:
+        # Until its agent has linked it to the source, it cannot serve a sync to the other members.
+        builder.wait(choice.primary.member, "it is in sync with the source", WaitReason.REPLICA_SYNC)
     return builder.plan()
 
 

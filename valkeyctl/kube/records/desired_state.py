@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import dataclass, field, fields
+from dataclasses import dataclass, field, fields, replace
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, cast
 
@@ -146,13 +146,14 @@ class ClusterSection:
 
 @dataclass(frozen=True, kw_only=True)
 class SourceConfig:
-    """A server outside the instance that a `replica` instance replicates until the cutover. It names Secrets only.
+    """A server outside the instance that a replication group replicates. It names Secrets only.
 
     Attributes:
         password: `{"secretName", "key"}` of the password, or None if the source needs none.
         ca: `{"secretName", "key"}` of the CA bundle, or None for the system's CAs.
         certificate_secret: The Secret with a client certificate, if the source requires one.
         server_name: The name in the source's certificate, if it differs from `host`.
+        standby: Whether the instance is the source's standby, rather than a copy that waits for a cutover.
     """
 
     host: str
@@ -163,6 +164,12 @@ class SourceConfig:
     ca: SecretReference | None = None
     certificate_secret: str | None = None
     server_name: str | None = None
+    standby: bool = False
+
+    @property
+    def key(self) -> str:
+        """The path of the source in the instance's spec."""
+        return "standby.source" if self.standby else "bootstrap.source"
 
     @property
     def address(self) -> Address:
@@ -258,6 +265,10 @@ class DesiredState:
         values["formed"] = formed
         return DesiredState(**values)
 
+    def with_source(self, source: SourceConfig) -> DesiredState:
+        """Return a copy of a replication group's state that replicates `source`."""
+        return replace(self, replication=self.replication and replace(self.replication, source=source))
+
     @property
     def may_heal(self) -> bool:
         """Whether agents may correct deviations from this state."""
@@ -337,7 +348,9 @@ class DesiredState:
             external=self.external_members,
         )
 
-    def replication_spec(self, instance: str, *, formed: bool, empty: bool) -> ReplicationSpec:
+    def replication_spec(
+        self, instance: str, *, formed: bool, empty: bool, awaits_promotion: bool = False
+    ) -> ReplicationSpec:
         """Return the input of the replication planner, without a preferred primary or consent to data loss.
 
         The caller names the instance, because the copy of this record in the status is untrusted.
@@ -350,6 +363,7 @@ class DesiredState:
             empty=empty,
             external=self.announced,
             has_source=self.source is not None,
+            awaits_promotion=awaits_promotion and self.source is not None,
         )
 
     @property
@@ -366,6 +380,11 @@ class DesiredState:
     def sentinel_config(self) -> SentinelConfig | None:
         """The Sentinels, or None if the instance does not use Sentinel failover."""
         return None if self.replication is None else self.replication.sentinel
+
+    @property
+    def monitored_by(self) -> SentinelConfig | None:
+        """The Sentinels that must monitor the group now. They would fail over a group that replicates a source."""
+        return self.sentinel_config if self.source is None else None
 
     @property
     def source(self) -> SourceConfig | None:

@@ -39,6 +39,7 @@ from valkeyctl.kube.records.desired_state import (
     upsert_config_map,
 )
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
+from valkeyctl.kube.records.source import SourceRecord
 
 _MAX_STEPS_KEPT = 100
 #: The initial data of a status that is created while the instance has neither Pods nor volumes.
@@ -151,6 +152,7 @@ class InstanceStatus:
         empty_restart: When a shard last restarted without data, and the last backup before that. Only
             `write_empty_restart` writes it.
         last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
+        source: The position of the data in the stream of the source. Only `write_source` writes it.
     """
 
     phase: str
@@ -181,6 +183,12 @@ class InstanceStatus:
     original: bool = field(default=False, compare=False)
     kubernetes_cluster: str = field(default="", compare=False)
     zones: Mapping[str, str] = field(default_factory=dict[str, str], compare=False)
+    source: SourceRecord | None = field(default=None, compare=False)
+
+    @property
+    def promotion_token(self) -> str:
+        """The token of a fenced instance whose standby has not been promoted yet, or ""."""
+        return self.source.promotion_token if self.source else ""
 
     @property
     def incomplete_bootstrap(self) -> BootstrapRecord | None:
@@ -313,6 +321,11 @@ def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRe
     api.merge(_path(namespace, instance), {"data": {"bootstrap": None if record is None else _json(record)}})
 
 
+def write_source(api: Api, namespace: str, instance: str, record: SourceRecord | None) -> None:
+    """Record the position in the source's stream, or remove the record. Idempotent. Raises like `write_last_backup`."""
+    api.merge(_path(namespace, instance), {"data": {"source": None if record is None else _json(record)}})
+
+
 def record_kubernetes_cluster(api: Api, namespace: str, instance: str) -> None:
     """Record the UID of `kube-system` for the Jobs, if RBAC allows reading it. Idempotent. Raises KubeError.
 
@@ -411,6 +424,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         last_verification=_load(data, "lastVerification", BackupEvent),
         zones=_load(data, ZONES_KEY, Mapping[str, str]) or {},
         empty_restart=_load(data, "emptyRestart", BackupEvent),
+        source=_load(data, "source", SourceRecord),
         owner=owner_of(config_map),
         original=ORIGINAL_STATUS.items() <= data.items(),
         kubernetes_cluster=data.get("kubernetesCluster") or (config_map.get("metadata") or {}).get("uid", ""),

@@ -32,6 +32,30 @@ from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.topology.base import AnyUpdater, UpdateContext
 
 
+def take_safety_backup(desired: AssignmentInputs, context: UpdateContext, alternative: str) -> tuple[str, str]:
+    """Back up data that is about to be replaced. Return the backup's name, and a line for the log.
+
+    Raises KubeError, or JobError with `alternative` added to its remedy.
+    """
+    template = require_template(context.api, desired.namespace, desired.instance, backup_name(desired.instance))
+    try:
+        result = run_job(
+            context.api,
+            job_from(template, _safety_job(desired), ["create", "--before-restore"]),
+            action="the backup of the current data",
+            operation=context,
+            stall_timeout_s=desired.timeout_s,
+        )
+    except JobError as error:
+        error.remedy += f" {alternative}"
+        raise
+    return result["name"], f"created backup {result['name']}: {describe_contents(result['keys'], result['sizeBytes'])}"
+
+
+def _safety_job(desired: AssignmentInputs) -> str:
+    return f"{desired.instance}-safety-backup"
+
+
 @dataclass
 class BootstrapPhase:
     """The bootstrap within one update, which holds the instance's Lease. All methods raise KubeError.
@@ -48,7 +72,7 @@ class BootstrapPhase:
         self._record = self.context.previous.bootstrap if self.context.previous else None
         self._scope = self.context.api, self.desired.namespace, self.desired.instance
         self._job = bootstrap_name(self.desired.instance)
-        self._backup_job = f"{self.desired.instance}-safety-backup"
+        self._backup_job = _safety_job(self.desired)
 
     @property
     def is_due(self) -> bool:
@@ -150,20 +174,10 @@ class BootstrapPhase:
 
     def _back_up(self) -> None:
         """Take the safety backup. Clients are locked out, so it has every acknowledged write."""
-        template = require_template(*self._scope, backup_name(self.desired.instance))
-        try:
-            result = run_job(
-                self.context.api,
-                job_from(template, self._backup_job, ["create", "--before-restore"]),
-                action="the backup of the current data",
-                operation=self.context,
-                stall_timeout_s=self.desired.timeout_s,
-            )
-        except JobError as error:
-            error.remedy += " To restore without that backup, set `bootstrap.inPlace.backupFirst: false`."
-            raise
-        self._write(replace(self._read(), safety_backup=result["name"]))
-        self._log(f"created backup {result['name']}: {describe_contents(result['keys'], result['sizeBytes'])}")
+        alternative = "To restore without that backup, set `bootstrap.inPlace.backupFirst: false`."
+        name, message = take_safety_backup(self.desired, self.context, alternative)
+        self._write(replace(self._read(), safety_backup=name))
+        self._log(message)
 
     def _recover(self) -> str:
         """Return an instance to its clients if the failed request has changed no data. Returns a part of the remedy."""

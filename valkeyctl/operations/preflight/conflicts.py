@@ -194,7 +194,7 @@ def _obstacles(olds: Props, news: Props, pods: ExistingPods) -> Iterator[str]:
     if news.get("paused"):
         yield "Apply `paused: true` first, and this change in a later `pulumi up`."
     if news.get("source") or (published and published.source):
-        yield "Cut over from `bootstrap.source` first, and make this change in a later `pulumi up`."
+        yield "Promote the standby, or cut over from `bootstrap.source`, and make this change in a later `pulumi up`."
     is_persistent = (published is None or published.persistent) and all(map(has_claim, pods.servers))
     if not (is_persistent and news.get("persistent")):
         yield (

@@ -1,26 +1,36 @@
-"""The refusal of changes that an instance cannot make before, or together with, the cutover from its source."""
+"""The refusal of changes that an instance cannot make while it starts or stops replicating a source."""
 
 from __future__ import annotations
 
-from valkeyctl.kube.labels import REPLICA
+from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.kube.records.status import parse_status, read_status
 from valkeyctl.operations.preflight.desired import architecture_of, claims_of
 from valkeyctl.operations.preflight.immutable import ChangeRefusedError
-from valkeyctl.operations.props import Props, instance_ref_of, parse_source
+from valkeyctl.operations.props import Props, changed, instance_ref_of, parse_source
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.teardown import read_retained_state
-from valkeyctl.operations.topology.source import current_source, not_new_error
+from valkeyctl.operations.topology.source.reports import current_source
+from valkeyctl.operations.topology.source.rules import not_new_error
+
+#: The inputs that must not change together with a fence, because a new Pod cannot sync until the promotion.
+_FIXED_BY_FENCE = {
+    "paused": "`paused`",
+    "architecture": "`architecture`",
+    "replicas": "`replicas`",
+    "storage": "`persistence`",
+    "workload_revision": "the Pod template",
+}
 
 
 def check_source(olds: Props, news: Props) -> None:
-    """Reject a source for an instance that is not new, and a cutover together with a pause or another topology.
+    """Reject `follow` for an instance that is not new, and other changes together with a fence or a promotion.
 
     Read-only. Raises ChangeRefusedError or KubeError.
     """
     recorded, desired = parse_source(olds), parse_source(news)
-    stops_following = bool(news.get("paused")) or architecture_of(news) != REPLICA
+    changes_mode = bool(news.get("paused")) or architecture_of(news) != architecture_of(olds)
     # After a failed cutover, only the published state still has the source.
-    if desired is None and not (stops_following and olds.get("architecture") == REPLICA):
+    if desired is None and not (changes_mode and architecture_of(olds) != CLUSTER):
         return
     ref = instance_ref_of(news)
     api = kube_client(ref)
@@ -29,13 +39,20 @@ def check_source(olds: Props, news: Props) -> None:
         status = read_status(api, ref.namespace, ref.instance) or parse_status(
             {"metadata": {}, "data": read_retained_state(api, ref.namespace, claims_of(news))}
         )
-        if status.formed:
+        if status.formed and not desired.standby:
             raise not_new_error(desired, "the instance or its volumes have been in use before")
+        if status.formed and olds and (keys := changed(olds, news, _FIXED_BY_FENCE)):
+            raise ChangeRefusedError(
+                f"cannot change {_FIXED_BY_FENCE[keys[0]]} in the update that makes the instance a standby",
+                where="standby",
+                cause="a new Pod could not sync until the other instance is promoted",
+                remedy="Apply the other changes first, and enable `standby` in a later `pulumi up`.",
+            )
     elif desired is None and current is not None:
         key = "paused" if news.get("paused") else "architecture"
         raise ChangeRefusedError(
-            f"cannot change `{key}` in the update that cuts over from {current.address}",
+            f"cannot change `{key}` in the update that stops replicating {current.address}",
             where=key,
-            cause="the instance has no primary until the cutover has finished",
-            remedy="Apply the removal of `bootstrap` first, and this change in a later `pulumi up`.",
+            cause="the instance has no primary until then",
+            remedy=f"Apply the change of `{current.key.partition('.')[0]}` first, and this one in a later `pulumi up`.",
         )

@@ -153,7 +153,7 @@ class _GroupScaleIn:
         observed = self.group.observe()
         state = ReplicationState(observed.spec, observed.view)
         primary = decide_primary(state).primary
-        if primary is None or primary.member.ordinal < self.keep:
+        if primary is None or primary.member.ordinal < self.keep or state.spec.has_source:
             return {}
         return {primary.member: group_switchover_candidate(state, primary, among=observed.spec.members[: self.keep])}
 
@@ -166,7 +166,8 @@ class _GroupScaleIn:
             )
             state = ReplicationState(mode.with_primary(group.spec), view)
             primary = decide_primary(state).primary
-            if primary is None or primary.member.ordinal < self.keep:
+            # The agents attach another member to a source by themselves.
+            if primary is None or primary.member.ordinal < self.keep or state.spec.has_source:
                 return
             # A member whose agent runs another failover mode would not accept the role.
             agent_modes = read_failover_modes(group.discovery)
@@ -235,7 +236,7 @@ def deregister_departing_sentinels(
     if all(member.ordinal < sentinels.replicas for member in _own_sentinels(sentinels, ref)):
         return
     group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
-    if group is None or not holds_data(group.api, ref):
+    if group is None or group.spec.has_source or not holds_data(group.api, ref):
         return
     domain = next(map(cluster_domain_of, group.discovery.pods()), None)
     members = GroupMembers(

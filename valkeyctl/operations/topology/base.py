@@ -184,7 +184,12 @@ class Updater(Operation, ABC, Generic[SpecT]):
 
     Methods raise BlockedError, DeadlineExceededError, KubeError, or the errors of `check_interrupted`, unless stated
     otherwise.
+
+    Attributes:
+        is_fenced: Whether the instance waits for the promotion of its standby, so that no Pod may become Ready.
     """
+
+    is_fenced = False
 
     def __init__(self, session: Session[SpecT], context: UpdateContext) -> None:
         self.session: Session[SpecT] = session

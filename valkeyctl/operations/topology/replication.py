@@ -48,7 +48,12 @@ class ReplicationTopology:
         The spec does not yet include the failover mode's choice of primary; `SwitchoverStrategy` adds it.
         """
         desired = self.desired
-        spec = desired.replication_spec(desired.instance, formed=formed, empty=bool(status and status.empty))
+        spec = desired.replication_spec(
+            desired.instance,
+            formed=formed,
+            empty=bool(status and status.empty),
+            awaits_promotion=bool(status and status.promotion_token),
+        )
         # The agents do not get this field: they never accept data loss.
         spec = replace(spec, accept_data_loss=desired.allow_data_loss)
 
@@ -66,19 +71,20 @@ class ReplicationTopology:
         Raises SecretMissingError or another KubeError.
         """
         desired = self.desired
-        if desired.sentinel_config is None:
+        if desired.monitored_by is None:
             return None
         return sentinel_access_of(
-            desired.sentinel_config, desired.group, session.api, desired.ref.transport, session.dialer.credentials
+            desired.monitored_by, desired.group, session.api, desired.ref.transport, session.dialer.credentials
         )
 
-    def outputs(self, health: GroupReport, pods: list[PodState]) -> dict[str, Any]:
-        """Return the resource's outputs for a health report."""
+    def outputs(self, health: GroupReport, pods: list[PodState], token: str) -> dict[str, Any]:
+        """Return the resource's outputs for a health report. `token` is the promotion token of a fenced instance."""
         conditions = (*health.conditions, *(pod_conditions(pods) if pods else ()), *self.desired.conditions)
         return {
             **health_outputs(health.phase, conditions, health.server_version),
             **endpoint_outputs(self.desired),
             **({"primary": health.primary} if health.primary else {}),
+            **({"issued_token": token} if self.desired.source else {}),
         }
 
     def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:
@@ -113,7 +119,7 @@ class ReplicationTopology:
             data_loss=data_loss_blocker(
                 lambda allowed: plan(replace(observed.spec, accept_data_loss=allowed), observed.view)
             ),
-            outputs=self.outputs(observed.report, pod_states),
+            outputs=self.outputs(observed.report, pod_states, status.promotion_token if status else ""),
             tolerance=tolerance.conditions(observed.report.phase, observed.report.primaries, pod_states),
         )
 
@@ -124,6 +130,8 @@ class ReplicationTopology:
 
     def _final_primary(self, observed: ReplicationObservation, status: InstanceStatus | None) -> int | None:
         """Return the ordinal that the next update will make primary, or None if it leaves the primary where it is."""
+        if self.desired.source is not None:
+            return None
         request = self.pending_switchover(status)
         if self.desired.primary is not None or request is None or status is None or not status.finished:
             return self.desired.primary

@@ -60,7 +60,7 @@ from valkeyctl.operations.rollout.plan import restart_warning
 from valkeyctl.operations.session import ReplicationSession
 from valkeyctl.operations.teardown import leave_previous_sentinels
 from valkeyctl.operations.topology.base import UpdateContext, Updater, UpdateResult
-from valkeyctl.operations.topology.source import SourceUpdate
+from valkeyctl.operations.topology.source.update import SourceUpdate
 
 if TYPE_CHECKING:
     from valkeyctl.operations.topology.replication import ReplicationTopology
@@ -182,7 +182,11 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         self._rollout.desired_primary = self._desired.primary
 
     def prepare(self) -> None:
-        """Clean up after the previous failover mode, create the shared objects, and prepare a change of the source."""
+        """Prepare a change of the source, clean up after the previous failover mode, and create the shared objects."""
+        self._loop.source.prepare()
+        self.is_fenced = bool(self._loop.source.promotion_token)
+        spec = replace(self.session.spec, awaits_promotion=self.is_fenced)
+        self._loop.group = self.session = replace(self.session, spec=spec)
         desired, previous, api = self._desired, self._context.previous, self.session.api
         namespace, instance, owner = self._ref.namespace, self._ref.instance, self._ref.owner
         self._reporter.record_steps(leave_previous_sentinels(desired, previous, api, self.session.dialer.credentials))
@@ -192,7 +196,6 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
             ensure_primary_lease(api, namespace, instance, owner, duration_s=desired.automatic_failover_s)
             # A switchover request left by a killed run would fire as soon as its target is in sync again.
             cancel_switchover(api, namespace, instance)
-        self._loop.source.prepare()
 
     def reconcile(self) -> None:
         """Reconcile the servers, Pods and Sentinels, and finally switch over to the desired primary."""
@@ -202,10 +205,12 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         view = self._rollout.run()
         self._write_endpoints(view)
         reconcile_sentinels(self._loop)
-        self._place_primary(view, request)
+        if self._desired.source is None:
+            self._place_primary(view, request)
         reconcile_sentinels(self._loop)
         # Observe again: the primary may have changed while the Sentinels were reconciled.
         self._write_endpoints(self._loop.reconcile(self._rollout.plan_pass))
+        self._loop.source.finish()
         if self._desired.automatic_failover_s is None:
             # The Lease is unused now, and its holder would be stale if Lease failover were enabled again.
             delete_primary_lease(self.session.api, self._ref.namespace, self._ref.instance)
@@ -245,10 +250,13 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
                 if (observed := self._observe()).report.phase is Phase.READY:
                     break
         spec, pods = self.session.spec, self.watch.read_pods(self.session.spec.members)
-        source = self._desired.source
-        role = f"read-only copy of {source.address} on" if source else "primary"
+        role, token = "primary", self._loop.source.promotion_token
+        if (source := self._desired.source) is not None:
+            role = f"{'standby' if source.standby else 'read-only copy'} of {source.address} on"
         summary = f"{role} {observed.report.primary}, {pluralize(spec.replicas, 'replica')}"
-        return UpdateResult(self._health(observed, pods), summary, self._topology.outputs(observed.report, pods))
+        if token:
+            summary = "fenced, and waiting for the promotion of the other instance"
+        return UpdateResult(self._health(observed, pods), summary, self._topology.outputs(observed.report, pods, token))
 
     def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:  # noqa: ARG002
         """Return the health in a new observation."""

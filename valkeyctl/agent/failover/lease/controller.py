@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.failover.lease import rules
 from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE, Clock, Fence, FencedServer, PersistentState
 from valkeyctl.agent.failover.lease.fencing_deadlines import DEMOTE_MARGIN_S, KILL_MARGIN_S
@@ -38,7 +37,7 @@ from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState
-from valkeyctl.dataplane.replication.model import INFO
+from valkeyctl.dataplane.replication.model import INFO, NO_PRIMARY
 from valkeyctl.dataplane.replication.state import MAX_LAG_BYTES
 from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease, with_holder, with_unreachable_report
 
@@ -229,6 +228,7 @@ class LeaseController:
                 endpoint_of=self._group.endpoint_of,
                 spec=self._group.spec,
                 failover_disabled=self._group.lease_failover_disabled,
+                has_source=self._group.has_source,
                 own=self._status(state),
                 observed=client.observed,
                 replacement=client.replacement,

@@ -13,13 +13,12 @@ from pathlib import Path
 from typing import Any
 
 from valkeyctl.agent.config.files import replace_file
-from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.failover.lease.fencing_deadlines import DEMOTE_MARGIN_S, MIN_REMAINING_S
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.replication.model import failover_to, switchover_result
+from valkeyctl.dataplane.replication.model import NO_PRIMARY, failover_to, switchover_result
 from valkeyctl.kube.leases.primary import HolderIdentity
 
 FENCE_FILE = "writable-until"

@@ -11,6 +11,7 @@ from valkeyctl.agent.failover.lease.replica_rules import as_follower, as_holder
 from valkeyctl.agent.failover.lease.state import (
     Action,
     AllowWritesUntil,
+    DemoteSelf,
     Idle,
     LeaseState,
     QueryPeers,
@@ -57,14 +58,15 @@ def decide(state: LeaseState) -> Action:
     An agent that is no longer certain to hold the Lease demotes its server before the deadline, without consulting any
     other member.
     """
+    if state.has_source and not state.own.is_primary:
+        why = "the instance replicates a source"
+        return Idle(f"idle: {why}") if state.writable_until is None else DemoteSelf(None, why)
     if state.failover_disabled:
         return without_automatic_failover(state)
     if state.own.is_primary:
         return as_primary(state)
-    if state.spec is None or state.me.member not in state.spec.all_members:
-        return Idle("idle: the spec is unknown or does not include this member")
-    if state.lease is None:
-        return Idle("idle: the Lease has not been read yet")
+    if state.spec is None or state.lease is None or state.me.member not in state.spec.all_members:
+        return Idle("idle: the spec or the Lease has not been read yet, or the spec does not include this member")
     if state.peers is None and _upstream_may_have_retired(state, state.lease):
         return QueryPeers()
     return (as_holder if state.holds else as_follower)(state, state.lease, state.spec)

@@ -163,6 +163,7 @@ class LeaseState:
         own: This member's status, from a recent poll of its server.
         failover_disabled: Whether the spec disables automatic failover. This loop then runs only until its Pod is
             replaced.
+        has_source: Whether the instance replicates a source, so that no member may be promoted.
         observed: The Lease as last read; None before the first read.
         replacement: The Lease to create in place of a deleted one; None unless the Lease was deleted.
         writable_until: The fence's hard deadline; None if the server may not accept writes.
@@ -196,6 +197,7 @@ class LeaseState:
     spec: ReplicationSpec | None
     own: LeaseSection
     failover_disabled: bool = False
+    has_source: bool = False
     observed: ObservedLease | None = None
     replacement: PrimaryLease | None = None
     writable_until: float | None = None

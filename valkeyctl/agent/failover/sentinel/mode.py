@@ -16,7 +16,6 @@ from dataclasses import replace
 
 from valkeyctl.agent.config.acl import with_previous_passwords
 from valkeyctl.agent.config.files import read_system_secret
-from valkeyctl.agent.config.render import NO_PRIMARY
 from valkeyctl.agent.config.sentinel_user import SentinelUserSync
 from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
@@ -38,6 +37,7 @@ from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.model import Address, Member, pluralize
+from valkeyctl.dataplane.replication.model import NO_PRIMARY
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected
 from valkeyctl.kube.records.desired_state import SentinelConfig
 
@@ -172,7 +172,7 @@ class SentinelMode(FailoverMode):
 
     def on_exit(self) -> None:
         """Force a failover if the server was the primary and exited without its preStop hook."""
-        if self._group.last_upstream is None and not self._reporter.stopping:
+        if self._group.last_upstream is None and not (self._reporter.stopping or self._desired.has_source):
             ForcedFailover(self, self._group, self._name, self._local.log).run()
 
     def observe(self) -> StartupState:
@@ -208,8 +208,9 @@ class SentinelMode(FailoverMode):
             number = state.number
             server = replication_state(state)
             self._is_successor &= server is not None and server.is_primary
-            if server is None:
+            if server is None or self._desired.has_source:
                 self._unsettled_since = self._leaderless_since = None
+                self.problems = ()
                 pause_s = SLOW_POLL_S
                 continue
             pause_s = self._step_as_primary(server) if server.is_primary else self._step_as_replica(server)

@@ -26,6 +26,17 @@ def test_primary_is_not_fenced_while_failover_is_being_disabled(world: World) ->
     assert world.primary == ONE, "the primary is no longer fenced"
 
 
+def test_fenced_instance_promotes_no_member_although_the_lease_has_a_holder(world: World) -> None:
+    for pod in world.pods.values():
+        pod.has_source = True
+    world.servers[ZERO].do(("REPLICAOF", "127.0.0.1", "1"))
+    world.run(5 * DURATION_S)
+    assert (world.primary, world.servers[ZERO].alive) == (None, True), world.logs()
+    for pod in world.pods.values():
+        pod.has_source = False
+    world.assert_writes_resume()
+
+
 def test_no_failover_from_dead_holder_with_failover_disabled(world: World) -> None:
     world.pods[ZERO].lease_failover_disabled = True
     world.run(10.0)

@@ -206,6 +206,7 @@ class Pod:
     polled_at: float = float("-inf")
     without_lease: bool = False
     lease_failover_disabled: bool = False
+    has_source: bool = False
     held: bool = True
     output: io.StringIO = field(default_factory=io.StringIO)
 

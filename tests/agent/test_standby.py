@@ -1,0 +1,238 @@
+"""Two `replica` instances of real agents and servers, one the standby of the other, with the real update flow."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass
+from typing import Any
+from unittest.mock import patch
+
+import pytest
+import valkey
+
+from tests.agent.following import FollowingPods, LoadBalancer, new_instance
+from tests.agent.group_pods import FIRST, INSTANCE, SECOND, eventually
+from tests.agent.pods import NAMESPACE, PASSWORD
+from tests.agent.test_source import KilledError
+from tests.dataplane.background import Background
+from tests.dataplane.servers import PORT
+from tests.passwords import SYSTEM_PASSWORDS
+from valkeyctl.cli.collect import Overview, find_instances, overview
+from valkeyctl.cli.members import SourceOverview
+from valkeyctl.dataplane.auth.acl import ADMIN
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.operations.topology.source import fence, reports
+from valkeyctl.operations.topology.source.update import SourceUpdate
+from valkeyctl.providers.assignment import PrimaryAssignmentProvider
+
+
+@dataclass
+class Site:
+    """An instance, and the load balancer through which the other site reaches it."""
+
+    pods: FollowingPods
+    entrance: LoadBalancer
+
+    def follow(self, other: Site, **more: Any) -> str:
+        """Run the update that makes this instance the standby of `other`, and return its promotion token."""
+        password = {"secretName": "other", "key": "password"}
+        source = {"host": other.entrance.address, "port": float(PORT), "username": ADMIN, "password": password}
+        self.pods.pulumi_up({**source, "standby": True}, **more)
+        return self.pods.outputs["issued_token"]
+
+    def promote(self, token: str = "", **more: Any) -> None:
+        self.pods.pulumi_up(None, promotion_token=token, **more)
+
+    def write(self, key: str) -> None:
+        self.pods.execute(self.pods.primaries()[0], "SET", key, "value")
+
+    def has(self, *keys: str) -> bool:
+        return all(self.pods.has_keys(member, dict.fromkeys(keys, "value")) for member in self.pods.pods)
+
+    def overview(self) -> Overview:
+        return overview(self.pods.api, find_instances(self.pods.api, NAMESPACE, INSTANCE)[0], "direct")
+
+    def status(self) -> SourceOverview:
+        return self.overview().source or SourceOverview("")
+
+    def full_syncs(self) -> int:
+        stats = (str(self.pods.execute(member, "INFO", "stats")) for member in self.pods.pods)
+        return sum(int(text.partition("sync_full:")[2].split()[0]) for text in stats)
+
+
+class Writer(Background):
+    """A client that tries each site in turn. `sites` has the site that accepted each of `keys`."""
+
+    def __init__(self, *sites: Site) -> None:
+        super().__init__()
+        self._sites = sites
+        self.keys, self.sites = list[str](), list[int]()
+
+    def _run(self) -> None:
+        while not self._ending.wait(0.002):
+            for number, site in enumerate(self._sites):
+                key = f"key{len(self.keys)}"
+                with (
+                    suppress(valkey.ValkeyError),
+                    valkey.Valkey(site.entrance.address, PORT, password=PASSWORD) as link,
+                ):
+                    link.set(key, "value")
+                    self.keys.append(key)
+                    self.sites.append(number)
+
+
+@contextmanager
+def site(version: str, replicas: int, *, lease: bool = True, **settings: str) -> Generator[Site]:
+    with new_instance(version, replicas, lease=lease, **settings) as pods, LoadBalancer(pods) as entrance:
+        pods.store_secret("other", {"password": SYSTEM_PASSWORDS[ADMIN]})
+        yield Site(pods, entrance)
+
+
+@contextmanager
+def refused(*facts: str) -> Generator[None]:
+    with pytest.raises(ValkeyctlError) as raised:
+        yield
+    assert all(fact in str(raised.value) for fact in facts), raised.value
+
+
+@contextmanager
+def killed_in(target: object, name: str) -> Generator[None]:
+    """Expect that the block calls this attribute, and end the update there without any cleanup."""
+    with patch.object(target, name, side_effect=KilledError), pytest.raises(KilledError):
+        yield
+
+
+@pytest.fixture(autouse=True)
+def _fail_sooner(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(reports, "PROBLEM_TIMEOUT_S", 2.5)
+
+
+@pytest.mark.core
+def test_switchover_loses_no_write_and_the_fence_survives_restarts() -> None:
+    with site("9.1", 1) as east, site("9.1", 1) as west:
+        east.promote()
+        east.write("first")
+        assert west.follow(east) == ""
+        assert west.has("first")
+        with refused("not fenced", "last heard from the source"):
+            west.promote()
+
+        with Writer(east, west) as writer:
+            eventually(lambda: writer.keys, east.pods)
+            token = east.follow(west)
+            assert (east.pods.outputs["phase"], east.status().promotion_token) == ("Ready", token)
+            east.pods.pods[FIRST].kill_agent()
+            east.pods.pods[FIRST].kill_server()
+            east.pods.pods[FIRST].start_agent()
+            with refused("not from the last fence"):
+                west.promote(f"{'0' * 40}:1")
+            full_syncs = west.full_syncs()
+            west.promote(token)
+            eventually(lambda: writer.sites[-1] == 1, west.pods)
+        assert writer.sites == sorted(writer.sites), "the sites accepted writes in turns"
+        assert west.has(*writer.keys)
+
+        eventually(lambda: east.has(*writer.keys) and east.status().link == "up", east.pods)
+        assert (east.pods.primaries(), west.full_syncs(), east.status().promotion_token) == ([], full_syncs, "")
+        eventually(lambda: (east.pods.rw(), east.pods.ro()) == (("ds-s0-1",), ("ds-s0-0",)), east.pods)
+        assert not PrimaryAssignmentProvider().diff("id", east.pods.outputs, east.pods.inputs).changes
+
+
+def test_standby_follows_failovers_and_keeps_its_data_when_the_source_is_lost() -> None:
+    with site("8.1", 1) as east, site("8.1", 1) as west:
+        east.promote()
+        west.follow(east)
+        for key in ("after one failover", "after two"):
+            (primary,) = east.pods.primaries()
+            east.pods.kill_pod(primary)
+            eventually(east.pods.primaries, east.pods)
+            east.pods.start_pod(primary, empty=True)
+            eventually(east.pods.settled, east.pods)
+            east.write(key)
+            eventually(lambda key=key: west.has(key), west.pods)
+
+        east.entrance.is_cut = True
+        east.pods.restart_all(empty=[FIRST, SECOND])
+        east.promote(allow_data_loss=True)
+        east.write("after the loss")
+        # The member that restarts has no history of its own to compare with the source's.
+        west.pods.kill_pod(FIRST)
+        west.pods.start_pod(FIRST, empty=True)
+        east.entrance.is_cut = False
+        west.pods.declare("r2")
+        with refused("keeps its data", "allowDataLoss"):
+            west.follow(east)
+        assert (west.pods.has_keys(SECOND, {"after two": "value"}), west.pods.replaced) == (True, [])
+        assert (west.status().link, "keeps its data" in west.status().problem) == ("down", True)
+        eventually(lambda: west.pods.addresses_behind_rw() == (west.pods.pods[SECOND].address,), west.pods)
+
+        west.follow(east, allow_data_loss=True)
+        assert west.has("after the loss")
+        assert not west.has("after two")
+
+
+def test_forced_promotion_and_failback(capsys: pytest.CaptureFixture[str]) -> None:
+    with site("9.1", 1) as east, site("9.1", 0, lease=False, appendonly="yes") as west:
+        east.promote()
+        east.write("shared")
+        west.follow(east)
+        east.entrance.is_cut = True
+        eventually(lambda: west.status().link == "down", west.pods)
+        east.write("only east")
+        with refused("promotionToken", "allowDataLoss"):
+            west.promote()
+        west.promote(allow_data_loss=True)
+        assert "NOT fenced" in capsys.readouterr().err
+        west.write("only west")
+
+        with refused("allowDataLoss", "still active"):
+            east.follow(west)
+        east.write("still writable")
+        with killed_in(fence, "clear_holder"):
+            east.follow(west, allow_data_loss=True)
+        assert east.follow(west, allow_data_loss=True) == ""
+        assert (east.has("shared", "only west"), east.has("only east"), east.pods.primaries()) == (True, False, [])
+
+        # The only member of an instance without failover would start as the primary, with the state that is mounted.
+        east.entrance.is_cut = False
+        west.pods.mount_desired_state()
+        east.promote(west.follow(east))
+        west.pods.pods[FIRST].kill_agent()
+        west.pods.pods[FIRST].kill_server()
+        west.pods.pods[FIRST].start_agent()
+        east.write("after the way back")
+        eventually(lambda: west.has("only west", "after the way back"), west.pods)
+        assert west.pods.primaries() == []
+
+
+def test_killed_switchover_resumes_and_can_be_canceled() -> None:
+    with site("9.1", 1) as east, site("9.1", 0) as west:
+        east.promote()
+        west.follow(east)
+        west.entrance.is_cut = True
+        with refused("cannot connect", "still active"):
+            east.follow(west)
+        west.entrance.is_cut = False
+        with Writer(east) as writer:
+            with killed_in(fence.Fence, "_drain"):
+                east.follow(west)
+            assert "FenceInterrupted" in [condition.reason for condition in east.overview().conditions]
+            with killed_in(fence, "clear_holder"):
+                east.follow(west)
+            token = east.follow(west)
+        assert (east.pods.primaries(), west.has(*writer.keys)) == ([], True)
+        with killed_in(SourceUpdate, "_pending_disconnect"):
+            west.promote(token)
+
+        with refused("To cancel the switchover", token):
+            east.promote()
+        east.promote(token)
+        east.write("after the cancellation")
+        with refused("not fenced"):
+            west.promote(token)
+        eventually(lambda: west.has("after the cancellation"), west.pods)
+        east.entrance.is_cut = True
+        eventually(lambda: not west.status().server, west.pods)
+        with refused("not from the last fence"):
+            west.promote(token)

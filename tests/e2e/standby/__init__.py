@@ -1,0 +1,1 @@
+"""A standby at a second site."""

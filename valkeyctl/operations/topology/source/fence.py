@@ -1,0 +1,226 @@
+"""The fence that turns a writable instance into a standby: for a planned switchover, or for a failback (ADR 27).
+
+The published source is the durable part. An agent that has read it starts no server writable and promotes none. The
+steps are idempotent, and the next update resumes after any of them:
+
+1. Record the fence in the status, publish the source, and wait until every agent has read it.
+2. Check the source through the primary's agent, and remove the instance from its Sentinels.
+3. If the source is the standby, pause writes until it has them all. A demoted server could not serve them anymore.
+   If the source is a primary, require consent, and take a backup. A failure up to here restores the previous state.
+4. Demote the primary, vacate the primary Lease, and record the final position, which is the promotion token.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+
+from valkeyctl.agent.source.report import SourceReport
+from valkeyctl.dataplane.cluster.pause import pause_writes, unpause_writes
+from valkeyctl.dataplane.connection.client import raise_errors
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.errors import BlockedError, ReconcileInterruptedError, ValkeyctlError
+from valkeyctl.dataplane.model import Endpoint, Member, join_names
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
+from valkeyctl.dataplane.replication.model import NO_PRIMARY, ReplicationView, ServerView
+from valkeyctl.dataplane.replication.observe import observe
+from valkeyctl.dataplane.view import Role
+from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.api.errors import ApiConflictError
+from valkeyctl.kube.leases.primary import clear_holder, read_primary_lease
+from valkeyctl.kube.pods.state import read_pod_states
+from valkeyctl.kube.records.bootstrap import write_lockout
+from valkeyctl.kube.records.desired_state import DesiredState, SourceConfig, write_desired_state
+from valkeyctl.kube.records.source import SourceRecord
+from valkeyctl.kube.records.status import write_source
+from valkeyctl.operations.bootstrap.lifecycle import take_safety_backup
+from valkeyctl.operations.bootstrap.lockout import Lockout
+from valkeyctl.operations.session import ReplicationSession
+from valkeyctl.operations.teardown import leave_sentinels
+from valkeyctl.operations.topology.base import UpdateContext
+from valkeyctl.operations.topology.source.reports import ReportPoller, request_reports
+
+STEP_TIMEOUT_S = 60.0
+"""Seconds for the members to respond, and for the standby to come within `MAX_DRAIN_BYTES` of the primary."""
+DRAIN_TIMEOUT_S = 15.0
+"""Seconds for which writes are paused until the standby has them all."""
+MAX_DRAIN_BYTES = 32 << 20
+_POLL_S = 0.1
+_UNCHANGED = "The instance is still active, and nothing has changed."
+
+
+@dataclass
+class Fence:
+    """The fence of one update, which holds the instance's Lease. `record` is the `SourceRecord` before it."""
+
+    session: ReplicationSession
+    context: UpdateContext
+    source: SourceConfig
+    record: SourceRecord | None
+
+    def run(self, published: DesiredState) -> SourceRecord:
+        """Fence the instance, whose agents have the state `published`, and return the new record.
+
+        Raises BlockedError, JobError, KubeError, or the errors of the context.
+        """
+        is_switchover = self.record is not None and self.record.awaits_promotion
+        if (primary := self._await_members()) is not None:
+            self._write_record(SourceRecord(was_primary=True, awaits_promotion=True))
+            try:
+                is_switchover = self._stop_writes(primary, published)
+            except ReconcileInterruptedError:
+                raise
+            except ValkeyctlError as error:
+                self._revert(primary, published)
+                error.remedy = f"{error.remedy}\n{_UNCHANGED if published.source is None else ''}".strip()
+                raise
+            self._write_record(SourceRecord(was_primary=True, awaits_promotion=is_switchover))
+        position = max((node.history for node in self._demote().nodes.values()), key=lambda history: history.offset)
+        record = SourceRecord(
+            replication_id=position.replication_id,
+            offset=position.offset,
+            was_primary=True,
+            awaits_promotion=is_switchover,
+        )
+        self._write_record(record)
+        token = f"; promote {self.source.address} with the token {record.promotion_token}" if is_switchover else ""
+        self._log(f"fenced the instance: no member accepts writes{token}")
+        return record
+
+    def _await_members(self) -> ServerView | None:
+        """Return the only primary, or None if an interrupted fence has demoted it. Any silent member may be one."""
+        session, problem = self.session, ""
+        if outdated := [pod.pod for pod in read_pod_states(session.discovery, session.members) if pod.outdated]:
+            raise self._error(
+                f"{join_names(outdated)} must be replaced, and could not sync until the other instance is promoted",
+                "Apply the other changes first, without enabling `standby`.",
+            )
+        for _ in Poll("all members to respond", STEP_TIMEOUT_S, _POLL_S, self.context):
+            view = self._observe()
+            primaries = _primaries(view)
+            if silent := [str(member) for member in view.missing]:
+                problem = f"{join_names(silent)} does not respond, and could accept writes"
+            elif len(primaries) == 1 or (not primaries and self.record is not None and self.record.is_fencing):
+                return next(iter(primaries), None)
+            else:
+                problem = "it does not have exactly one primary"
+        raise self._error(problem, "Run `pulumi up` without enabling `standby` until the instance is Ready.")
+
+    def _stop_writes(self, primary: ServerView, published: DesiredState) -> bool:
+        """Do steps 1 to 3, and return whether this is a switchover rather than a failback."""
+        session, desired = self.session, self.session.desired
+        write_desired_state(session.api, desired.namespace, published.with_source(self.source))
+        report = self._check_source(primary)
+        self.context.reporter.record_steps(
+            leave_sentinels(desired, session.api, session.dialer.credentials), debug=True
+        )
+        if not report.is_primary:
+            self._drain(primary)
+        elif desired.backup_location:
+            Lockout(session, self.context).begin()
+            self._log(take_safety_backup(desired, self.context, "Remove `backup` to continue without one.")[1])
+        return not report.is_primary
+
+    def _check_source(self, primary: ServerView) -> SourceReport:
+        """Return the report on a source that is this instance's standby and nearly current, or that may replace it."""
+        session, problem = self.session, ""
+        poller = ReportPoller(session.discovery, session.ref.transport)
+        for _ in Poll(f"the state of {self.source.address}", STEP_TIMEOUT_S, _POLL_S, self.context):
+            if (report := poller.poll()) is None:
+                problem = f"the agent of {primary.member} has not reported the state of the source"
+            elif report.problem is not None and not report.diverged:
+                if poller.problem_persists:
+                    raise report.problem.as_error(self.source.key)
+                problem = report.problem.as_error().problem
+            elif not (problem := self._obstacle(report, primary.member)):
+                return report
+        raise self._error(problem, "Check `valkeyctl status` at both sites, and run `pulumi up` again.")
+
+    def _obstacle(self, report: SourceReport, primary: Member) -> str:
+        """Return what to wait for before writes stop, or "". Raises BlockedError if waiting would not help."""
+        session = self.session
+        if report.is_primary and not session.desired.allow_data_loss:
+            raise self._error(
+                "that is a primary, so its data would replace this instance's, including the writes that it lacks",
+                "For a failback, set `allowDataLoss: true` for one `pulumi up`. For a switchover, that instance must "
+                "be a standby of this one first.",
+            )
+        if not report.is_primary:
+            lag = self._lag(report, primary)
+            if lag is None or lag > MAX_DRAIN_BYTES:
+                return "that standby does not replicate this instance" if lag is None else f"it is {lag:,} bytes behind"
+        informed = request_reports(session.discovery, session.ref.transport)
+        others = [str(member) for member in session.members if member not in informed]
+        return f"the agent of {join_names(others)} has not confirmed the fence" if others else ""
+
+    def _lag(self, report: SourceReport | None, member: Member) -> int | None:
+        """Return the bytes that the source lacks, or None unless it replicates `member`, which is the only primary."""
+        primaries, history = _primaries(self._observe()), report and report.history
+        if [node.member for node in primaries] != [member] or history is None:
+            return None
+        own = primaries[0].history
+        return own.offset - history.offset if own.replication_id == history.replication_id else None
+
+    def _drain(self, primary: ServerView) -> None:
+        session, lag = self.session, None
+        # The pause outlasts the demotion. If the update is killed, it ends by itself, and the standby still follows.
+        for error in pause_writes(session.dialer, _endpoints(primary), for_s=2 * DRAIN_TIMEOUT_S).values():
+            raise error
+        poller = ReportPoller(session.discovery, session.ref.transport)
+        for _ in Poll(f"{self.source.address} to catch up", DRAIN_TIMEOUT_S, _POLL_S, self.context):
+            if (lag := self._lag(poller.poll(), primary.member)) == 0:
+                self._log(f"paused writes; {self.source.address} has all of them")
+                return
+        raise self._error(
+            f"it is still {lag:,} bytes behind" if lag else "it stopped responding, or the primary has changed",
+            "Check `valkeyctl status` at both sites, and run `pulumi up` again.",
+        )
+
+    def _demote(self) -> ReplicationView:
+        """Demote the primary and vacate the Lease. Return an observation without a primary or a silent member."""
+        session, ref = self.session, self.session.ref
+        for _ in Poll("the demotion of the primary", STEP_TIMEOUT_S, _POLL_S, self.context):
+            view = self._observe()
+            with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
+                commands = [("REPLICAOF", NO_PRIMARY.host, NO_PRIMARY.port)]
+                pool.each(_endpoints(*_primaries(view)), lambda client: raise_errors(client.execute(commands)))  # noqa: B023
+            if view.missing or _primaries(view):
+                continue
+            unpause_writes(session.dialer, session.discovery())
+            write_lockout(session.api, ref.namespace, ref.instance, locked=False)
+            with suppress(ApiConflictError):  # The former holder's last renewal.
+                if (lease := read_primary_lease(session.api, ref.namespace, ref.instance)) is not None:
+                    clear_holder(session.api, ref.namespace, lease)
+                return view
+        raise self._error("a member is still a primary, or does not respond", "Run `pulumi up` again.")
+
+    def _revert(self, primary: ServerView, published: DesiredState) -> None:
+        """Restore the previous state as far as possible. The agents register with the Sentinels again."""
+        session, ref = self.session, self.session.ref
+        unpause_writes(session.dialer, _endpoints(primary))
+        with suppress(ValkeyctlError):  # A failed cleanup must not hide the original error.
+            write_lockout(session.api, ref.namespace, ref.instance, locked=False)
+            write_desired_state(session.api, ref.namespace, published)
+            self._write_record(self.record)
+
+    def _observe(self) -> ReplicationView:
+        return observe(self.session.spec, self.session.discovery(), self.session.dialer, timeout_s=TIMEOUT_S)
+
+    def _write_record(self, record: SourceRecord | None) -> None:
+        write_source(self.session.api, self.session.ref.namespace, self.session.ref.instance, record)
+
+    def _log(self, message: str) -> None:
+        self.context.reporter.record_steps([CompletedStep(message)])
+
+    def _error(self, cause: str, remedy: str) -> BlockedError:
+        what = f"cannot make the instance a standby of {self.source.address}"
+        return BlockedError(what, where="standby", cause=cause, remedy=remedy)
+
+
+def _primaries(view: ReplicationView) -> list[ServerView]:
+    return [node for node in view.nodes.values() if node.role is Role.PRIMARY]
+
+
+def _endpoints(*nodes: ServerView) -> Mapping[Member, Endpoint]:
+    return {node.member: node.endpoint for node in nodes}

@@ -1,0 +1,133 @@
+"""The preview of what a new, changed or removed source does to the data. Read-only."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import dataclass
+
+from valkeyctl.agent.source.report import SourceReport
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.replication.model import ReplicationView
+from valkeyctl.dataplane.replication.observe import observe
+from valkeyctl.dataplane.view import Role
+from valkeyctl.kube.records.desired_state import SourceConfig
+from valkeyctl.kube.records.source import SourceRecord
+from valkeyctl.operations.bootstrap.preview import preview_first_sync
+from valkeyctl.operations.live_instance import find_group
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.props import AssignmentInputs
+from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S
+from valkeyctl.operations.topology.source.reports import current_source, request_report
+from valkeyctl.operations.topology.source.rules import (
+    cutover_obstacle,
+    describe_contact,
+    promotion_error,
+    promotion_obstacle,
+)
+
+Lines = Iterator[tuple[str, bool]]
+"""Lines of the preview, each with whether it is a warning."""
+_CONSENT = "accept DATA LOSS because `allowDataLoss` is set"
+
+
+@dataclass(frozen=True)
+class LiveSource:
+    """The state of an instance that has been Ready. `current` is the source that it replicates now."""
+
+    current: SourceConfig | None
+    record: SourceRecord | None
+    view: ReplicationView
+    report: SourceReport | None
+
+    @property
+    def keys(self) -> str:
+        """The number of keys in the instance, for display."""
+        return pluralize(max((node.keys for node in self.view.nodes.values()), default=0), "key")
+
+
+def preview_source(desired: AssignmentInputs, log: Engine) -> None:
+    """Log the planned steps. Raises BlockedError for a promotion that needs consent."""
+    live, source = _observe(desired), desired.source
+    if live is None and source is not None and source != desired.previous_source:
+        preview_first_sync(desired, source, log)
+        end = "it is promoted" if source.standby else "`bootstrap` is removed, which is the cutover"
+        log.log_planned(f"stay read-only and without failover until {end}")
+    for line, warn in describe_changes(desired, live) if live else ():
+        log.log_planned(line, warn=warn)
+
+
+def _observe(desired: AssignmentInputs) -> LiveSource | None:
+    with suppress(ValkeyctlError):  # `Preflight` reports an unreachable API server.
+        group = find_group(desired.ref, port=desired.port, credentials=desired.credentials or {})
+        if group is not None and group.status is not None and group.status.formed:
+            current = current_source(group.api, desired.ref, desired.previous_source)
+            view = observe(group.spec, group.discovery(), group.dialer, timeout_s=REPLY_TIMEOUT_S)
+            report = request_report(group.discovery, desired.ref.transport) if current else None
+            return LiveSource(current, group.status.source, view, report)
+    return None
+
+
+def describe_changes(desired: AssignmentInputs, live: LiveSource) -> Lines:
+    """Yield the lines for an instance that has been Ready. Pure. Raises like `preview_source`."""
+    before, after = live.current, desired.source
+    if after is None and before is not None:
+        yield from (_describe_promotion if before.standby else _describe_cutover)(desired, before, live)
+    elif after is None and (previous := desired.previous_source) is not None:
+        change = "the promotion" if previous.standby else f"the cutover from {previous.address}"
+        yield f"finish {change}: promote a member if none is the primary yet", False
+    elif after is not None and after.standby and any(node.role is Role.PRIMARY for node in live.view.nodes.values()):
+        yield from _describe_fence(desired, after, live)
+    elif after is not None and before is not None and before.address != after.address:
+        yield f"replicate {after.address} instead of {before.address}", False
+        if desired.allow_data_loss:
+            yield f"{_CONSENT}: if it has other data, that replaces the {live.keys} of this instance", True
+    elif live.report is not None and live.report.problem is not None:
+        problem = live.report.problem
+        if live.report.diverged and desired.allow_data_loss:
+            replacement = f"replace {live.keys} with the data of the source ({live.report.contents})"
+            yield f"{_CONSENT}: {replacement}, without a backup; {problem.cause}", True
+        else:
+            yield f"the update cannot succeed yet: {problem}", True
+
+
+def _describe_fence(desired: AssignmentInputs, source: SourceConfig, live: LiveSource) -> Lines:
+    view, address = live.view, source.address
+    has_standby = any(view.member_at(one.at) is None for node in view.nodes.values() for one in node.replicas)
+    if has_standby:
+        steps = f"pause writes until {address} has them all, become read-only, and output `promotionToken`"
+        yield f"fence the instance: {steps}. Neither site accepts writes until that standby is promoted", True
+    backup = "after a backup" if desired.backup_location else "without a backup, because `backup` is not set"
+    failback = f"replace {live.keys} with the data of {address}, {backup}"
+    if desired.allow_data_loss:
+        condition = f"if {address} is a primary, " if has_standby else ""
+        yield f"{_CONSENT}: {condition}become read-only, and {failback}", True
+    elif not has_standby:
+        yield f"no standby replicates this instance, so the update needs `allowDataLoss: true` to {failback}", True
+
+
+def _describe_promotion(desired: AssignmentInputs, source: SourceConfig, live: LiveSource) -> Lines:
+    if any(node.role is Role.PRIMARY for node in live.view.nodes.values()):
+        yield f"stay writable, and do not become a standby of {source.address}", False
+    elif not (obstacle := promotion_obstacle(desired.promotion_token, live.record, live.view, live.report)):
+        yield f"promote the standby: it has every write ({live.keys}), and {source.address} is read-only", False
+    elif desired.allow_data_loss:
+        yield (
+            f"{_CONSENT}: force the promotion with {live.keys}, although {obstacle}; {describe_contact(live.record)}",
+            True,
+        )
+        yield f"{source.address} is NOT fenced: if it runs or returns, both sites accept writes", True
+    elif not live.view.missing:
+        raise promotion_error(source, obstacle, live.record)
+
+
+def _describe_cutover(desired: AssignmentInputs, source: SourceConfig, live: LiveSource) -> Lines:
+    has_failover = desired.automatic_failover_s or desired.sentinel_config
+    failover = " and enable automatic failover" if has_failover else ""
+    steps = f"wait until its writes have stopped and are replicated, disconnect from it, then accept writes{failover}"
+    yield f"cut over from {source.address}: {steps}; its later writes are not copied, and this cannot be undone", False
+    if (obstacle := cutover_obstacle(live.report)) and desired.allow_data_loss:
+        yield f"{_CONSENT}: cut over although {obstacle}", True
+    elif obstacle:
+        yield f"the cutover cannot finish yet: {obstacle}", True

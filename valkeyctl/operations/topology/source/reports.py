@@ -1,0 +1,107 @@
+"""What the agents and the published desired state report about the source. Read-only."""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from functools import partial
+
+from valkeyctl.agent.env import AGENT_PORT
+from valkeyctl.agent.source.report import PATH, SourceReport
+from valkeyctl.dataplane.connection.wire import open_tcp
+from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import DesiredStateError, KubeError
+from valkeyctl.kube.api.portforward import DIRECT, SocketLike, open_tunnel
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.records.desired_state import SourceConfig, read_desired_state
+from valkeyctl.kube.records.serialization import decode
+from valkeyctl.operations.props import InstanceRef
+
+PROBLEM_TIMEOUT_S = 10.0
+"""Seconds for which a problem must persist before the update fails. A new Role or NetworkPolicy takes effect later."""
+_REQUEST_TIMEOUT_S = 3.0
+_REQUEST_INTERVAL_S = 0.3
+_MAX_RESPONSE_BYTES = 1 << 16
+
+
+def current_source(api: Api, ref: InstanceRef, recorded: SourceConfig | None) -> SourceConfig | None:
+    """Return the source that the instance replicates now, or None. Raises KubeError.
+
+    `recorded` is the source in Pulumi's state. It applies only if the desired-state ConfigMap is missing or invalid.
+    """
+    with suppress(DesiredStateError):
+        if (published := read_desired_state(api, ref.namespace, ref.instance)) is not None:
+            return published.source
+    return recorded
+
+
+def request_reports(discovery: MemberDiscovery, transport: str) -> dict[Member, SourceReport]:
+    """Return the reports of the agents that know of a source. A request makes an agent read the desired state.
+
+    Raises KubeError if the Pods cannot be listed.
+    """
+    replies = {member: _request(discovery, endpoint, transport) for member, endpoint in discovery().items()}
+    return {member: report for member, report in replies.items() if report is not None}
+
+
+def request_report(discovery: MemberDiscovery, transport: str) -> SourceReport | None:
+    """Return the report of the agent that observes the source, or None if there is none. Raises KubeError."""
+    reports = (report for report in request_reports(discovery, transport).values() if report.observes)
+    return max(reports, key=lambda report: report.linked, default=None)
+
+
+def _request(discovery: MemberDiscovery, endpoint: Endpoint, transport: str) -> SourceReport | None:
+    # A port-forward comes first even with the direct transport, because the NetworkPolicy closes the agent's port.
+    openers: list[Callable[[], SocketLike]] = [
+        partial(open_tunnel, discovery.api, discovery.namespace, endpoint.pod, AGENT_PORT, _REQUEST_TIMEOUT_S)
+    ]
+    if transport == DIRECT:
+        openers.append(partial(open_tcp, endpoint.address, AGENT_PORT, _REQUEST_TIMEOUT_S))
+    for open_stream in openers:
+        with suppress(OSError, LookupError, ValueError, KubeError), closing(open_stream()) as stream:
+            stream.sendall(f"GET {PATH} HTTP/1.1\r\n\r\n".encode())
+            response = body = b""
+            while not body.endswith(b"\n") and len(response) < _MAX_RESPONSE_BYTES and (chunk := stream.recv(4096)):
+                response += chunk
+                body = response.partition(b"\r\n\r\n")[2]
+            document = json.loads(body)
+            return None if document is None else decode(SourceReport, document)
+    return None
+
+
+class ReportPoller:
+    """The latest report of an observation that began after `restart` was last called."""
+
+    def __init__(self, discovery: MemberDiscovery, transport: str) -> None:
+        self._discovery, self._transport = discovery, transport
+        self.restart()
+
+    def restart(self) -> None:
+        """Forget the reports so far."""
+        self._began_at, self._requested_at = time.monotonic(), float("-inf")
+        self._problem_since: float | None = None
+        self.latest: SourceReport | None = None
+
+    @property
+    def waited_s(self) -> float:
+        """Return the seconds since `restart`."""
+        return time.monotonic() - self._began_at
+
+    @property
+    def problem_persists(self) -> bool:
+        """Return whether the reports have had a problem for `PROBLEM_TIMEOUT_S`."""
+        return self._problem_since is not None and time.monotonic() - self._problem_since >= PROBLEM_TIMEOUT_S
+
+    def poll(self) -> SourceReport | None:
+        """Request a report if the last request is old enough, and return `latest`. Raises KubeError."""
+        now = time.monotonic()
+        if now - self._requested_at >= _REQUEST_INTERVAL_S:
+            report = request_report(self._discovery, self._transport)
+            is_fresh = report is not None and now - report.age_s > self._began_at
+            self._requested_at, self.latest = time.monotonic(), report if is_fresh else None
+            has_problem = self.latest is not None and self.latest.problem is not None
+            self._problem_since = (self._problem_since or now) if has_problem else None
+        return self.latest

@@ -1,0 +1,97 @@
+"""When an instance may start or stop replicating a source without losing data, for the preview and the update. Pure."""
+
+from __future__ import annotations
+
+import time
+from datetime import UTC, datetime
+
+from valkeyctl.agent.source.report import SourceReport
+from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.reconcile.progress import format_age
+from valkeyctl.dataplane.replication.model import ReplicationView
+from valkeyctl.kube.records.desired_state import SourceConfig
+from valkeyctl.kube.records.source import SourceRecord
+from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+
+IDLE_S = 3.0
+"""Seconds without a write after which the source's clients count as stopped."""
+
+
+def not_new_error(source: SourceConfig, cause: str) -> ChangeRefusedError:
+    """Return the error for an instance whose data a sync from `source` would overwrite."""
+    key = source.key.partition(".")[0]
+    return ChangeRefusedError(
+        f"only a new, empty instance can replicate {source.address}",
+        where=source.key,
+        cause=f"{cause}, and a full sync would overwrite its data",
+        remedy=f"Remove `{key}`, or use a new instance name. To start over, destroy the instance and its PVCs.",
+    )
+
+
+def cutover_obstacle(report: SourceReport | None) -> str:
+    """Return why a cutover could lose writes according to `report`, or "" if the copy is complete."""
+    if report is None:
+        return "no agent has reported the state of the source"
+    if report.problem is not None:
+        return report.problem.as_error().problem
+    if not report.linked or report.lag_bytes is None:
+        return "the replication link is not up"
+    if report.idle_s < IDLE_S:
+        return "the source still accepts writes"
+    return f"{report.lag_bytes:,} bytes are not replicated yet" if report.lag_bytes else ""
+
+
+def promotion_obstacle(
+    token: str, record: SourceRecord | None, view: ReplicationView, report: SourceReport | None
+) -> str:
+    """Return why promoting a standby could lose writes or leave two instances writable, or "" if it cannot.
+
+    The token proves that the other instance has been fenced, and gives its last position. A fenced instance can use
+    its own token to cancel the switchover, but only while it can see that the other one has not used it.
+    """
+    if record is not None and record.is_fencing:
+        return ""  # No token has been issued.
+    if report is not None and report.is_primary:
+        return "the source is not fenced: it still accepts writes"
+    if not token:
+        return "`standby.promotionToken` is not set"
+    if record is not None and token == record.promotion_token:
+        is_seen = report is not None and report.history is not None
+        return "" if is_seen else "this instance issued the token, and the source does not respond, so it may be active"
+    stream, _, offset = token.partition(":")
+    offsets = [node.history.offset for node in view.nodes.values() if node.history.replication_id == stream]
+    if not (offsets and offset.isdecimal()):
+        return "`standby.promotionToken` is not from the last fence of the instance that this standby replicates"
+    missing = int(offset) - max(offsets)
+    return f"the standby lacks the last {missing:,} bytes of the source's writes" if missing > 0 else ""
+
+
+def promotion_error(source: SourceConfig, obstacle: str, record: SourceRecord | None) -> BlockedError:
+    """Return the error for a promotion that has an obstacle, and no consent."""
+    if record is not None and record.promotion_token:
+        return BlockedError(
+            f"the instance is fenced for a switchover to {source.address}, so it stays read-only",
+            where="standby",
+            cause=obstacle,
+            remedy=f"To cancel the switchover, set `standby.enabled: false` and `standby.promotionToken: "
+            f'"{record.promotion_token}"` in this stack. If the other site is lost, set `allowDataLoss: true` as well.',
+        )
+    return BlockedError(
+        f"cannot promote the standby of {source.address} safely, so it stays read-only",
+        where="standby",
+        cause=f"{obstacle}; {describe_contact(record)}",
+        remedy="For a planned switchover, set `standby.enabled: true` in the other stack first, and copy its output "
+        "`promotionToken` to `standby.promotionToken` in this one. If that site is lost, stop its clients, and set "
+        "`allowDataLoss: true` for one `pulumi up`. See docs/how-to/run-a-standby.md.",
+    )
+
+
+def describe_contact(record: SourceRecord | None) -> str:
+    """Return when the standby last heard from its source, and how old its data is, as a clause."""
+    if record is None or not record.heard_at:
+        return "it has no record of a contact with the source"
+    now, heard = time.time(), datetime.fromtimestamp(record.heard_at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    current = (
+        f", and has all of its writes up to {format_age(now - record.current_at)} ago" if record.current_at else ""
+    )
+    return f"it last heard from the source {format_age(now - record.heard_at)} ago ({heard}){current}"

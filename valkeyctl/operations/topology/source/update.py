@@ -1,0 +1,268 @@
+"""The steps of an update that concern the source: the first sync, the fence, and the cutover or promotion (ADR 27).
+
+The published desired state records the progress. While it has a source, the agents keep replicating. An update removes
+the source from it only once that is safe, and the usual planner then promotes a member. A killed update therefore
+either repeats the check or continues with the promotion.
+"""
+
+from __future__ import annotations
+
+from valkeyctl.agent.source.report import SourceReport
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
+from valkeyctl.dataplane.model import Member, pluralize
+from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
+from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, is_relay
+from valkeyctl.dataplane.replication.observe import observe
+from valkeyctl.dataplane.replication.steps import Action
+from valkeyctl.dataplane.view import Role
+from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.leases.primary import read_primary_lease
+from valkeyctl.kube.records.desired_state import SourceConfig, write_desired_state
+from valkeyctl.kube.records.source import SourceRecord
+from valkeyctl.kube.records.status import write_source
+from valkeyctl.operations.pause import read_published_state
+from valkeyctl.operations.primary.switchover import GroupLoop
+from valkeyctl.operations.session import ReplicationSession
+from valkeyctl.operations.topology.base import UpdateContext
+from valkeyctl.operations.topology.source import reports
+from valkeyctl.operations.topology.source.fence import Fence
+from valkeyctl.operations.topology.source.rules import (
+    cutover_obstacle,
+    describe_contact,
+    not_new_error,
+    promotion_error,
+    promotion_obstacle,
+)
+
+_POLL_S = 0.1
+_CONSENT = "To cut over with the data that has arrived so far, set `allowDataLoss: true` for this `pulumi up`."
+
+
+class SourceUpdate:
+    """The steps of one update that concern the source. They do nothing for an instance that neither has nor had one.
+
+    Attributes:
+        record: The `SourceRecord` as the update has read or written it.
+    """
+
+    def __init__(self, session: ReplicationSession, context: UpdateContext, loop: GroupLoop) -> None:
+        self._session, self._context, self._loop = session, context, loop
+        self._desired, self._source = session.desired, session.desired.source
+        self._reports = reports.ReportPoller(session.discovery, session.ref.transport)
+        self._previous: SourceConfig | None = None
+        self._is_synced = self._has_consented = False
+        self.record = context.previous.source if context.previous else None
+
+    @property
+    def promotion_token(self) -> str:
+        """The token of an instance that waits for the promotion of its source, or ""."""
+        return self.record.promotion_token if self.record and self._source else ""
+
+    def prepare(self) -> None:
+        """Make sure that a new source overwrites no data, or that a removed one has no writes that the instance lacks.
+
+        Call it before the desired state is published. Raises ChangeRefusedError, BlockedError, JobError or KubeError.
+        """
+        session, source = self._session, self._source
+        current = reports.current_source(session.api, session.ref, self._desired.previous_source)
+        self._previous = previous = current or self._withdraw_unfinished_promotion()
+        if source is not None and source.standby and self._context.formed:
+            self._become_standby(source)
+        elif source is not None and previous is None:
+            self._require_empty(source)
+        elif source is None and previous is not None and previous.standby:
+            self._loop.observe_until(lambda _spec, view: self._plan_promotion(previous, view))
+        elif source is None and previous is not None:
+            self._await_catch_up(previous)
+        self._reports.restart()
+
+    def finish(self) -> None:
+        """Remove the record of an instance that has no source anymore. Raises KubeError."""
+        if self._source is None and (self._previous or self.record):
+            self._write(None)
+
+    def pending(self, view: ReplicationView, *, replaces_pods: bool) -> Plan[Action] | None:
+        """Return a plan that waits until the agents have attached or detached a server, or None to plan as usual.
+
+        Raises a ValkeyctlError if the source cannot be replicated. No Pod is replaced unless the source has the data,
+        because the instance may otherwise have the only copy. If it has, new Pods (`replaces_pods`) may solve the
+        problem with more memory, a module or a newer version.
+        """
+        if not view.nodes or _has_primary(view):
+            return None
+        attached = [node for node in view.nodes.values() if is_relay(node.upstream)]
+        if self._source is None:
+            return self._pending_disconnect(attached)
+        if self._is_synced and any(node.linked for node in attached):
+            return None
+        if attached and self.promotion_token and not replaces_pods:
+            return None
+        return self._pending_sync(
+            self._source, next(iter(attached or view.nodes.values())).member, replaces_pods=replaces_pods
+        )
+
+    def _pending_disconnect(self, attached: list[ServerView]) -> Plan[Action] | None:
+        if self._previous is None:
+            return None
+        # The request also makes each agent read that it may be promoted.
+        informed = reports.request_reports(self._session.discovery, self._session.ref.transport)
+        if waiting := [*informed, *(node.member for node in attached if node.linked)]:
+            return _waiting(waiting[0], f"it has disconnected from {self._previous.address}")
+        self._log(f"disconnected from {self._previous.address}")
+        self._previous = None
+        return None
+
+    def _pending_sync(self, source: SourceConfig, member: Member, *, replaces_pods: bool) -> Plan[Action] | None:
+        report = self._reports.poll()
+        if report is not None and report.diverged and self._desired.allow_data_loss and not self._has_consented:
+            self._accept_source(source, report)
+        elif report is not None and report.problem is not None:
+            if report.continues and replaces_pods:
+                return None
+            if self._reports.problem_persists:
+                raise report.problem.as_error(source.key)
+        elif report is not None and report.linked:
+            if (source != self._previous or self._has_consented) and not self._is_synced:
+                self._log(f"synchronized with {source.address} ({report.contents})")
+            self._is_synced, self.record = True, None
+            return None
+        return _waiting(member, f"it is in sync with {source.address} ({_describe_sync(report)})")
+
+    def _accept_source(self, source: SourceConfig, report: SourceReport) -> None:
+        """Consent to one history of the source, so that a later loss of the source needs consent again."""
+        if report.history is not None:
+            self._context.warn(f"DATA LOSS: replacing the data with that of {source.address}; `allowDataLoss` is set")
+            self._write(SourceRecord(replication_id=report.history.replication_id))
+            self._has_consented = True
+            self._reports.restart()
+
+    def _withdraw_unfinished_promotion(self) -> SourceConfig | None:
+        """Publish the source again if an update has removed it, but has promoted no member. Return it, or None.
+
+        The other instance may have canceled the switchover since, so the promotion must be checked again.
+        """
+        session, source, record = self._session, self._desired.previous_source, self.record
+        if source is None or not source.standby or record is None:
+            return None
+        view, ref = observe(session.spec, session.discovery(), session.dialer), session.ref
+        # A promotion changes the replication ID of every member that is linked.
+        streams = {node.history.replication_id for node in view.nodes.values() if node.has_offset}
+        lease, published = (
+            read_primary_lease(session.api, ref.namespace, ref.instance),
+            read_published_state(session.api, ref),
+        )
+        may_be_promoted = view.missing or _has_primary(view) or (lease is not None and lease.holder is not None)
+        if may_be_promoted or streams != {record.replication_id} or published is None:
+            return None
+        write_desired_state(session.api, ref.namespace, published.with_source(source))
+        Poll("the state of the source", reports.PROBLEM_TIMEOUT_S, _POLL_S, self._context).until(self._reports.poll)
+        return source
+
+    def _become_standby(self, source: SourceConfig) -> None:
+        session = self._session
+        published = read_published_state(session.api, session.ref)
+        has_primary = _has_primary(observe(session.spec, session.discovery(), session.dialer))
+        if published is None and not has_primary:
+            # The data is from retained volumes. It may have writes that the source lacks, so a sync needs consent.
+            self._write(self.record or SourceRecord())
+        elif has_primary or self._previous is None or (self.record is not None and self.record.is_fencing):
+            state = published or self._desired.published(formed=True)
+            self.record = Fence(session, self._context, source, self.record).run(state)
+
+    def _require_empty(self, source: SourceConfig) -> None:
+        if self._context.formed:
+            raise not_new_error(source, "the instance has been Ready before")
+
+        def all_empty(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+            for member, node in view.nodes.items():
+                if node.keys or node.role is Role.PRIMARY:
+                    cause = f"{member} has {pluralize(node.keys, 'key')}" if node.keys else f"{member} is a primary"
+                    raise not_new_error(source, cause)
+            missing = [member for member in spec.members if member in view.missing]
+            return Steps((), tuple(Wait(member, "its server responds") for member in missing)) if missing else Done()
+
+        self._loop.observe_until(all_empty)
+
+    def _plan_promotion(self, source: SourceConfig, view: ReplicationView) -> Plan[Action]:
+        """Return Done once the standby may disconnect from the source. Raises BlockedError."""
+        if _has_primary(view) or not self._may_have_data(view):
+            return Done()  # A member was promoted by hand, or the first sync never succeeded.
+        # An earlier report suffices: a source that does not respond delays each new one by seconds.
+        report = reports.request_report(self._session.discovery, self._session.ref.transport)
+        if not (obstacle := promotion_obstacle(self._desired.promotion_token, self.record, view, report)):
+            self._log(f"verified that the standby has every write, and that {source.address} is read-only")
+            return Done()
+        if self._desired.allow_data_loss:
+            self._context.warn(
+                f"DATA LOSS: forcing the promotion although {obstacle}; {describe_contact(self.record)}. "
+                f"{source.address} is NOT fenced"
+            )
+            return Done()
+        if self._reports.waited_s >= reports.PROBLEM_TIMEOUT_S:
+            raise promotion_error(source, obstacle, self.record)
+        return _waiting(self._session.members[0], f"it can be promoted ({obstacle})")
+
+    def _await_catch_up(self, source: SourceConfig) -> None:
+        try:
+            self._loop.observe_until(lambda _spec, view: self._plan_cutover(source, view))
+        except DeadlineExceededError as error:
+            remedy = "Stop the clients that write to the source, and run `pulumi up` again."
+            raise self._cutover_error(source, remedy) from error
+
+    def _plan_cutover(self, source: SourceConfig, view: ReplicationView) -> Plan[Action]:
+        """Return Done once the instance may disconnect from the source."""
+        if _has_primary(view):
+            return Done()  # A member was promoted by hand, so nothing more can be replicated.
+        report = self._reports.poll()
+        obstacle = cutover_obstacle(report)
+        if not obstacle and report is not None and report.comparable:
+            self._log(f"replicated all writes of {source.address} ({report.contents})")
+            return Done()
+        if report is not None and report.problem is not None and not self._may_have_data(view):
+            return Done()  # The first sync never succeeded, and the user has given up the source.
+        if obstacle and self._desired.allow_data_loss:
+            is_current = report is not None and report.lag_bytes == 0 and report.comparable
+            if is_current or self._reports.waited_s >= reports.PROBLEM_TIMEOUT_S:
+                self._context.engine.warn(f"DATA LOSS: cutting over although {obstacle}; `allowDataLoss` is set")
+                return Done()
+        elif self._reports.problem_persists:
+            raise self._cutover_error(source, "Make the source available again, and run `pulumi up` again.")
+        condition = f"it has all writes of {source.address} ({obstacle or 'the source has sent none yet'})"
+        return _waiting(self._session.members[0], condition)
+
+    def _may_have_data(self, view: ReplicationView) -> bool:
+        return self._context.formed or bool(view.missing) or any(node.has_data for node in view.nodes.values())
+
+    def _cutover_error(self, source: SourceConfig, remedy: str) -> BlockedError:
+        return BlockedError(
+            f"the cutover from {source.address} could lose writes, so the instance stays read-only",
+            cause=cutover_obstacle(self._reports.latest),
+            remedy=f"{remedy} {_CONSENT}",
+        )
+
+    def _write(self, record: SourceRecord | None) -> None:
+        write_source(self._session.api, self._session.ref.namespace, self._session.ref.instance, record)
+        self.record = record
+
+    def _log(self, message: str) -> None:
+        self._context.reporter.record_steps([CompletedStep(message)])
+
+
+def _has_primary(view: ReplicationView) -> bool:
+    return any(node.role is Role.PRIMARY for node in view.nodes.values())
+
+
+def _waiting(member: Member, condition: str) -> Plan[Action]:
+    return Steps((), (Wait(member, condition),))
+
+
+def _describe_sync(report: SourceReport | None) -> str:
+    if report is None:
+        return "no agent has reported yet"
+    if report.problem is not None:
+        return report.problem.as_error().problem
+    if not report.continues:
+        return "it has not been promoted yet"
+    return f"received {format_bytes(report.received_bytes)}; source: {report.contents}"
