@@ -115,7 +115,9 @@ def test_overlapping_pod_stays_out_while_the_old_one_holds_the_only_copy(
         successors = eventually("both new servers run", new_nodes, timeout_s=RECOVERY_TIMEOUT_S)
         assert {primary.pod, replica.pod} <= cluster.pods().keys()
         assert [len(node.view) for node in successors] == [1, 1], "neither has joined the cluster"
-        frozen_processes[0].kill()
+        # SIGKILL would also end the preStop hook, so the kubelet would stop a container that is already exiting. If
+        # that request fails, the Pod stays the member for its whole grace period, which outlasts the primary's wait.
+        frozen_processes[0].thaw()
         after = cluster.healed()
     assert probe.primary_of(after, 1).member == replica.member
     cache.assert_nothing_lost()
