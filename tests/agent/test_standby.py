@@ -19,9 +19,11 @@ from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT
 from tests.passwords import SYSTEM_PASSWORDS
 from valkeyctl.cli.collect import Overview, find_instances, overview
+from valkeyctl.cli.connect import select_pod
 from valkeyctl.cli.members import SourceOverview
 from valkeyctl.dataplane.auth.acl import ADMIN
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.topology.source import fence, reports
 from valkeyctl.operations.topology.source.update import SourceUpdate
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
@@ -115,6 +117,7 @@ def test_switchover_loses_no_write_and_the_fence_survives_restarts() -> None:
         east.write("first")
         assert west.follow(east) == ""
         assert west.has("first")
+        assert select_pod(west.overview(), shard=0, pod=None) == "ds-s0-0"
         with refused("not fenced", "last heard from the source"):
             west.promote()
 
@@ -186,7 +189,7 @@ def test_forced_promotion_and_failback(capsys: pytest.CaptureFixture[str]) -> No
         assert "NOT fenced" in capsys.readouterr().err
         west.write("only west")
 
-        with refused("allowDataLoss", "still active"):
+        with refused("allowDataLoss", "discarding its data"):
             east.follow(west)
         east.write("still writable")
         with killed_in(fence, "clear_holder"):
@@ -213,6 +216,7 @@ def test_killed_switchover_resumes_and_can_be_canceled() -> None:
         west.entrance.is_cut = True
         with refused("cannot connect", "still active"):
             east.follow(west)
+        assert read_status(east.pods.api, NAMESPACE, INSTANCE).phase == "Ready"  # pyright: ignore[reportOptionalMemberAccess]
         west.entrance.is_cut = False
         with Writer(east) as writer:
             with killed_in(fence.Fence, "_drain"):

@@ -17,7 +17,8 @@ CLI_SCRIPT = "/etc/valkey/cli.sh"
 def select_pod(overview: Overview, *, shard: int, pod: str | None) -> str:
     """Return `pod` if it is a member, or without `pod`, the Pod of the current primary of `shard`.
 
-    Raises ValkeyctlError if there is no such member, or if the shard does not have exactly one primary.
+    In an instance that replicates a source, the member with the most keys takes the place of the primary. Raises
+    ValkeyctlError if there is no such member, or if the shard does not have exactly one primary.
     """
     where = f"{overview.namespace}/{overview.instance}"
     if pod is not None:
@@ -32,6 +33,9 @@ def select_pod(overview: Overview, *, shard: int, pod: str | None) -> str:
         last = max(member.shard for member in overview.members)
         raise ValkeyctlError(f"there is no shard {shard}", where=where, remedy=f"Pass `--shard` from 0 to {last}.")
     primaries = [member.pod for member in in_shard if member.role == str(Role.PRIMARY)]
+    if not primaries and overview.source is not None:
+        copies = [member for member in in_shard if member.role == str(Role.REPLICA)]
+        primaries = [member.pod for member in sorted(copies, key=lambda member: -(member.keys or 0))[:1]]
     if len(primaries) != 1:
         raise ValkeyctlError(
             f"shard {shard} has {len(primaries) or 'no'} reachable {'primaries' if primaries else 'primary'}",

@@ -84,7 +84,8 @@ def _source_line(source: SourceOverview) -> str:
     facts = [f"link {source.link}", *([f"lag {' and '.join(lags)}"] if lags else [])]
     if source.server:
         writes = f"no writes for {source.idle_seconds} s" if source.idle_seconds else "accepting writes"
-        facts += [source.server, pluralize(source.keys or 0, "key"), writes]
+        facts[-1] += f"; source: {source.server}"
+        facts += [pluralize(source.keys or 0, "key"), writes]
     return f"{'standby' if source.standby else 'read-only copy'} of {source.address}: {', '.join(facts)}"
 
 

@@ -228,7 +228,7 @@ def test_partition_forced_promotion_and_failback(sites: Sites) -> None:
         sites.written += west.group.client.write(RW, 100, first=6_000_000)
 
     east.declare(west, enabled=True)
-    assert_refused(east.group.stack.up(expect=None), "allowDataLoss", "still active")
+    assert_refused(east.group.stack.up(expect=None), "allowDataLoss", "discarding its data")
     east.group.healed()
     assert east.group.client.lost(RW, lost) == []
     east.declare(west, enabled=True, allowDataLoss=True)

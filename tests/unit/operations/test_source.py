@@ -138,6 +138,7 @@ READ_ONLY = SourceReport(history=History("id", 100))
         ("id:100", None, replace(READ_ONLY, is_primary=True), "not fenced"),
         ("id:130", None, READ_ONLY, "last 30 bytes"),
         ("earlier:50", None, None, "not from the last fence"),
+        ("id:10", None, None, "not from the last fence"),
         ("id:", None, None, "not from the last fence"),
         ("", None, READ_ONLY, "is not set"),
         ("id:100", FENCED, READ_ONLY, ""),
@@ -182,6 +183,8 @@ def test_preview_shows_data_that_a_standby_would_discard(fake: FakeApi) -> None:
     diverged = SourceReport(problem=SourceProblem("it keeps its data"), diverged=True)
     standby = LiveSource(SourceConfig(host="old", standby=True), None, following(), diverged)
     active = LiveSource(None, None, formed().view(), None)
+    assert "DATA LOSS" not in preview(fake, standby, source=STANDBY)[0]
+    with pytest.raises(BlockedError, match="without discarding its data"):
+        preview(fake, active, source=STANDBY)
     for live in (standby, active):
-        assert "DATA LOSS" not in preview(fake, live, source=STANDBY)[0]
         assert preview(fake, live, source=STANDBY, allow_data_loss=True)[0].startswith("!accept DATA LOSS")

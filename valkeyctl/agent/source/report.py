@@ -116,14 +116,19 @@ def incompatibility(source: Mapping[str, str], local_version: str) -> SourceProb
     return None
 
 
-def link_problem(source: Mapping[str, str]) -> SourceProblem | None:
+def link_problem(source: Mapping[str, str], *, standby: bool = False) -> SourceProblem | None:
     """Return the problem if the source is a replica that cannot serve a sync, or None."""
     if source.get("master_link_status") != "down":
         return None
+    if standby:
+        remedy = (
+            "If it is fenced, promote this standby with its token. Otherwise check `valkeyctl status` at that site."
+        )
+        return SourceProblem("the source accepts no writes", "it is fenced for a switchover, or has no primary", remedy)
     return SourceProblem(
         "the source is a replica whose link to its primary is down",
-        "it is failing over, has been fenced, or has lost its own source",
-        "Repair or promote the source, or set `host` to its primary.",
+        "its data may be outdated",
+        "Repair the source, or set `host` to its primary.",
     )
 
 

@@ -196,7 +196,7 @@ class SourceSession:
         was_primary = record is not None and record.was_primary
         if was_primary and info["role"] != "master":
             return SourceReport()  # It may still be linked to this instance, and the two would replicate each other.
-        if problem := link_problem(info):
+        if problem := link_problem(info, standby=self.source.standby):
             return SourceReport(problem=problem)
         # A server that has never had a replica takes a new ID for its first full sync.
         is_admitted = sample.history.replication_id == self.relay.stream_id and not was_primary

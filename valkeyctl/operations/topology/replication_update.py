@@ -60,6 +60,7 @@ from valkeyctl.operations.rollout.plan import restart_warning
 from valkeyctl.operations.session import ReplicationSession
 from valkeyctl.operations.teardown import leave_previous_sentinels
 from valkeyctl.operations.topology.base import UpdateContext, Updater, UpdateResult
+from valkeyctl.operations.topology.source.reports import current_source
 from valkeyctl.operations.topology.source.update import SourceUpdate
 
 if TYPE_CHECKING:
@@ -259,7 +260,10 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         return UpdateResult(self._health(observed, pods), summary, self._topology.outputs(observed.report, pods, token))
 
     def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:  # noqa: ARG002
-        """Return the health in a new observation."""
+        """Return the health in a new observation. After a refused change of the source, the previous role counts."""
+        has_source = current_source(self.session.api, self._ref, self._desired.source) is not None
+        self.session = replace(self.session, spec=replace(self.session.spec, has_source=has_source))
+        self._sentinels = None if has_source else self._sentinels
         pods, observed = self.watch.read_pods(self.session.spec.members), self._observe()
         health = replace(self._health(observed, pods), phase=observed.report.phase_after_failure)
         return health, restart_warning(ObservedGroup(observed.spec, observed.view), rollout_pods(pods))

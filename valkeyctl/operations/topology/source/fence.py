@@ -40,6 +40,7 @@ from valkeyctl.operations.session import ReplicationSession
 from valkeyctl.operations.teardown import leave_sentinels
 from valkeyctl.operations.topology.base import UpdateContext
 from valkeyctl.operations.topology.source.reports import ReportPoller, request_reports
+from valkeyctl.operations.topology.source.rules import failback_error
 
 STEP_TIMEOUT_S = 60.0
 """Seconds for the members to respond, and for the standby to come within `MAX_DRAIN_BYTES` of the primary."""
@@ -141,11 +142,7 @@ class Fence:
         """Return what to wait for before writes stop, or "". Raises BlockedError if waiting would not help."""
         session = self.session
         if report.is_primary and not session.desired.allow_data_loss:
-            raise self._error(
-                "that is a primary, so its data would replace this instance's, including the writes that it lacks",
-                "For a failback, set `allowDataLoss: true` for one `pulumi up`. For a switchover, that instance must "
-                "be a standby of this one first.",
-            )
+            raise failback_error(self.source, "the other instance is active too, and its data would replace this one's")
         if not report.is_primary:
             lag = self._lag(report, primary)
             if lag is None or lag > MAX_DRAIN_BYTES:

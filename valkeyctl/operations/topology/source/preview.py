@@ -23,6 +23,7 @@ from valkeyctl.operations.topology.source.reports import current_source, request
 from valkeyctl.operations.topology.source.rules import (
     cutover_obstacle,
     describe_contact,
+    failback_error,
     promotion_error,
     promotion_obstacle,
 )
@@ -48,12 +49,12 @@ class LiveSource:
 
 
 def preview_source(desired: AssignmentInputs, log: Engine) -> None:
-    """Log the planned steps. Raises BlockedError for a promotion that needs consent."""
+    """Log the planned steps. Raises BlockedError for a promotion or a failback that needs consent."""
     live, source = _observe(desired), desired.source
     if live is None and source is not None and source != desired.previous_source:
         preview_first_sync(desired, source, log)
         end = "it is promoted" if source.standby else "`bootstrap` is removed, which is the cutover"
-        log.log_planned(f"stay read-only and without failover until {end}")
+        log.log_planned(f"stay read-only until {end}")
     for line, warn in describe_changes(desired, live) if live else ():
         log.log_planned(line, warn=warn)
 
@@ -104,13 +105,19 @@ def _describe_fence(desired: AssignmentInputs, source: SourceConfig, live: LiveS
         condition = f"if {address} is a primary, " if has_standby else ""
         yield f"{_CONSENT}: {condition}become read-only, and {failback}", True
     elif not has_standby:
-        yield f"no standby replicates this instance, so the update needs `allowDataLoss: true` to {failback}", True
+        raise failback_error(source, f"no standby replicates this instance, so the update would {failback}")
 
 
 def _describe_promotion(desired: AssignmentInputs, source: SourceConfig, live: LiveSource) -> Lines:
     if any(node.role is Role.PRIMARY for node in live.view.nodes.values()):
         yield f"stay writable, and do not become a standby of {source.address}", False
     elif not (obstacle := promotion_obstacle(desired.promotion_token, live.record, live.view, live.report)):
+        if live.record is not None and live.record.was_primary:
+            yield (
+                f"cancel the switchover: promote a member of this instance again; {source.address} is read-only",
+                False,
+            )
+            return
         yield f"promote the standby: it has every write ({live.keys}), and {source.address} is read-only", False
     elif desired.allow_data_loss:
         yield (

@@ -60,10 +60,21 @@ def promotion_obstacle(
         return "" if is_seen else "this instance issued the token, and the source does not respond, so it may be active"
     stream, _, offset = token.partition(":")
     offsets = [node.history.offset for node in view.nodes.values() if node.history.replication_id == stream]
-    if not (offsets and offset.isdecimal()):
+    if not (offsets and offset.isdecimal()) or int(offset) < max(offsets):
         return "`standby.promotionToken` is not from the last fence of the instance that this standby replicates"
     missing = int(offset) - max(offsets)
-    return f"the standby lacks the last {missing:,} bytes of the source's writes" if missing > 0 else ""
+    return f"the standby lacks the last {missing:,} bytes of the source's writes" if missing else ""
+
+
+def failback_error(source: SourceConfig, cause: str) -> BlockedError:
+    """Return the error for an active instance whose data the source would replace, without consent."""
+    return BlockedError(
+        f"cannot make the instance a standby of {source.address} without discarding its data",
+        where="standby",
+        cause=cause,
+        remedy="For a failback, set `allowDataLoss: true` on the instance for one `pulumi up`. For a switchover, the "
+        "other instance must first be the standby of this one, with its link up.",
+    )
 
 
 def promotion_error(source: SourceConfig, obstacle: str, record: SourceRecord | None) -> BlockedError:
@@ -80,9 +91,9 @@ def promotion_error(source: SourceConfig, obstacle: str, record: SourceRecord | 
         f"cannot promote the standby of {source.address} safely, so it stays read-only",
         where="standby",
         cause=f"{obstacle}; {describe_contact(record)}",
-        remedy="For a planned switchover, set `standby.enabled: true` in the other stack first, and copy its output "
-        "`promotionToken` to `standby.promotionToken` in this one. If that site is lost, stop its clients, and set "
-        "`allowDataLoss: true` for one `pulumi up`. See docs/how-to/run-a-standby.md.",
+        remedy="For a planned switchover, set `standby.promotionToken` to the output `promotionToken` that the other "
+        "stack has once its `standby` is enabled. If that site is lost, stop its clients, and set "
+        "`allowDataLoss: true` on the instance for one `pulumi up`. See docs/how-to/run-a-standby.md.",
     )
 
 
