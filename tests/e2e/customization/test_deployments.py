@@ -148,10 +148,10 @@ def test_bad_image_reaches_one_replica_and_the_next_rollout_replaces_one_pod_at_
 
 def test_scale_out_and_in(cache: Cache, cluster: Cluster) -> None:
     with cache.writing(must_recover=True):
-        cache.apply(shards=4)
+        cache.apply(shards=4, primaries={0: 1})
         assert probe.spread(cluster.ready()) == [4096] * 4
-        # After the rollout, some primaries are on the members that this removes.
-        assert "switch" in cache.apply(shards=3, replicas=0).output
+        # The primary of shard 0 is on a member that this removes.
+        assert "switch" in cache.apply(shards=3, replicas=0, primaries=None).output
     assert_one_paused_deployment_per_member(cluster)
     cache.assert_nothing_lost()
 
