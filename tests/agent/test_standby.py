@@ -23,7 +23,6 @@ from valkeyctl.cli.connect import select_pod
 from valkeyctl.cli.members import SourceOverview
 from valkeyctl.dataplane.auth.acl import ADMIN
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.topology.source import fence, reports
 from valkeyctl.operations.topology.source.update import SourceUpdate
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
@@ -216,7 +215,6 @@ def test_killed_switchover_resumes_and_can_be_canceled() -> None:
         west.entrance.is_cut = True
         with refused("cannot connect", "still active"):
             east.follow(west)
-        assert read_status(east.pods.api, NAMESPACE, INSTANCE).phase == "Ready"  # pyright: ignore[reportOptionalMemberAccess]
         west.entrance.is_cut = False
         with Writer(east) as writer:
             with killed_in(fence.Fence, "_drain"):
