@@ -209,14 +209,14 @@ class Pod:
         self.agent.kill()
         self.agent.wait()
 
-    def terminate(self) -> None:
-        """Terminate the Pod as the kubelet does: SIGTERM to the server, then to the agent once the server exits."""
+    def terminate(self, delay_s: float = 0.3) -> None:
+        """Terminate the Pod as the kubelet does: SIGTERM to the server, and `delay_s` after its exit to the agent."""
         assert self.container is not None
         assert self.agent is not None
         self.stopped = True
         self.container.terminate()
         self.container.wait()
-        time.sleep(0.3)
+        time.sleep(delay_s)
         self.agent.terminate()
         self.agent.wait()
 

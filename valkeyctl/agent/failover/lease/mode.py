@@ -163,15 +163,21 @@ class LeaseFailover(FailoverMode):
                 return
 
     def before_agent_exit(self) -> None:
-        """Retire if the Lease still names this Pod and the server exits too, and stay until a peer has taken over."""
+        """Stay until the Lease no longer names this Pod, if the server exits too and there is a successor.
+
+        A primary retires in favor of a replica. The only member passes the Lease to the Pod that will replace it.
+        """
         controller = self._controller
-        if not controller.in_sync or controller.shutting_down:
+        retires = bool(controller.in_sync) and not controller.shutting_down
+        if not (retires or (controller.shutting_down and not controller.others)):
             return
         for _ in Poll("a successor", RETIRE_TIMEOUT_S, BUSY_INTERVAL_S / 2):
             cached = self._lease_client.observed
             if cached is None or controller.me not in (cached.lease.holder, cached.lease.previous_holder):
                 return
-            if not controller.retire():
+            if not retires:
+                self._wake.set()
+            elif not controller.retire():
                 self._request_acks()
 
     def _request_acks(self) -> None:
