@@ -247,6 +247,7 @@ def test_rw_service_follows_promotion_while_old_primary_is_down(env: GroupEnv) -
 def test_old_primary_returning_during_update_becomes_replica(env: GroupEnv) -> None:
     """The old primary was only partitioned, so it still has the primary role."""
     env.create()
+    env.group.write(FIRST, "before")  # Empty replicas are not promoted while the primary may have data.
     env.group.servers[FIRST].freeze()
     with ThreadPoolExecutor(1) as pool:
         up = pool.submit(env.update)
