@@ -17,7 +17,9 @@ from tests.agent.pods import NAMESPACE, PASSWORD
 from tests.agent.test_source import KilledError
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT
+from tests.metrics import scrape
 from tests.passwords import SYSTEM_PASSWORDS
+from valkeyctl.agent.env import METRICS_PORT
 from valkeyctl.cli.collect import Overview, find_instances, overview
 from valkeyctl.cli.connect import select_pod
 from valkeyctl.cli.members import SourceOverview
@@ -56,6 +58,11 @@ class Site:
 
     def status(self) -> SourceOverview:
         return self.overview().source or SourceOverview("")
+
+    def metric(self, name: str) -> list[float]:
+        """Return the values of `valkey_agent_source_<name>` on all members."""
+        scrapes = (scrape(pod.address, METRICS_PORT) for pod in self.pods.pods.values())
+        return [value for one in scrapes for value in one.values(f"valkey_agent_source_{name}")]
 
     def full_syncs(self) -> int:
         stats = (str(self.pods.execute(member, "INFO", "stats")) for member in self.pods.pods)
@@ -179,8 +186,10 @@ def test_forced_promotion_and_failback(capsys: pytest.CaptureFixture[str]) -> No
         east.promote()
         east.write("shared")
         west.follow(east)
+        eventually(lambda: (west.metric("link_up"), west.metric("lag_bytes")) == ([1], [0]), west.pods)
         east.entrance.is_cut = True
-        eventually(lambda: west.status().link == "down", west.pods)
+        eventually(lambda: west.metric("lag_seconds")[0] > 3, west.pods)
+        assert (west.status().link, west.metric("link_up"), west.metric("lag_bytes")) == ("down", [0], [])
         east.write("only east")
         with refused("promotionToken", "allowDataLoss"):
             west.promote()

@@ -121,7 +121,9 @@ def test_every_metric_of_the_alerts_and_the_dashboard_exists(monitored: Monitore
     assert [rule["name"] for rule in rules if rule["health"] == "err"] == []
     queries = [query for instance in SPECS for query in dashboard_queries(namespace, instance)]
     names = {name for query in (*queries, *(rule["query"] for rule in rules)) for name in metric_names(query)}
-    assert names - set(prometheus.api("label/__name__/values")) == set()
+    # Only a standby has these. tests/agent/test_standby.py scrapes them.
+    of_source = {f"valkey_agent_source_{name}" for name in ("link_up", "lag_bytes", "lag_seconds")}
+    assert names - set(prometheus.api("label/__name__/values")) == of_source
 
     # A panel may be empty for one topology, or while nothing happens.
     empty = {
@@ -134,6 +136,7 @@ def test_every_metric_of_the_alerts_and_the_dashboard_exists(monitored: Monitore
         "valkey_agent_failover_duration_",
         "valkey_agent_instance_condition",
         "valkey_agent_last_backup_",
+        "valkey_agent_source_",
     )
     assert [names for names in empty if not all(name.startswith(rare) for name in names)] == []
     assert prometheus.query("redis_exporter_last_scrape_ping_time_seconds"), "exporter.args reach the exporter"
