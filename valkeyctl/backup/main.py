@@ -143,6 +143,9 @@ def _copied_until(job: Job) -> str:
     status = read_status(job.api(), job.namespace, job.instance)
     if status is None or status.source is None or status.desired is None or status.desired.source is None:
         return ""
+    if not status.source.current_at:
+        job.report.warning("the instance has not caught up with its source yet: the backup does not count as fresh")
+        return status.last_backup.time if status.last_backup else timestamp(datetime.fromtimestamp(0, UTC))
     copied_until = timestamp(datetime.fromtimestamp(status.source.current_at, UTC))
     if time.time() - status.source.current_at > STALE_COPY_S:
         job.report.warning(f"the instance lags behind its source: the backup has its writes only up to {copied_until}")

@@ -31,8 +31,17 @@ from valkeyctl.backup.storage import CA_FILE_VARIABLE, URL_VARIABLE, NotFoundErr
 from valkeyctl.dataplane.auth.acl import BACKUP
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
-from valkeyctl.kube.records.desired_state import write_desired_state
-from valkeyctl.kube.records.status import InstanceStatus, LastBackup, ensure_status, read_status, write_bootstrap
+from valkeyctl.kube.records.desired_state import SourceConfig, write_desired_state
+from valkeyctl.kube.records.source import SourceRecord
+from valkeyctl.kube.records.status import (
+    InstanceStatus,
+    LastBackup,
+    ensure_status,
+    read_status,
+    write_bootstrap,
+    write_source,
+    write_status,
+)
 from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, agent_bundle
 
 TIMEOUT_S = 120.0
@@ -115,6 +124,21 @@ def test_only_a_complete_backup_is_recorded_in_the_status(job: JobPod, fake: Fak
     assert status is not None
     assert status.last_backup == LastBackup(manifest.name, manifest.started_at, len(keys), manifest.size_bytes)
     assert manifest.owner == "owner"
+
+
+@pytest.mark.parametrize("job", ["pvc"], indirect=True)
+def test_backup_of_a_standby_is_only_as_fresh_as_its_data(job: JobPod, fake: FakeApi) -> None:
+    api = connect(fake.kubeconfig, None)
+    state = group_state("owner", INSTANCE, "replica", 0, port=PORT).with_source(SourceConfig(host="east", standby=True))
+    write_status(api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Ready", formed=True, desired=state))
+    an_hour_ago = int(time.time()) - 3600
+    # The time is 0 after a fence, and after consent to replace the data.
+    for current_at in (an_hour_ago, 0):
+        write_source(api, NAMESPACE, INSTANCE, SourceRecord(replication_id="id", current_at=current_at))
+        name, status = job.create(), read_status(api, NAMESPACE, INSTANCE)
+        assert status is not None
+        assert status.last_backup is not None
+        assert (status.last_backup.name, status.last_backup.timestamp) == (name, an_hour_ago)
 
 
 @pytest.mark.parametrize("job", ["pvc"], indirect=True)
