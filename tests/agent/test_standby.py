@@ -131,6 +131,7 @@ def test_switchover_loses_no_write_and_the_fence_survives_restarts() -> None:
             eventually(lambda: writer.keys, east.pods)
             token = east.follow(west)
             assert (east.pods.outputs["phase"], east.status().promotion_token) == ("Ready", token)
+            assert [pod.probe("/ready")[0] for pod in east.pods.pods.values()] == [200, 200]
             east.pods.pods[FIRST].kill_agent()
             east.pods.pods[FIRST].kill_server()
             east.pods.pods[FIRST].start_agent()

@@ -25,6 +25,11 @@ def read_mounted_state(environment: Environment) -> DesiredState | None:
         return None
 
 
+def has_source(environment: Environment, state: DesiredState | None) -> bool:
+    """Return whether `state` has a source, or the state that an agent of this Pod last read from the API server."""
+    return (state is not None and state.source is not None) or (environment.run / SOURCE_MARKER).exists()
+
+
 @lru_cache(maxsize=1)  # The file is read many times per second, and rarely changes.
 def _parse(text: str, instance: str) -> DesiredState | None:
     return parse_desired_state({"data": {KEY: text}}, instance)
@@ -72,8 +77,7 @@ class DesiredStateCache:
     @property
     def has_source(self) -> bool:
         """Return whether the instance replicates a server outside it, as far as is known."""
-        desired = self.current
-        return (desired is not None and desired.source is not None) or self._marker.exists()
+        return has_source(self._environment, self.current)
 
     @property
     def others(self) -> tuple[Member, ...]:

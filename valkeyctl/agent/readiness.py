@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from valkeyctl.agent.desired_state import read_mounted_state
+from valkeyctl.agent.desired_state import has_source, read_mounted_state
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.state import ServerPhase, ServerState, is_unattached_primary
 from valkeyctl.agent.startup.gate import StartupGate
@@ -40,8 +40,7 @@ class Readiness:
         """Return whether the server has data of a source that it cannot reach, and that may be lost for good."""
         if state.link_up or not state.has_keys or state.fields.get("master_sync_in_progress") != "0":
             return False
-        desired = read_mounted_state(self._local.environment)
-        return desired is not None and desired.source is not None
+        return has_source(self._local.environment, read_mounted_state(self._local.environment))
 
     def _write_refusal(self, state: ServerState) -> str:
         """Return why the server refuses writes, or "". Changes are logged, since Kubernetes shows no reason."""
