@@ -406,12 +406,7 @@ def _observe_cluster(discovery: MemberDiscovery, found: FoundInstance, transport
 def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
     api, namespace, instance = discovery.api, found.namespace, found.instance
     desired, status, credentials = found.desired, found.status, credentials_of(api, found)
-    spec = desired.replication_spec(
-        instance,
-        formed=bool(status and status.formed),
-        empty=bool(status and status.empty),
-        awaits_promotion=bool(status and status.promotion_token),
-    )
+    spec = desired.replication_spec(instance, status)
     watch = trusted_sentinel_config(desired.monitored_by, namespace, instance)
     members = GroupMembers(
         namespace, instance, desired.replicas, desired.port, desired.cluster_domain, desired.announced

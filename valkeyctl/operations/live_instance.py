@@ -157,9 +157,7 @@ def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, ret
     resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
     status = read_status(api, ref.namespace, ref.instance)
     recorded = status.desired if status and status.desired else DesiredState(replicas=size - 1)
-    spec = recorded.replication_spec(
-        ref.instance, formed=bool(status and status.formed), empty=bool(status and status.empty)
-    )
+    spec = recorded.replication_spec(ref.instance, status)
     members = GroupMembers(ref.namespace, ref.instance, size - 1, port, recorded.cluster_domain, recorded.announced)
     return LiveGroup(
         api=api,

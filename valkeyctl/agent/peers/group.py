@@ -42,9 +42,9 @@ class ReplicationGroup:
         state = self.desired.current
         if state is None:
             return None
-        spec = state.replication_spec(self._local.environment.instance, formed=state.formed, empty=self.desired.empty)
+        spec = state.replication_spec(self._local.environment.instance, None, formed=state.formed)
         # An election compares the members' data, even if this copy of the desired state still names a source.
-        return replace(spec, primary=state.primary, has_source=False)
+        return replace(spec, primary=state.primary, empty=self.desired.empty, has_source=False)
 
     @property
     def lease_failover_disabled(self) -> bool:

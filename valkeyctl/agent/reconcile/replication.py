@@ -130,12 +130,7 @@ class ReplicationHealer:
         self._reporter, self._dialer = reporter, dialer
         self._local_status, self._group, self._mode = local_status, group, mode
         state, status, context = reporter.state, reporter.status, reporter.context
-        spec = state.replication_spec(
-            state.instance,
-            formed=state.formed or status.formed,
-            empty=status.empty,
-            awaits_promotion=bool(status.promotion_token),
-        )
+        spec = state.replication_spec(state.instance, status, formed=state.formed)
         self._spec = replace(spec, last_primary=_last_primary(status, state), member_timeout_s=MEMBER_TIMEOUT_S)
         env = context.local.environment
         self._endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter, status.zones)
@@ -209,10 +204,10 @@ class ReplicationHealer:
     def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
         """Plan the next pass for the current primary, and update the EndpointSlices to match."""
         spec = self._with_current_primary(replace(spec, last_primary=self._spec.last_primary))
-        if spec.external_election and len(ReplicationState(spec, view).primaries) > 1:
+        if spec.external_election and len(view.primaries) > 1:
             # The cached primary may predate a failover. Refresh it, or the plan would demote the new primary.
             spec = self._with_primary(spec, self._mode.refresh_primary())
-        if not self._mode.is_automatic and not ReplicationState(spec, view).primaries:
+        if not self._mode.is_automatic and not view.primaries:
             view = replace(view, baseline_offsets=self._required_offsets())
         primary = settled_primary(ReplicationState(spec, view))
         if primary is not None:

@@ -116,9 +116,8 @@ class Relay:
             if command[1:2] == [b"listening-port"]:
                 _forward([*command[:2], b"%d" % ANNOUNCED_PORT], replica, source)
             elif command[1:2] == [b"ip-address"]:
-                replica.sendall(
-                    _OK
-                )  # The name could be that of a member of the source, in a namespace of the same name.
+                # Not forwarded: a member of the source can have the same name, in a namespace of the same name.
+                replica.sendall(_OK)
             else:
                 _forward(command, replica, source)
         if command[0] not in {b"PSYNC", b"SYNC"}:

@@ -29,7 +29,7 @@ def set_config(dialer: Dialer, endpoints: Endpoints, settings: Mapping[str, str]
     """Apply `settings` to all servers with `CONFIG SET`. Return the errors by member. Idempotent."""
     if not settings:
         return {}
-    return _execute(dialer, endpoints, [("CONFIG", "SET", *(word for pair in settings.items() for word in pair))])
+    return execute_on(dialer, endpoints, [("CONFIG", "SET", *(word for pair in settings.items() for word in pair))])
 
 
 def pause_writes(dialer: Dialer, primaries: Endpoints, *, for_s: float) -> Mapping[Member, ValkeyctlError]:
@@ -39,12 +39,12 @@ def pause_writes(dialer: Dialer, primaries: Endpoints, *, for_s: float) -> Mappi
     server stops first. Calling this again restarts the timer. Do not call it on a replica that is behind, because it
     would also pause the writes from its primary (seen on 8.1 and 9.1).
     """
-    return _execute(dialer, primaries, [("CLIENT", "PAUSE", round(for_s * 1000), "WRITE")])
+    return execute_on(dialer, primaries, [("CLIENT", "PAUSE", round(for_s * 1000), "WRITE")])
 
 
 def unpause_writes(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, ValkeyctlError]:
     """Run `CLIENT UNPAUSE` on the servers. Return the errors by member. Idempotent."""
-    return _execute(dialer, endpoints, [("CLIENT", "UNPAUSE")])
+    return execute_on(dialer, endpoints, [("CLIENT", "UNPAUSE")])
 
 
 def disk_problems(dialer: Dialer, endpoints: Endpoints) -> Mapping[Member, str]:
@@ -69,7 +69,8 @@ def _persistence_problems(
     return {member: problem for member, problem in messages.items() if problem}
 
 
-def _execute(dialer: Dialer, endpoints: Endpoints, commands: list[Command]) -> Mapping[Member, ValkeyctlError]:
+def execute_on(dialer: Dialer, endpoints: Endpoints, commands: list[Command]) -> Mapping[Member, ValkeyctlError]:
+    """Run idempotent `commands` on each server, and retry timeouts. Return the errors by member."""
     results = _each_with_retry(dialer, endpoints, lambda session: raise_errors(session.execute(commands)))
     return {member: error for member, error in results.items() if isinstance(error, ValkeyctlError)}
 

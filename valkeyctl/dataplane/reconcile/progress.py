@@ -124,12 +124,14 @@ def format_migration(all_slots: SlotSet, left: SlotSet, weight: SlotSizes | None
 
 def format_age(seconds: float) -> str:
     """Format an age in its largest units, as kubectl does: `42s`, `7m`, `3h12m` or `2d5h`."""
-    whole = max(0, int(seconds))
-    if whole < 3600:
-        return f"{whole}s" if whole < 60 else f"{whole // 60}m"
-    if whole < 86400:
-        return f"{whole // 3600}h{whole % 3600 // 60}m"
-    return f"{whole // 86400}d{whole % 86400 // 3600}h"
+    minutes, seconds = divmod(max(0, int(seconds)), 60)
+    hours, minutes = divmod(minutes, 60)
+    days, hours = divmod(hours, 24)
+    if days:
+        return f"{days}d{hours}h"
+    if hours:
+        return f"{hours}h{minutes}m"
+    return f"{minutes}m" if minutes else f"{seconds}s"
 
 
 def _format_duration(seconds: float) -> str:

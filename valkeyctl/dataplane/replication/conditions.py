@@ -88,7 +88,7 @@ def _phase(state: ReplicationState, planned: Plan[Action], primary: ServerView |
 
 
 def _one_primary(state: ReplicationState, primary: ServerView | None) -> Condition:
-    names = [str(node.member) for node in state.primaries]
+    names = [str(node.member) for node in state.view.primaries]
     if len(names) > 1:
         suffix = f"; {primary.member} keeps the role" if primary else ""
         return Condition("OnePrimary", Status.FALSE, "MultiplePrimaries", f"{', '.join(names)} are primaries{suffix}")

@@ -45,8 +45,8 @@ def decide_primary(state: ReplicationState) -> PrimaryChoice:
     with_data = [node for node in state.nodes.values() if node.has_data]
     if not with_data:
         return _bootstrap(state)
-    stale = tuple(node for node in state.primaries if state.is_stale(node))
-    claimants = [node for node in state.primaries if node not in stale and node.has_data]
+    stale = tuple(node for node in state.view.primaries if state.is_stale(node))
+    claimants = [node for node in state.view.primaries if node not in stale and node.has_data]
     if claimants:
         return _keep_primary(state, claimants)
     best = _most_advanced(state, with_data)
@@ -74,7 +74,7 @@ def settled_primary(state: ReplicationState) -> Member | None:
 
 def _designated_replica(state: ReplicationState) -> PrimaryChoice:
     """Return the member that the agents have attached to the source. A primary may have new writes, so it blocks."""
-    if promoted := tuple(node.member for node in state.primaries):
+    if promoted := tuple(node.member for node in state.view.primaries):
         return PrimaryChoice(
             problem=Blocked(
                 f"{' and '.join(map(str, promoted))} accepts writes, and does not receive those of the source",
@@ -270,6 +270,6 @@ def _bootstrap(state: ReplicationState) -> PrimaryChoice:
     candidate = initial_primary(
         state.nodes.values(), lambda node: replace(state.candidate(node), replicas=state.replica_count(node.member))
     )
-    if candidate in state.primaries and not waits:
+    if candidate in state.view.primaries and not waits:
         return PrimaryChoice(primary=candidate)
-    return PrimaryChoice(candidate=candidate, stale=() if waits else tuple(state.primaries), waits=waits)
+    return PrimaryChoice(candidate=candidate, stale=() if waits else tuple(state.view.primaries), waits=waits)

@@ -5,7 +5,7 @@ Agents import this module at startup, so it must not import anything slow (ADR 0
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
@@ -245,6 +245,11 @@ class ReplicationView:
     def nodes(self) -> Mapping[Member, ServerView]:
         """The members that responded."""
         return {m: o for m, o in self.outcomes.items() if isinstance(o, ServerView)}
+
+    @cached_property
+    def primaries(self) -> Sequence[ServerView]:
+        """The members that report the primary role."""
+        return [node for node in self.nodes.values() if node.role is Role.PRIMARY]
 
     @cached_property
     def missing(self) -> Mapping[Member, Unreachable | Absent]:

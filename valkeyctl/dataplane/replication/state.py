@@ -39,11 +39,6 @@ class ReplicationState:
         return Lineage(node.history for node in self.nodes.values())
 
     @cached_property
-    def primaries(self) -> Sequence[ServerView]:
-        """The members that report the primary role."""
-        return [node for node in self.nodes.values() if node.role is Role.PRIMARY]
-
-    @cached_property
     def upstream_of(self) -> Mapping[Member, Member | None]:
         """The member that each replica is configured to replicate, or None if that address is not a member."""
         return {m: self.view.member_at(n.upstream) for m, n in self.nodes.items() if n.role is Role.REPLICA}
@@ -146,7 +141,7 @@ class ReplicationState:
         """
         if primary.has_backlog:
             return False
-        primaries = {node.member for node in self.primaries}
+        primaries = {node.member for node in self.view.primaries}
         return any(
             self.has_more_data(other, primary)
             for other in self.nodes.values()

@@ -49,6 +49,7 @@ from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 
 if TYPE_CHECKING:
     from valkeyctl.kube.api.client import Api
+    from valkeyctl.kube.records.status import InstanceStatus
 
 #: A reference to credentials in a Secret: `{"user", "secretName", "key"}`, and "tls" with the name of the certificate
 #: Secret if TLS is enabled.
@@ -349,21 +350,22 @@ class DesiredState:
         )
 
     def replication_spec(
-        self, instance: str, *, formed: bool, empty: bool, awaits_promotion: bool = False
+        self, instance: str, status: InstanceStatus | None, *, formed: bool = False
     ) -> ReplicationSpec:
         """Return the input of the replication planner, without a preferred primary or consent to data loss.
 
-        The caller names the instance, because the copy of this record in the status is untrusted.
+        The caller names the instance, because the copy of this record in the status is untrusted. With `formed`, the
+        instance counts as formed even if `status` does not say so.
         """
         return ReplicationSpec(
             instance,
             self.replicas,
-            formed=formed,
+            formed=formed or bool(status and status.formed),
             persistent=self.persistent,
-            empty=empty,
+            empty=bool(status and status.empty),
             external=self.announced,
             has_source=self.source is not None,
-            awaits_promotion=awaits_promotion and self.source is not None,
+            awaits_promotion=bool(self.source and status and status.promotion_token),
         )
 
     @property

@@ -18,7 +18,6 @@ from valkeyctl.dataplane.reconcile.plan import Done, Plan
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, SwitchoverState
 from valkeyctl.dataplane.replication.plan import plan
-from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.api.errors import KubeError
@@ -115,7 +114,7 @@ def spec_with_fresh_primary(view: ReplicationView, mode: SwitchoverStrategy, spe
     cache would demote it and lose its writes, so the decision is read again. Raises KubeError.
     """
     current = mode.with_primary(spec)
-    if current.external_election and len(ReplicationState(current, view).primaries) > 1:
+    if current.external_election and len(view.primaries) > 1:
         return mode.with_primary(spec, refresh=True)
     return current
 

@@ -236,6 +236,7 @@ def deregister_departing_sentinels(
     if all(member.ordinal < sentinels.replicas for member in _own_sentinels(sentinels, ref)):
         return
     group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    # The Sentinels do not monitor an instance that has a source.
     if group is None or group.spec.has_source or not holds_data(group.api, ref):
         return
     domain = next(map(cluster_domain_of, group.discovery.pods()), None)

@@ -48,12 +48,7 @@ class ReplicationTopology:
         The spec does not yet include the failover mode's choice of primary; `SwitchoverStrategy` adds it.
         """
         desired = self.desired
-        spec = desired.replication_spec(
-            desired.instance,
-            formed=formed,
-            empty=bool(status and status.empty),
-            awaits_promotion=bool(status and status.promotion_token),
-        )
+        spec = desired.replication_spec(desired.instance, status, formed=formed)
         # The agents do not get this field: they never accept data loss.
         spec = replace(spec, accept_data_loss=desired.allow_data_loss)
 

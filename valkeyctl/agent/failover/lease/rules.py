@@ -65,8 +65,14 @@ def decide(state: LeaseState) -> Action:
         return without_automatic_failover(state)
     if state.own.is_primary:
         return as_primary(state)
-    if state.spec is None or state.lease is None or state.me.member not in state.spec.all_members:
-        return Idle("idle: the spec or the Lease has not been read yet, or the spec does not include this member")
+    return _as_replica(state)
+
+
+def _as_replica(state: LeaseState) -> Action:
+    if state.spec is None or state.me.member not in state.spec.all_members:
+        return Idle("idle: the spec is unknown or does not include this member")
+    if state.lease is None:
+        return Idle("idle: the Lease has not been read yet")
     if state.peers is None and _upstream_may_have_retired(state, state.lease):
         return QueryPeers()
     return (as_holder if state.holds else as_follower)(state, state.lease, state.spec)

@@ -17,15 +17,13 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from valkeyctl.agent.source.report import SourceReport
-from valkeyctl.dataplane.cluster.pause import pause_writes, unpause_writes
-from valkeyctl.dataplane.connection.client import raise_errors
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.cluster.pause import execute_on, pause_writes, unpause_writes
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.errors import BlockedError, ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, join_names
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.model import NO_PRIMARY, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.observe import observe
-from valkeyctl.dataplane.view import Role
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.leases.primary import clear_holder, read_primary_lease
@@ -86,7 +84,7 @@ class Fence:
         )
         self._write_record(record)
         token = f"; promote {self.source.address} with the token {record.promotion_token}" if is_switchover else ""
-        self._log(f"fenced the instance: no member accepts writes{token}")
+        self._log(f"fenced the instance (REPLICAOF): no member accepts writes{token}")
         return record
 
     def _await_members(self) -> ServerView | None:
@@ -99,13 +97,13 @@ class Fence:
             )
         for _ in Poll("all members to respond", STEP_TIMEOUT_S, _POLL_S, self.context):
             view = self._observe()
-            primaries = _primaries(view)
+            primaries = view.primaries
             if silent := [str(member) for member in view.missing]:
                 problem = f"{join_names(silent)} does not respond, and could accept writes"
             elif len(primaries) == 1 or (not primaries and self.record is not None and self.record.is_fencing):
                 return next(iter(primaries), None)
             else:
-                problem = "it does not have exactly one primary"
+                problem = f"this instance has {len(primaries)} primaries instead of one"
         raise self._error(problem, "Run `pulumi up` without enabling `standby` until the instance is Ready.")
 
     def _stop_writes(self, primary: ServerView, published: DesiredState) -> bool:
@@ -145,15 +143,17 @@ class Fence:
             raise failback_error(self.source, "the other instance is active too, and its data would replace this one's")
         if not report.is_primary:
             lag = self._lag(report, primary)
-            if lag is None or lag > MAX_DRAIN_BYTES:
-                return "that standby does not replicate this instance" if lag is None else f"it is {lag:,} bytes behind"
+            if lag is None:
+                return "the other instance does not replicate this one"
+            if lag > MAX_DRAIN_BYTES:
+                return f"the other instance is {lag:,} bytes behind"
         informed = request_reports(session.discovery, session.ref.transport)
         others = [str(member) for member in session.members if member not in informed]
         return f"the agent of {join_names(others)} has not confirmed the fence" if others else ""
 
     def _lag(self, report: SourceReport | None, member: Member) -> int | None:
         """Return the bytes that the source lacks, or None unless it replicates `member`, which is the only primary."""
-        primaries, history = _primaries(self._observe()), report and report.history
+        primaries, history = self._observe().primaries, report and report.history
         if [node.member for node in primaries] != [member] or history is None:
             return None
         own = primaries[0].history
@@ -167,10 +167,12 @@ class Fence:
         poller = ReportPoller(session.discovery, session.ref.transport)
         for _ in Poll(f"{self.source.address} to catch up", DRAIN_TIMEOUT_S, _POLL_S, self.context):
             if (lag := self._lag(poller.poll(), primary.member)) == 0:
-                self._log(f"paused writes; {self.source.address} has all of them")
+                self._log(f"paused writes (CLIENT PAUSE); {self.source.address} has all of them")
                 return
         raise self._error(
-            f"it is still {lag:,} bytes behind" if lag else "it stopped responding, or the primary has changed",
+            f"the other instance is still {lag:,} bytes behind"
+            if lag
+            else "the other instance stopped responding, or the primary of this one has changed",
             "Check `valkeyctl status` at both sites, and run `pulumi up` again.",
         )
 
@@ -179,10 +181,8 @@ class Fence:
         session, ref = self.session, self.session.ref
         for _ in Poll("the demotion of the primary", STEP_TIMEOUT_S, _POLL_S, self.context):
             view = self._observe()
-            with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
-                commands = [("REPLICAOF", NO_PRIMARY.host, NO_PRIMARY.port)]
-                pool.each(_endpoints(*_primaries(view)), lambda client: raise_errors(client.execute(commands)))  # noqa: B023
-            if view.missing or _primaries(view):
+            execute_on(session.dialer, _endpoints(*view.primaries), [("REPLICAOF", NO_PRIMARY.host, NO_PRIMARY.port)])
+            if view.missing or view.primaries:
                 continue
             unpause_writes(session.dialer, session.discovery())
             write_lockout(session.api, ref.namespace, ref.instance, locked=False)
@@ -213,10 +213,6 @@ class Fence:
     def _error(self, cause: str, remedy: str) -> BlockedError:
         what = f"cannot make the instance a standby of {self.source.address}"
         return BlockedError(what, where="standby", cause=cause, remedy=remedy)
-
-
-def _primaries(view: ReplicationView) -> list[ServerView]:
-    return [node for node in view.nodes.values() if node.role is Role.PRIMARY]
 
 
 def _endpoints(*nodes: ServerView) -> Mapping[Member, Endpoint]:

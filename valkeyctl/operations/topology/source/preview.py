@@ -11,7 +11,6 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
-from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.operations.bootstrap.preview import preview_first_sync
@@ -78,7 +77,7 @@ def describe_changes(desired: AssignmentInputs, live: LiveSource) -> Lines:
     elif after is None and (previous := desired.previous_source) is not None:
         change = "the promotion" if previous.standby else f"the cutover from {previous.address}"
         yield f"finish {change}: promote a member if none is the primary yet", False
-    elif after is not None and after.standby and any(node.role is Role.PRIMARY for node in live.view.nodes.values()):
+    elif after is not None and after.standby and live.view.primaries:
         yield from _describe_fence(desired, after, live)
     elif after is not None and before is not None and before.address != after.address:
         yield f"replicate {after.address} instead of {before.address}", False
@@ -109,7 +108,7 @@ def _describe_fence(desired: AssignmentInputs, source: SourceConfig, live: LiveS
 
 
 def _describe_promotion(desired: AssignmentInputs, source: SourceConfig, live: LiveSource) -> Lines:
-    if any(node.role is Role.PRIMARY for node in live.view.nodes.values()):
+    if live.view.primaries:
         yield f"stay writable, and do not become a standby of {source.address}", False
     elif not (obstacle := promotion_obstacle(desired.promotion_token, live.record, live.view, live.report)):
         if live.record is not None and live.record.was_primary:

@@ -90,7 +90,7 @@ class SourceUpdate:
         because the instance may otherwise have the only copy. If it has, new Pods (`replaces_pods`) may solve the
         problem with more memory, a module or a newer version.
         """
-        if not view.nodes or _has_primary(view):
+        if not view.nodes or view.primaries:
             return None
         attached = [node for node in view.nodes.values() if is_relay(node.upstream)]
         if self._source is None:
@@ -153,7 +153,7 @@ class SourceUpdate:
             read_primary_lease(session.api, ref.namespace, ref.instance),
             read_published_state(session.api, ref),
         )
-        may_be_promoted = view.missing or _has_primary(view) or (lease is not None and lease.holder is not None)
+        may_be_promoted = view.missing or view.primaries or (lease is not None and lease.holder is not None)
         if may_be_promoted or streams != {record.replication_id} or published is None:
             return None
         write_desired_state(session.api, ref.namespace, published.with_source(source))
@@ -163,7 +163,7 @@ class SourceUpdate:
     def _become_standby(self, source: SourceConfig) -> None:
         session = self._session
         published = read_published_state(session.api, session.ref)
-        has_primary = _has_primary(observe(session.spec, session.discovery(), session.dialer))
+        has_primary = bool(observe(session.spec, session.discovery(), session.dialer).primaries)
         if published is None and not has_primary:
             # The data is from retained volumes. It may have writes that the source lacks, so a sync needs consent.
             self._write(self.record or SourceRecord())
@@ -187,7 +187,7 @@ class SourceUpdate:
 
     def _plan_promotion(self, source: SourceConfig, view: ReplicationView) -> Plan[Action]:
         """Return Done once the standby may disconnect from the source. Raises BlockedError."""
-        if _has_primary(view) or not self._may_have_data(view):
+        if view.primaries or not self._may_have_data(view):
             return Done()  # A member was promoted by hand, or the first sync never succeeded.
         # An earlier report suffices: a source that does not respond delays each new one by seconds.
         report = reports.request_report(self._session.discovery, self._session.ref.transport)
@@ -213,7 +213,7 @@ class SourceUpdate:
 
     def _plan_cutover(self, source: SourceConfig, view: ReplicationView) -> Plan[Action]:
         """Return Done once the instance may disconnect from the source."""
-        if _has_primary(view):
+        if view.primaries:
             return Done()  # A member was promoted by hand, so nothing more can be replicated.
         report = self._reports.poll()
         obstacle = cutover_obstacle(report)
@@ -248,10 +248,6 @@ class SourceUpdate:
 
     def _log(self, message: str) -> None:
         self._context.reporter.record_steps([CompletedStep(message)])
-
-
-def _has_primary(view: ReplicationView) -> bool:
-    return any(node.role is Role.PRIMARY for node in view.nodes.values())
 
 
 def _waiting(member: Member, condition: str) -> Plan[Action]:
