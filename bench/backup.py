@@ -75,7 +75,7 @@ def _write_commands(path: Path, keys: int, size: int, values: str) -> None:
 
 
 def _cli(server: Server, *arguments: str, stdin: Path = Path(os.devnull)) -> None:
-    command = [str(servers.CLI), "-h", server.address, "-p", str(PORT), *arguments]
+    command = [str(servers.cli()), "-h", server.address, "-p", str(PORT), *arguments]
     with stdin.open("rb") as file:
         environment = {**os.environ, "REDISCLI_AUTH": PASSWORD}
         subprocess.run(command, stdin=file, env=environment, capture_output=True, check=True, timeout=CLI_TIMEOUT_S)
@@ -110,7 +110,7 @@ def main() -> int:
     parser.add_argument("--version", choices=VERSIONS, default=NEWEST)
     parser.add_argument("--values", choices=VALUES, default="random", help="kind of values (default: %(default)s)")
     arguments = parser.parse_args()
-    servers.require_cli()
+    servers.cli()  # The first call downloads it, which must not be timed.
     keys, samples = arguments.megabytes * 1_000_000 // arguments.size, list[Sample]()
     for _ in range(arguments.runs):
         with tempfile.TemporaryDirectory() as directory:

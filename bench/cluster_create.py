@@ -96,7 +96,7 @@ def main() -> int:
     )
     parser.add_argument("--only", default="", help=f"run the versions that contain this text: {', '.join(VERSIONS)}")
     arguments = parser.parse_args()
-    servers.require_cli()
+    servers.cli()  # The first call downloads it, which must not be timed.
     versions, samples = [version for version in VERSIONS if arguments.only in version], list[Sample]()
     for _ in range(arguments.runs):
         for shards, replicas in arguments.shapes:

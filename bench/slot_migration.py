@@ -155,7 +155,7 @@ def main() -> int:
     parser.add_argument("--size", type=int, default=1024, help="bytes per value")
     parser.add_argument("--replicas", type=int, default=0, help="replicas per shard")
     arguments = parser.parse_args()
-    servers.require_cli()
+    servers.cli()  # The first call downloads it, which must not be timed.
     versions, samples = [version for version in VERSIONS if arguments.only in version], list[Sample]()
     for _ in range(arguments.runs):
         for version in versions:

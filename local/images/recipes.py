@@ -20,6 +20,8 @@ _BASE = ("base-files", "coreutils", "dash", "grep", "libc-bin", "sed")
 # The Valkey packages depend on one of several sysusers implementations. This one has the fewest dependencies.
 _VALKEY = ("valkey-server", "valkey-sentinel", "valkey-tools", "systemd-standalone-sysusers")
 VALKEY_USER = 999
+#: The Debian release that has each minor version of Valkey.
+VALKEY_SUITES = {"9.1": "forky", "8.1": "trixie"}
 
 
 @dataclass(frozen=True)
@@ -134,13 +136,13 @@ exec "$@"
 """
 
 
-def _valkey(tag: str, suite: str) -> Recipe:
+def _valkey(tag: str) -> Recipe:
     minor = ".".join(tag.split(".")[:2])
     return Recipe(
         name=f"valkey-{minor}",
         repository="docker.io/valkey/valkey",
         tag=tag,
-        source=Debian(suite, (*_BASE, *_VALKEY)),
+        source=Debian(VALKEY_SUITES[minor], (*_BASE, *_VALKEY)),
         config=Config(
             entrypoint=("docker-entrypoint.sh",),
             command=("valkey-server",),
@@ -173,8 +175,8 @@ def _python(name: str, repository: str, tag: str, tags: tuple[str, ...], *, byte
 
 
 ALL = (
-    _valkey("9.1.2", "forky"),
-    _valkey("8.1.8", "trixie"),
+    _valkey("9.1.2"),
+    _valkey("8.1.8"),
     _python("python-3.13", "docker.io/library/python", "3.13-slim", ("{minor}-slim", "{version}-slim")),
     # The public image has no bytecode, so each Pod spends a second or more compiling its imports. Most tests use this
     # precompiled image instead. Its second tag does not reveal that it is not a Valkey.

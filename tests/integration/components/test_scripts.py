@@ -18,6 +18,7 @@ from components import ClusterArgs
 from components.config.render import config_data, start_hash
 from components.manifests.pod.code import server_code
 from components.names import Names
+from local.toolchain.servers import cli
 from tests.core import core_on
 from tests.dataplane.servers import VERSIONS, binary
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
@@ -25,7 +26,6 @@ from valkeyctl.agent.server.datadir import AOF_DIRECTORY, AOF_MANIFEST, TEMPORAR
 from valkeyctl.dataplane.auth.acl import ADMIN, OPERATOR, REPLICATION
 
 CHECKOUT = Path(__file__).resolve().parents[3]
-CLI = binary("8.1").parent / "valkey-cli"
 PASSWORDS = {
     "letters": "hunter2",
     "blanks": " a  b ",
@@ -82,7 +82,7 @@ class Pod:
             "VALKEY_SECRET": str(self.secret),
             "VALKEY_RUN": str(self.folder / "run"),
             "VALKEY_SERVER": str(binary(self.line)),
-            "VALKEY_CLI": str(CLI),
+            "VALKEY_CLI": str(cli()),
             "VALKEY_PORT": str(self.port),
             "VALKEY_BUS_PORT": str(self.port + 10_000),
         }

@@ -15,11 +15,11 @@ import valkey
 from components.manifests.pod.code import sentinel_code
 from components.manifests.sentinel import config_data, sentinel_id
 from components.names import SentinelNames
+from local.toolchain.servers import cli
 from tests.dataplane.servers import VERSIONS, binary
 from tests.passwords import mount_secret
 from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
 
-CLI = binary("8.1").parent / "valkey-cli"
 DEFAULT_PASSWORD, CLIENT_PASSWORD, OPERATOR_PASSWORD = "all", "asks", "manages"
 SENTINEL_PASSWORD = "op\"er\\ator $(id) 'x' %s"  # noqa: S105 - test data
 DEADLINE_S = 30.0
@@ -74,7 +74,7 @@ class SentinelPod:
             "VALKEY_SENTINEL_SECRETS": str(self.folder / "secrets"),
             "VALKEY_DATA": str(self.folder / "data"),
             "VALKEY_SERVER": program,
-            "VALKEY_CLI": str(CLI),
+            "VALKEY_CLI": str(cli()),
             "VALKEY_PORT": str(self.port),
         }
 

@@ -6,6 +6,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
+from local.toolchain.servers import cli
 from tests.dataplane.servers import binary
 from tests.unit.kube.fake_api import Object
 from tests.unit.operations.fake_dry_run_node import Status, ended
@@ -16,7 +17,7 @@ def real_server(version: str, folder: Path) -> Status:
     tools = folder / "bin"
     tools.mkdir()
     (tools / "valkey-server").symlink_to(binary(version))
-    (tools / "valkey-cli").symlink_to(binary("8.1").with_name("valkey-cli"))
+    (tools / "valkey-cli").symlink_to(cli())
 
     def run(spec: Object) -> Object:
         container = spec["containers"][0]

@@ -80,11 +80,10 @@ def tls_options(authority: Authority, name: str) -> dict[str, str]:
 
 
 def test_mutual_tls_to_the_source_and_the_instance(pod: JobPod, tmp_path: Path) -> None:
-    """Redis also stands in for the instance, because the Valkey binaries of the tests have no TLS."""
     old, new = Authority(tmp_path / "old"), Authority(tmp_path / "new")
     with (
         running(REDIS, 2, **tls_options(old, "redis.old"), **{"tls-cluster": "yes"}) as redis,
-        running(REDIS, **tls_options(new, "servers.test")) as target,
+        running(NEWEST, **tls_options(new, "servers.test")) as target,
     ):
         fill(redis)
         arguments = (*source(redis, TLS_PORT), "--source-tls", "--source-server-name", "redis.old")
