@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import threading
 import time
 from collections.abc import Iterator
@@ -71,7 +72,8 @@ def test_scale_in_over_maxmemory_is_refused_before_migration(version: str) -> No
         before, count = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet)), keys(fleet)
         with pytest.raises(errors.BlockedError) as refused:
             run(fleet, THREE, [])
-        assert "shard 0 would need about 23 MB (`maxmemory` is about 21 MB)" in str(refused.value)
+        # The estimate depends on the allocator.
+        assert re.search(r"shard 0 would need about 2[34] MB \(`maxmemory` is about 21 MB\)", str(refused.value))
         assert "`noeviction`" in str(refused.value)
         assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet)) == before
         assert keys(fleet) == count
