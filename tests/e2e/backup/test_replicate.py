@@ -39,6 +39,14 @@ enable-debug-command yes
 user default on nopass ~* &* +@all
 user mover on >{PASSWORD} +info +replconf +psync
 """
+FOLLOW = {
+    "host": SOURCE,
+    "port": SOURCE_PORT,
+    "username": "mover",
+    "passwordSecret": {"name": SOURCE, "key": "password"},
+    "tls": {"caSecret": {"name": SOURCE}, "certificateSecret": SOURCE},
+    "follow": True,
+}
 
 
 @dataclass(frozen=True)
@@ -82,16 +90,8 @@ def deploy_source(kube: Kube, namespace: str, folder: Path) -> None:
 def following(module_sandbox: Sandbox, kube: Kube) -> Following:
     TlsSecret(module_sandbox, kube, module_sandbox.folder / "instance-ca")
     deploy_source(kube, module_sandbox.namespace, module_sandbox.folder / "source-ca")
-    source = {
-        "host": SOURCE,
-        "port": SOURCE_PORT,
-        "username": "mover",
-        "passwordSecret": {"name": SOURCE, "key": "password"},
-        "tls": {"caSecret": {"name": SOURCE}, "certificateSecret": SOURCE},
-        "follow": True,
-    }
     networking = {"tls": {"certificate": {"secretName": SECRET}}, "policy": {"egress": True}}
-    spec = replication.small(REPLICA, replicas=2, networking=networking, bootstrap={"source": source})
+    spec = replication.small(REPLICA, replicas=2, networking=networking, bootstrap={"source": FOLLOW})
     stack = module_sandbox.stack(config=spec)
     preview, first = stack.run("preview"), stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     client = replication.client_of(module_sandbox, stack, tls=SECRET)
