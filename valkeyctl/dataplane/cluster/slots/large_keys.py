@@ -7,6 +7,7 @@ migrate in bounded batches. A slot with a large key migrates alone, and only if 
 
 from __future__ import annotations
 
+import re
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -48,8 +49,10 @@ from valkeyctl.dataplane.view import NodeView, View
 
 SOURCE_COPIES = 2
 """The copies of a key that `MIGRATE` makes on the source: the serialized value, and the command that contains it."""
-TARGET_COPIES = 2
-"""The copies of a command on a target or its replica, besides the stored value. The AOF buffer adds one."""
+TARGET_COPIES, AOF_COPIES = 2, 2
+"""The copies of a command on a target or its replica, besides the stored value, and those that an AOF adds."""
+RETAINED_COPIES = 8
+"""The outgrown buffers of a command with many elements, in copies of it, if `Server.retains_buffers`."""
 BYTES_PER_S = 25_000_000
 """A conservative `MIGRATE` throughput. Hashes and sorted sets, the slowest types, reached 64 MB/s on two busy cores."""
 MIN_SMALL_BYTES, MAX_SMALL_BYTES = 256 << 10, 32 * MIB
@@ -96,6 +99,12 @@ class Server:
         needs = _directive_needs(MAX_SMALL_BYTES, by_keys=True, is_source=False, has_replicas=True)
         allowed = (self.number(name) * MAX_SMALL_BYTES // need for name, need in needs.items() if self.number(name))
         return max(MIN_SMALL_BYTES, min(MAX_SMALL_BYTES, share, *allowed))
+
+    @property
+    def retains_buffers(self) -> bool:
+        """Return whether large freed buffers stay resident for seconds, as they do with jemalloc after 5.3.0."""
+        name, _, version = self.info["mem_allocator"].partition("-")
+        return name == "jemalloc" and [int(number) for number in re.findall(r"\d+", version)] > [5, 3, 0]
 
     @property
     def is_paused(self) -> bool:
@@ -195,7 +204,8 @@ def needs_of(key: LargeKey, source: Server, targets: Sequence[Server], *, by_key
             directives = _directive_needs(size, by_keys=by_keys, is_source=False, has_replicas=len(targets) > 1)
             evicts = target.info["maxmemory_policy"].startswith("allkeys-")
             directives[MAXMEMORY] = key.slot_size + (0 if evicts else int(target.info["used_memory"]))
-        copies = TARGET_COPIES + int(target.info["aof_enabled"])
+        copies = TARGET_COPIES + AOF_COPIES * int(target.info["aof_enabled"])
+        copies += RETAINED_COPIES if target.retains_buffers and not by_keys else 0
         needs.append(Need(target, target.resident + key.slot_size + copies * size, directives))
     return needs
 
