@@ -73,12 +73,12 @@ def test_leaving_shards_are_measured_unless_unreachable_or_denied(version: str) 
     one_shard = replace(THREE, shards=1, layout=planned_layout(1), leaving=(Member(1, 0), Member(2, 0)))
     with Fleet(THREE, version) as fleet:
         cluster_helpers.run_fresh(fleet)
-        fill(fleet, 1, THREE.layout[1], 150)
+        fill(fleet, 1, THREE.layout[1], 600)
         measured = measure(fleet, one_shard)
-        assert sum(measured.keys.values()) == fleet.execute(Member(1, 0), "DBSIZE") == 150
+        assert sum(measured.keys.values()) == fleet.execute(Member(1, 0), "DBSIZE") == 600
         assert set(measured.sizes) == set(union(THREE.layout[1:])), "slots without keys must be measured too"
         assert measured.size_of(THREE.layout[2]) == 0
-        assert_about(sum(measured.sizes.values()), 150)
+        assert_about(sum(measured.sizes.values()), 600)
 
         state = ClusterState(one_shard, cluster_helpers.observe_once(fleet, one_shard))
         fleet.servers[Member(2, 0)].freeze()
@@ -86,7 +86,7 @@ def test_leaving_shards_are_measured_unless_unreachable_or_denied(version: str) 
             measured = measure_slots(pool, outgoing_slots(state), fleet.directory())
         fleet.servers[Member(2, 0)].thaw()
         assert measured.unknown == THREE.layout[2]
-        assert sum(measured.keys.values()) == 150
+        assert sum(measured.keys.values()) == 600
 
         names = [name for name in CLUSTER_COMMANDS if name != "cluster|countkeysinslot"]
         for member in THREE.members:

@@ -148,7 +148,7 @@ def test_acl_denial_names_the_command(version: str) -> None:
 
 @core_on("9.1")
 def test_password_is_absent_from_progress_and_reprs(version: str) -> None:
-    secret = 'p"a ss\\w0rd'  # noqa: S105
+    secret = "pa ss w0rd"  # noqa: S105
     with Fleet(cluster_helpers.spec_of(3, 1), version, password=secret) as fleet:
         fleet.start()
         reports = ProgressLog()

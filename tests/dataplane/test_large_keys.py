@@ -158,7 +158,7 @@ def test_nearly_full_source_sends_many_medium_keys_and_refuses_a_large_one() -> 
     with scale_out("8.1", replicas=0) as cluster:
         with cluster.fleet.client(SOURCE) as client:
             for number in range(1, 3001):
-                client.set(cluster.key(number), os.urandom(200_000 if number % 10 == 0 else 10))
+                client.set(cluster.key(number), os.urandom(190_000 if number % 10 == 0 else 10))
         lowest = cluster_helpers.key_in(cluster.spec.layout[1], 0)
         cluster.push(20, key=lowest)
         assert f"{SOURCE} would use" in cluster.refusal()

@@ -323,7 +323,7 @@ def test_large_keys_ttls_and_functions_are_migrated(version: str, method: str) -
 )
 def test_oversized_key_blocks_migration_of_its_slot(name: str, short: int, enough: int) -> None:
     """The transfer blocks both servers, so both could be failed over, and the key would be lost with the target."""
-    first, source = formed_spec(3), Member(0, 0)
+    first, source = replace(formed_spec(3), node_timeout_ms=5000), Member(0, 0)
     with Fleet(first, "8.1", {"cluster-node-timeout": "5000"}) as fleet:
         cluster_helpers.run_fresh(fleet)
         four = start_new_members(
