@@ -175,10 +175,13 @@ def test_large_key_that_is_evicted_halfway_leaves_no_part(pod: JobPod, scratch: 
         assert cache.on_all(("LLEN", "list")) == [0]
 
 
-def test_key_of_a_running_source_that_would_kill_the_server_is_refused_at_once(pod: JobPod, target: Servers) -> None:
-    with running(NEWEST) as origin:
-        push(origin, 20)
-        limit_memory(target, 64 * MIB)
+@pytest.mark.parametrize(("megabytes", "limit_mib", "aof"), [(20, 64, "no"), (58, 256, "yes")])
+def test_key_of_a_running_source_that_would_kill_the_server_is_refused_at_once(
+    pod: JobPod, megabytes: int, limit_mib: int, aof: str
+) -> None:
+    with running(NEWEST) as origin, running(NEWEST, appendonly=aof) as target:
+        push(origin, megabytes)
+        limit_memory(target, limit_mib * MIB)
         outcome = pod.run("restore", *source(origin), into=target)
     assert (outcome.code, "bootstrap.rdb" in outcome.error.remedy) == (EXIT_PERMANENT, True)
 

@@ -19,7 +19,7 @@ REPLICA_WAIT_MS = 5000
 
 #: How many times more memory than bytes of commands the data may need, as a set of short members does.
 _EXPANSION = 16
-#: The copies of a value that `RESTORE` needs: the request, the key, and the buffers of replication and the AOF.
+#: The copies of a value that `RESTORE` needs: the request, the key, and buffers. An AOF adds one (ADR 0010).
 _COPIES = 4
 #: The first three words of a command that runs the remaining words even above `maxmemory`. ACL rules still apply.
 _ALLOW_OOM = encode(("EVAL", "#!lua flags=allow-oom\nreturn redis.call(unpack(ARGV))", 0)).partition(b"\r\n")[2]
@@ -82,7 +82,8 @@ class Pipeline:
 
     def require_buffers(self, size: int) -> None:
         """Raise PermanentError if a `RESTORE` of `size` bytes could get the server and its replicas OOM-killed."""
-        maxmemory, peak = int(self._info["maxmemory"]), int(self._info["used_memory"]) + _COPIES * size
+        resident = max(int(self._info["used_memory_rss"]), int(self._info["used_memory"]))
+        maxmemory, peak = int(self._info["maxmemory"]), resident + (_COPIES + int(self._info["aof_enabled"])) * size
         if maxmemory and size > 2 * large_key_bytes(self._info) and peak > limit_for(maxmemory):
             raise PermanentError(
                 f"a key of {format_bytes(size)} is too large to copy to {self.connection.name}",
