@@ -101,7 +101,7 @@ def _key_of(command: Command) -> bytes:
 _READS: Mapping[bytes, Sequence[tuple[Any, ...]]] = {
     b"string": [("GET", ...)],
     b"list": [("LRANGE", ..., 0, -1)],
-    b"set": [("SORT_RO", ..., "ALPHA")],
+    b"set": [("SMEMBERS", ...)],
     b"zset": [("ZRANGE", ..., 0, -1, "WITHSCORES")],
     b"hash": [("HGETALL", ...)],
     b"stream": [("XRANGE", ..., "-", "+"), ("XPENDING", ..., "workers")],
@@ -123,8 +123,9 @@ def contents_of(server: Server) -> dict[tuple[int, bytes], object]:
         replies = iter(execute(server, *commands, database=database))
         for key, kind, each in zip(keys, types, reads, strict=True):
             expiry, *value = (next(replies) for _ in each)
-            fields = dict(zip(value[0][::2], value[0][1::2], strict=True)) if kind == b"hash" else None
-            contents[database, key] = (expiry, kind, fields or value)
+            if kind in {b"set", b"hash"}:  # Their order differs between servers.
+                value = sorted(value[0] if kind == b"set" else zip(value[0][::2], value[0][1::2], strict=True))
+            contents[database, key] = (expiry, kind, value)
     return contents
 
 
