@@ -112,7 +112,7 @@ def main() -> None:
     group: Any = SimpleNamespace(
         spec=spec,
         lease_failover_disabled=False,
-        has_source=False,
+        desired=SimpleNamespace(has_source=False),
         endpoint_of=endpoint_of,
         peers=SimpleNamespace(addresses=lambda: agents),
     )

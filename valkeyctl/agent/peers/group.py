@@ -52,11 +52,6 @@ class ReplicationGroup:
         state = self.desired.current
         return state is not None and (state.automatic_failover_s is None or state.architecture != REPLICA)
 
-    @property
-    def has_source(self) -> bool:
-        """Return whether the instance replicates a source, so that no member may be promoted."""
-        return self.desired.has_source
-
     def peer_statuses(self) -> Mapping[Member, MemberStatus]:
         """Query the other members in the spec, and return the statuses of those that respond."""
         return self.peers.query(self.desired.others, PEER_TIMEOUT_S)

@@ -354,8 +354,7 @@ class DesiredState:
     ) -> ReplicationSpec:
         """Return the input of the replication planner, without a preferred primary or consent to data loss.
 
-        The caller names the instance, because the copy of this record in the status is untrusted. With `formed`, the
-        instance counts as formed even if `status` does not say so.
+        The caller names the instance, because the copy of this record in the status is untrusted.
         """
         return ReplicationSpec(
             instance,

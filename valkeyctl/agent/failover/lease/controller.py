@@ -228,7 +228,7 @@ class LeaseController:
                 endpoint_of=self._group.endpoint_of,
                 spec=self._group.spec,
                 failover_disabled=self._group.lease_failover_disabled,
-                has_source=self._group.has_source,
+                has_source=self._group.desired.has_source,
                 own=self._status(state),
                 observed=client.observed,
                 replacement=client.replacement,

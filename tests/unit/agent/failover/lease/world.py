@@ -211,6 +211,7 @@ class Pod:
     output: io.StringIO = field(default_factory=io.StringIO)
 
     def __post_init__(self) -> None:
+        self.desired = self  # A Pod also stands in for its `DesiredStateCache`.
         self.begin()
 
     def begin(self) -> None:
