@@ -26,7 +26,7 @@ def read_mounted_state(environment: Environment) -> DesiredState | None:
 
 
 def has_source(environment: Environment, state: DesiredState | None) -> bool:
-    """Return whether `state` has a source, or the state that an agent of this Pod last read from the API server."""
+    """Return whether a source is set in `state`, or in the desired state that was last read from the API server."""
     return (state is not None and state.source is not None) or (environment.run / SOURCE_MARKER).exists()
 
 

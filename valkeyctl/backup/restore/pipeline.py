@@ -19,7 +19,7 @@ REPLICA_WAIT_MS = 5000
 
 #: How many times more memory than bytes of commands the data may need, as a set of short members does.
 _EXPANSION = 16
-#: The copies of a value that `RESTORE` needs: the request, the key, and buffers. An AOF adds one (ADR 0010).
+#: The copies of a value that `RESTORE` needs: the request, the key, and buffers. With an AOF, it needs five.
 _COPIES = 4
 #: The first three words of a command that runs the remaining words even above `maxmemory`. ACL rules still apply.
 _ALLOW_OOM = encode(("EVAL", "#!lua flags=allow-oom\nreturn redis.call(unpack(ARGV))", 0)).partition(b"\r\n")[2]

@@ -52,7 +52,7 @@ SOURCE_COPIES = 2
 TARGET_COPIES, AOF_COPIES = 2, 2
 """The copies of a command on a target or its replica, besides the stored value, and those that an AOF adds."""
 RETAINED_COPIES = 8
-"""The outgrown buffers of a command with many elements, in copies of it, if `Server.retains_buffers`."""
+"""The further copies of a command that stay resident as its buffers grow, if `Server.retains_buffers` is true."""
 BYTES_PER_S = 25_000_000
 """A conservative `MIGRATE` throughput. Hashes and sorted sets, the slowest types, reached 64 MB/s on two busy cores."""
 MIN_SMALL_BYTES, MAX_SMALL_BYTES = 256 << 10, 32 * MIB
