@@ -86,7 +86,7 @@ def test_lower_limit_is_refused_until_the_policy_can_evict(
     before = written()
     stack.merge("cache", resources=resources("128Mi"))
     for refused in (stack.run("preview", expect=-1), stack.up(expect=-1)):
-        assert "of 94 MB of `maxmemory`" in refused.output
+        assert "(`maxmemory` is about 94 MB)" in refused.output
         assert "`resources.limits.memory` to at least 256Mi" in refused.output
     assert written() == before
 
