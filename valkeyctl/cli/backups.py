@@ -35,7 +35,7 @@ class BackupOverview:
     """The state of an instance's backups.
 
     Attributes:
-        name: The last good backup, or "" if none is recorded. `time` is when it started.
+        name: The last good backup, or "" if none is recorded. It has every write before `time`, if that is known.
         problem: Why a later attempt failed or cannot start, or "".
         remedy: How to fix that problem, or "".
         held: The backups that preceded a drop in size. `shrunk_from` are those far larger than the last backup.
@@ -60,10 +60,11 @@ class BackupOverview:
     def describe(self) -> str:
         """Return the lines for the last good backup and the last verification."""
         text = "last backup: none"
-        if self.age_seconds is not None:
+        if self.name:
+            age = "of unknown age" if self.age_seconds is None else f"{format_age(self.age_seconds)} ago"
             contents = describe_contents(self.keys or 0, self.size_bytes or 0)
             flag = ", SHRUNK" if self.shrunk_from else ""
-            text = f"last backup: {format_age(self.age_seconds)} ago, {self.name} ({contents}){flag}"
+            text = f"last backup: {age}, {self.name} ({contents}){flag}"
         if self.verified:
             text += f"\nlast verified: {format_age(time.time() - self.verified.timestamp)} ago, {self.verified.name}"
         return text
@@ -104,14 +105,9 @@ def backup_overview(api: Api, namespace: str, instance: str, status: InstanceSta
             overview = BackupOverview()  # No Job is left that could release a backup.
     if last is None:
         return overview if is_configured else None
-    return replace(
-        overview,
-        name=last.name,
-        time=last.time,
-        age_seconds=max(0, round(time.time() - last.timestamp)),
-        keys=last.keys,
-        size_bytes=last.size_bytes,
-    )
+    if last.timestamp:  # It is 0 for a standby that has never caught up with its source.
+        overview = replace(overview, time=last.time, age_seconds=max(0, round(time.time() - last.timestamp)))
+    return replace(overview, name=last.name, keys=last.keys, size_bytes=last.size_bytes)
 
 
 def _latest_problem(api: Api, jobs: list[Object], command: str, last: BackupEvent | None) -> tuple[str, str]:

@@ -142,6 +142,13 @@ def test_status_shows_the_age_of_the_last_backup(run: Run, fake: FakeApi, api: A
     assert (backup_status(run) or {})["ageSeconds"] == pytest.approx(3.2 * 3600, abs=60)
 
 
+def test_status_gives_no_age_for_a_standby_that_never_caught_up(run: Run, fake: FakeApi, api: Api) -> None:
+    cron_job(fake)
+    write_last_backup(api, NAMESPACE, INSTANCE, LastBackup(NAME, "1970-01-01T00:00:00Z", 2000, 5_000_000))
+    assert f"last backup: of unknown age, {NAME} (2,000 keys" in run("status").stdout
+    assert {"name": NAME, "time": "", "ageSeconds": None}.items() <= (backup_status(run) or {}).items()
+
+
 def test_status_shows_a_drop_and_the_last_verification(run: Run, fake: FakeApi, api: Api) -> None:
     cron_job(fake)
     write_last_backup(api, NAMESPACE, INSTANCE, LastBackup("small", hours_ago(1), shrunk_from=(NAME,)))
