@@ -230,8 +230,9 @@ def _set(path: str, value: Any) -> Callable[[Config], None]:
 
 
 def _shared_certificate(config: Config) -> None:
-    instance = {"networking": {"tls": {"certificate": {"secretName": "shared"}}}}
-    config["valkey:instances"] = dict.fromkeys(("one", "other"), config["valkey:instances"]["sessions"] | instance)
+    *_, instance = config["valkey:instances"].values()
+    shared = {"networking": {"tls": {"certificate": {"secretName": "shared"}}}}
+    config["valkey:instances"] = dict.fromkeys(("one", "other"), instance | shared)
 
 
 def _plain_password(config: Config) -> None:
