@@ -230,9 +230,8 @@ def _set(path: str, value: Any) -> Callable[[Config], None]:
 
 
 def _shared_certificate(config: Config) -> None:
-    *_, instance = config["valkey:instances"].values()
-    shared = {"networking": {"tls": {"certificate": {"secretName": "shared"}}}}
-    config["valkey:instances"] = dict.fromkeys(("one", "other"), instance | shared)
+    instance = {"networking": {"tls": {"certificate": {"secretName": "shared"}}}}
+    config["valkey:instances"] = dict.fromkeys(("one", "other"), instance)
 
 
 def _plain_password(config: Config) -> None:
