@@ -298,6 +298,8 @@ def _defaults(args: Settings) -> dict[str, str]:
         "save": "",
         # With Valkey's 10, evicting small keys cannot keep up with writes of large ones. This allows 4 ms per command.
         "maxmemory-eviction-tenacity": "25",
+        # In a full sync, a background thread can free the old data more slowly than the new data is loaded.
+        "replica-lazy-flush": "no",
         **(tls.client_auth_directive(args.tls.client_auth) if args.tls else {}),
     }
 

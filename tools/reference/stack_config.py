@@ -183,6 +183,11 @@ def defaults() -> Iterator[str]:
                 "With Valkey's 10, evicting small keys cannot keep up with writes of large ones.",
             ),
             (
+                "`replica-lazy-flush`",
+                "no",
+                "In a full sync, a replica frees its old data before it loads the new, because both may not fit.",
+            ),
+            (
                 "`maxmemory-clients`",
                 "An eighth of the memory limit",
                 "Clients that read their replies too slowly are disconnected before the server runs out of memory.",

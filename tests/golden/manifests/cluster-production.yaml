@@ -18,6 +18,7 @@ data:
     maxmemory-eviction-tenacity "25"
     maxmemory-policy "noeviction"
     proto-max-bulk-len "536870912"
+    replica-lazy-flush "no"
     save ""
     slot-migration-max-failover-repl-bytes "8388608"
     tls-auth-clients "no"

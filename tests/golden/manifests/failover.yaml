@@ -66,6 +66,7 @@ data:
     maxmemory-clients "33554432"
     maxmemory-eviction-tenacity "25"
     proto-max-bulk-len "67108864"
+    replica-lazy-flush "no"
     save ""
     tls-auth-clients "yes"
 

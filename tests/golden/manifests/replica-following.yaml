@@ -13,6 +13,7 @@ data:
     maxmemory-clients "33554432"
     maxmemory-eviction-tenacity "25"
     proto-max-bulk-len "67108864"
+    replica-lazy-flush "no"
     save ""
 
     # Reserved directives, which the topology, the probes and the Pod depend on.
