@@ -94,7 +94,8 @@ def test_lower_limit_is_refused_until_the_policy_can_evict(
     assert "`allkeys-lru` will evict about" in stack.up(timeout_s=ROLLOUT_TIMEOUT_S).output
     with dataset.primaries(kube, stack.namespace, "cache") as (primary,):
         assert int(primary.execute("DBSIZE")) * VALUE_BYTES > MAXMEMORY * 0.7
-    assert memory_reasons(assert_survives_more_than_the_limit(kube, stack, "cache")) == []
+    # jemalloc adds a page to each value of this size, a fifth more, so a full cache can be near its limit.
+    assert set(memory_reasons(assert_survives_more_than_the_limit(kube, stack, "cache"))) <= {"NearLimit"}
 
 
 def lower_server_limit(pod: Object) -> list[Object]:
