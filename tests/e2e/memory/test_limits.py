@@ -59,7 +59,9 @@ def assert_survives_more_than_the_limit(kube: Kube, stack: Stack, instance: str)
     report = eventually("maxmemory has recovered", settled, timeout_s=RECOVERY_TIMEOUT_S)
     assert report["phase"] == "Ready"
     assert [(member["maxMemory"], member["memoryLimit"]) for member in report["members"]] == [(MAXMEMORY, LIMIT)] * 2
-    assert all(MAXMEMORY * 0.8 < member["residentMemory"] < LIMIT for member in report["members"]), report["members"]
+    # While `maxmemory` was lower, the cache may have evicted most of its keys.
+    for member in report["members"]:
+        assert member["usedMemory"] * 0.8 < member["residentMemory"] < LIMIT
     return report
 
 
