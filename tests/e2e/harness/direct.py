@@ -193,6 +193,7 @@ class _PodConnection(Connection):
         """
         mounted = Path(f"/proc/{self._network}/root{CERTIFICATES}")
         if not mounted.exists():
+            Path(f"/proc/{self._network}/root").stat()  # Raises if the reason is that the process has just exited.
             return plain
         context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
