@@ -66,5 +66,10 @@ if [ -f "$run/nodes.conf" ]; then
   mv -f "$data/nodes.conf.new" "$data/nodes.conf"
 fi
 
+# Let jemalloc split a large free extent for small values. Otherwise flushed data stays resident while the new data is
+# loaded. Valkey's own copy of jemalloc reads the prefixed name. The user's options come last, so they win.
+reuse=lg_extent_max_active_fit:32
+export MALLOC_CONF="$reuse${MALLOC_CONF:+,$MALLOC_CONF}" JE_MALLOC_CONF="$reuse${JE_MALLOC_CONF:+,$JE_MALLOC_CONF}"
+
 exec 3>&- 4>&-
 exec "${VALKEY_SERVER:-valkey-server}" "$run/valkey.conf"

@@ -153,6 +153,11 @@ def _words(name: str, value: str) -> list[str]:
     return value.split() if name == "user" else [value]
 
 
+def peak_resident_kb(pid: int) -> int:
+    """Return the most resident memory that a process has had."""
+    return int(Path(f"/proc/{pid}/status").read_text().partition("VmHWM:")[2].split()[0])
+
+
 def kill_at_once(servers: Sequence[Server]) -> None:
     """Kill running servers simultaneously: send SIGKILL to all before waiting for any."""
     for server in servers:

@@ -24,6 +24,8 @@ from valkeyctl.dataplane.wait import Poll
 
 DIRECTORY = "/scratch"
 """The directory that the scratch server shares with the Job's container."""
+ENVIRONMENT: dict[str, str] = dict.fromkeys(("MALLOC_CONF", "JE_MALLOC_CONF"), "lg_extent_max_active_fit:32")
+"""The scratch server's environment, with which a file reuses the memory of the previous one. See `start.sh`."""
 START_TIMEOUT_S = 60.0
 REWRITE_TIMEOUT_S = 3600.0
 

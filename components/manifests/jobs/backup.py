@@ -354,6 +354,7 @@ def _scratch_part(pod: JobPod) -> _Part:
     sources, arguments = _module_sources(spec), scratch.server_arguments(config, modules)
     server = {
         **_container(SCRATCH_CONTAINER, spec.server_image, ["valkey-server", *arguments]),
+        "env": _variables(scratch.ENVIRONMENT),
         "restartPolicy": "Always",
         "resources": resource_requirements(spec.resources),
         "volumeMounts": [mount, *sources.mounts],

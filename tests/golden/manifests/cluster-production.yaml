@@ -614,6 +614,11 @@ spec:
             - '100'
             - --loadmodule
             - /opt/modules/libjson.so
+            env:
+            - name: MALLOC_CONF
+              value: lg_extent_max_active_fit:32
+            - name: JE_MALLOC_CONF
+              value: lg_extent_max_active_fit:32
             image: registry.example.com/docker-hub/valkey/valkey:9.1.2
             imagePullPolicy: IfNotPresent
             name: scratch

@@ -269,6 +269,11 @@ spec:
             - 'no'
             - --hz
             - '100'
+            env:
+            - name: MALLOC_CONF
+              value: lg_extent_max_active_fit:32
+            - name: JE_MALLOC_CONF
+              value: lg_extent_max_active_fit:32
             image: valkey/valkey:9.1.2
             imagePullPolicy: IfNotPresent
             name: scratch

@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Iterator
 from http.client import HTTPConnection
 from pathlib import Path
+from typing import cast
 
 import pytest
 import valkey
@@ -20,7 +21,7 @@ from components.manifests.pod.code import server_code
 from components.names import Names
 from local.toolchain.servers import cli
 from tests.core import core_on
-from tests.dataplane.servers import VERSIONS, binary
+from tests.dataplane.servers import VERSIONS, binary, peak_resident_kb
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
 from valkeyctl.agent.server.datadir import AOF_DIRECTORY, AOF_MANIFEST, TEMPORARY_AOF
 from valkeyctl.dataplane.auth.acl import ADMIN, OPERATOR, REPLICATION
@@ -310,6 +311,23 @@ def test_server_is_live_before_it_is_ready(pod: Pod) -> None:
     pod.client().execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
     _eventually(pod.ready)
     assert pod.probe("/alive") == (200, "all threads are running")
+
+
+@core_on("8.1")
+def test_new_data_reuses_the_memory_of_flushed_data(pod: Pod) -> None:
+    """As in a full sync or a restore. By default, jemalloc keeps that memory resident for seconds, and takes more."""
+    pod.start()
+    client = pod.client()
+    client.execute_command("CLUSTER ADDSLOTSRANGE", 0, 16383)
+    _eventually(pod.ready)
+    assert pod.process is not None
+    peaks: list[int] = []
+    for _ in range(3):
+        client.eval("local value = string.rep('x', 2e4) for n = 1, 4000 do redis.call('set', '{a}' .. n, value) end", 0)
+        peaks.append(peak_resident_kb(pod.process.pid))
+        client.flushall(asynchronous=True)
+        _eventually(lambda: cast("dict[str, int]", client.info())["lazyfree_pending_objects"] == 0)
+    assert peaks[-1] < 1.1 * peaks[0]
 
 
 def test_probes_use_server_password_after_secret_changes(pod: Pod) -> None:

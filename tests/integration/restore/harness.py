@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import os
 import shutil
 import subprocess
 import tempfile
@@ -24,7 +25,7 @@ from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import Manifest, read_manifest
 from valkeyctl.backup.report import Record, RecordType, Reporter, parse_record
-from valkeyctl.backup.scratch import server_arguments
+from valkeyctl.backup.scratch import ENVIRONMENT, server_arguments
 from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import DirectoryStorage
 from valkeyctl.dataplane.auth import acl
@@ -206,7 +207,8 @@ def scratch_server(
     """Run a scratch server. Its directory is not under `tmp_path`, which is too long for a Unix socket."""
     with tempfile.TemporaryDirectory() as directory:
         arguments = server_arguments(config or {}, modules, directory)
-        with subprocess.Popen([binary(version), *arguments], stdout=subprocess.DEVNULL) as process:
+        environment = {**os.environ, **ENVIRONMENT}
+        with subprocess.Popen([binary(version), *arguments], stdout=subprocess.DEVNULL, env=environment) as process:
             try:
                 yield ScratchServer(Path(directory), process)
             finally:

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests import example_module
-from tests.dataplane.servers import NEWEST, REDIS
+from tests.dataplane.servers import NEWEST, REDIS, peak_resident_kb
 from tests.integration.restore.harness import (
     BACKUP,
     FAR_FUTURE_MS,
@@ -198,6 +198,17 @@ def test_backup_of_a_newer_version_needs_a_relaxed_version_check(pod: JobPod, or
     with scratch_server("8.1", relaxed) as scratch, running("8.1") as older:
         assert pod.run("restore", "--backup", "latest", into=older, scratch=scratch).result["copiedKeys"] == FILLED
         assert older.contents() == origin.contents()
+
+
+def test_scratch_server_needs_memory_for_one_file_at_a_time(pod: JobPod) -> None:
+    with running("8.1") as origin, scratch_server("8.1") as scratch:
+        origin.write(("DEBUG", "POPULATE", 4000, "key", 20_000))
+        store_backup(origin, pod.storage)
+        peaks: list[int] = []
+        for _ in range(3):
+            assert pod.run("verify", scratch=scratch).code == 0
+            peaks.append(peak_resident_kb(scratch.process.pid))
+    assert peaks[-1] < 1.1 * peaks[0]
 
 
 def test_rdb_file_of_redis_is_inspected_and_restored(pod: JobPod, scratch: ScratchServer, target: Servers) -> None:
