@@ -108,12 +108,14 @@ def test_lockout_lasts_until_it_is_ended_explicitly(env: SyncEnv) -> None:
     eventually(lambda: accepts(pod, "app", "one"), lambda: env.logs)
 
     mounted.write_text("false")
-    with connect(pod, "app", "one"):
+    # The lockout also closes connections that have not authenticated yet, because their user is `default`.
+    with connect(pod, "app", "one"), connect_admin(pod) as admin:
+        admin.response_callbacks.clear()
         declare(lockout="true")
-        eventually(lambda: "user=app" not in as_admin(pod, "CLIENT LIST"), lambda: env.logs)
-    declare()
-    write_users(env, APP, DEFAULT, OPEN)
-    eventually(lambda: "open" in as_admin(pod, "ACL USERS"), lambda: env.logs)
+        eventually(lambda: "user=app" not in str(admin.execute_command("CLIENT", "LIST")), lambda: env.logs)
+        declare()
+        write_users(env, APP, DEFAULT, OPEN)
+        eventually(lambda: "open" in str(admin.execute_command("ACL", "USERS")), lambda: env.logs)
     pod.restart()
     disabled = {line.split()[1] for line in as_admin(pod, "ACL LIST") if line.split()[2] == "off"}
     assert disabled == {"app", "default", "open"}
