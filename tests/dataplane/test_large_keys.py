@@ -10,14 +10,13 @@ import time
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import cast
 
 import pytest
 import valkey
 
 from tests.dataplane import cluster_helpers
-from tests.dataplane.servers import Fleet
+from tests.dataplane.servers import Fleet, peak_resident_kb
 from tests.dataplane.test_scale import each_migration_method, formed_spec, meet_all, start_new_members
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import reconcile
@@ -86,7 +85,7 @@ class ScaleOut:
     def peak(self) -> int:
         """Return the highest resident memory that any server has had, in bytes."""
         pids = [server.process.pid for server in self.fleet.servers.values() if server.process]
-        return max(int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[0]) for pid in pids) << 10
+        return max(peak_resident_kb(pid) for pid in pids) << 10
 
     def info(self, member: Member, name: str) -> object:
         with self.fleet.client(member) as client:
