@@ -18,11 +18,11 @@ $(addprefix test-,$(SUITES) $(PARTS)): venv
 
 test:  ## the tests for every change: unit, core, journeys and node-loss (about 25 minutes)
 	$(if $(PART),$(error `make test` always runs whole. To run a part, use `make test-full PART=$(PART)`))
-	@$(MAKE) --keep-going $(addprefix test-,$(SUITES))
+	@tests/run.sh $(SUITES)
 
-test-full:  ## all other tests (several hours); PART=… runs one of the parts that `make list-parts` prints
+test-full:  ## all other tests (several hours); PART=… runs one part of `make list-parts`, RESUME=1 those that have not passed
 	$(if $(filter-out $(PARTS),$(PART)),$(error There is no part "$(PART)". Set PART to one of: $(PARTS)))
-	@$(MAKE) --keep-going $(addprefix test-,$(or $(PART),$(PARTS)))
+	@tests/run.sh $(or $(PART),$(PARTS))
 
 SEED ?= 1
 chaos: local-cluster  ## run the fault campaign of SEED=… (about 20 minutes); STEPS=… replaces its steps

@@ -1,9 +1,11 @@
-"""The Makefile's test suites: coverage of all test files, and selection with PART."""
+"""The Makefile's test suites: coverage of all test files, selection with PART, and the record of runs."""
 
 import os
 import shlex
 import subprocess
 from pathlib import Path
+
+import pytest
 
 CHECKOUT = Path(__file__).parents[3]
 
@@ -16,7 +18,8 @@ def make(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def pytest_commands(*arguments: str) -> list[list[str]]:
-    result = make(*arguments)
+    runs = [line.split() for line in make(*arguments).stdout.splitlines() if line.startswith("tests/run.sh ")]
+    result = make(*(f"test-{part}" for run in runs for part in run[1:]))
     assert result.returncode == 0, result.stderr
     # The part `versions` only repeats other tests.
     lines = [line for line in result.stdout.splitlines() if not line.startswith("TEST_VALKEY_VERSIONS=")]
@@ -51,3 +54,50 @@ def test_unknown_part_is_rejected_with_valid_names() -> None:
     result = make("test-full", "PART=scale")
     assert result.returncode != 0
     assert "scaling" in result.stderr
+
+
+class Checkout:
+    """A Git repository with the parts `a` and `b`. Each runs the shell command in the variable of its name."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        (folder / "Makefile").write_text("test-%:\n\t@echo ran $*; $($*)\n")
+        (folder / ".gitignore").write_text("tests\n")
+        self.git("init")
+        self.commit()
+
+    def git(self, *arguments: str) -> str:
+        command = ["git", "-c", "user.name=test", "-c", "user.email=test@example.com", *arguments]
+        return subprocess.check_output(command, cwd=self.folder, env={"PATH": os.environ["PATH"]}, text=True).strip()
+
+    def commit(self) -> None:
+        self.git("add", ".")
+        self.git("commit", "--allow-empty", "--message=change")
+
+    def run(self, **variables: str) -> tuple[int, list[str]]:
+        """Run both parts, and return the exit status and the parts that were executed."""
+        command, env = [CHECKOUT / "tests/run.sh", "a", "b"], {"PATH": os.environ["PATH"], **variables}
+        result = subprocess.run(command, cwd=self.folder, env=env, capture_output=True, text=True, check=False)
+        return result.returncode, [line[4:] for line in result.stdout.splitlines() if line.startswith("ran ")]
+
+    def records(self) -> list[list[str]]:
+        return [line.split("\t") for line in (self.folder / "tests/.results/runs.tsv").read_text().splitlines()]
+
+
+def test_resume_runs_the_parts_whose_latest_run_on_the_revision_did_not_pass(tmp_path: Path) -> None:
+    checkout = Checkout(tmp_path)
+    assert checkout.run() == (0, ["a", "b"])
+    assert checkout.run(a="false") == (1, ["a", "b"])
+    head = checkout.git("rev-parse", "HEAD")
+    assert [record[:3] for record in checkout.records()[2:]] == [[head, "a", "failed"], [head, "b", "passed"]]
+    assert checkout.run(RESUME="1") == (0, ["a"])
+    assert checkout.run(RESUME="1") == (0, [])
+    checkout.commit()
+    assert checkout.run(RESUME="1") == (0, ["a", "b"])
+
+
+@pytest.mark.parametrize("variables", [{"a": "touch new.py"}, {"PYTEST_ADDOPTS": "-k one"}], ids=["dirty", "filtered"])
+def test_run_that_does_not_describe_a_commit_has_no_revision(tmp_path: Path, variables: dict[str, str]) -> None:
+    checkout = Checkout(tmp_path)
+    assert [checkout.run(RESUME="1", **variables) for _ in range(2)] == [(0, ["a", "b"])] * 2
+    assert {record[0] for record in checkout.records()} == {"none"}
