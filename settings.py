@@ -16,7 +16,7 @@ from typing import Annotated, Any, Literal, cast
 import pulumi
 from pydantic import AfterValidator, Field, ValidationError
 
-from components.args.defaults import (
+from valkey_components.args.defaults import (
     NOT_IN_DEFAULTS,
     AnyInstance,
     Instance,
@@ -25,9 +25,9 @@ from components.args.defaults import (
     to_args,
     with_defaults,
 )
-from components.args.instance import name_problems
-from components.args.replication import referenced_sentinel_owner, resolve_references, sentinel_problems
-from components.args.validation import (
+from valkey_components.args.instance import name_problems
+from valkey_components.args.replication import referenced_sentinel_owner, resolve_references, sentinel_problems
+from valkey_components.args.validation import (
     Model,
     Problem,
     fail,
@@ -37,9 +37,9 @@ from components.args.validation import (
     render_path,
     unknown_key,
 )
-from components.args.validation import Path as KeyPath
-from components.config.versions import DEFAULT_VERSION
-from components.names import collisions, instance_name_problem, namespace_problem
+from valkey_components.args.validation import Path as KeyPath
+from valkey_components.config.versions import DEFAULT_VERSION
+from valkey_components.names import collisions, instance_name_problem, namespace_problem
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.kube.api.kubeconfig import is_contents
 from valkeyctl.providers import Connection

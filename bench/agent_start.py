@@ -20,12 +20,12 @@ from pathlib import Path
 from bench.checkout import checkout
 from bench.record import argument_parser, print_sample, save
 from bench.table import Row, report
-from components.manifests.pod.code import PYTHON
 from tests.agent.pods import CHECKOUT, NAMESPACE, Pod
 from tests.dataplane.cluster_helpers import spec_of
 from tests.dataplane.servers import new_address
 from tests.passwords import secret_object
 from tests.unit.kube.fake_api import FakeApi
+from valkey_components.manifests.pod.code import PYTHON
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.objects import path_of

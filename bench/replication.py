@@ -20,7 +20,6 @@ from bench.baseline.common import export_manifests
 from bench.namespaces import baseline_namespace, temporary_sandbox
 from bench.record import argument_parser, core_ms, print_sample, save
 from bench.table import Row, report
-from components.config.versions import DEFAULT_VERSION
 from tests.e2e.harness import pod_processes, replication_probe
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.pod_processes import AGENT, SERVER
@@ -35,6 +34,7 @@ from tests.e2e.harness.replication import (
 )
 from tests.e2e.harness.sandbox import INSTANCE
 from tests.e2e.harness.writer import find_split_brain
+from valkey_components.config.versions import DEFAULT_VERSION
 from valkeyctl.dataplane.sentinel.model import Parameters
 
 CREATE, SWITCHOVER, ROLLOUT, KILL, DELETE, FREEZE = "create", "switchover", "rollout", "kill", "delete", "freeze"

@@ -10,10 +10,10 @@ from typing import NamedTuple
 
 import valkey
 
-from components.config.render import NODE_TIMEOUT_MS
 from local.toolchain.servers import cli
 from tests.dataplane.servers import PORT, Fleet
 from tests.e2e.harness import probe
+from valkey_components.config.render import NODE_TIMEOUT_MS
 from valkeyctl.dataplane.cluster.slots.layout import Layout, planned_layout
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 

@@ -20,13 +20,13 @@ import valkey
 from bench.namespaces import temporary_sandbox
 from bench.record import argument_parser, core_ms, print_sample, save
 from bench.table import Row, report
-from components.config.versions import DEFAULT_VERSION, image_of
 from tests.e2e.harness.certificates import SECRET, TlsSecret
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.outside import outside
 from tests.e2e.harness.replication import REPLICA, small
 from tests.e2e.harness.sandbox import Sandbox
+from valkey_components.config.versions import DEFAULT_VERSION, image_of
 
 PASSWORD = "password-of-the-benchmark"  # noqa: S105 - only for these servers
 LOAD_S, BATCH, BATCH_INTERVAL_S, KEYS = 20.0, 100, 0.02, 10_000

@@ -13,7 +13,7 @@ def build_wheel(folder: Path) -> Path:
     """Build the wheel into `folder` as `make dist` does, and return its path. Needs no network."""
     # Build from a copy, because the build leaves files in the source tree.
     source = folder / "source"
-    for name in ("components", "valkeyctl"):
+    for name in ("valkey_components", "valkeyctl"):
         shutil.copytree(CHECKOUT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(CHECKOUT / name, source)

@@ -10,9 +10,9 @@ import sys
 from collections.abc import Collection
 from pathlib import Path
 
-from components.args.backup import RCLONE_IMAGE
-from components.args.instance import AGENT_IMAGE, EXPORTER_IMAGE
-from components.config.versions import RELEASES, image_of
+from valkey_components.args.backup import RCLONE_IMAGE
+from valkey_components.args.instance import AGENT_IMAGE, EXPORTER_IMAGE
+from valkey_components.config.versions import RELEASES, image_of
 
 _STACKS = Path(__file__).parents[1] / "stacks"
 _IMAGE_IN_STACK = re.compile(r'[iI]mage: "([^"@]+)')

@@ -1,4 +1,4 @@
-"""Generator of the Grafana dashboard, components/manifests/monitoring/dashboard.json.
+"""Generator of the Grafana dashboard, valkey_components/manifests/monitoring/dashboard.json.
 
 Run `python -m tools.generate_dashboard` after changing a panel; a test fails if the file is out of date. The file is
 committed so that Pulumi programs do not depend on the Grafana Foundation SDK.
@@ -15,8 +15,8 @@ from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.models import common as common_models
 from grafana_foundation_sdk.models import dashboard as models
 
-from components.manifests.monitoring.alerts import INSTANCE_TARGET_LABEL
-from components.manifests.monitoring.objects import DASHBOARD_FILE
+from valkey_components.manifests.monitoring.alerts import INSTANCE_TARGET_LABEL
+from valkey_components.manifests.monitoring.objects import DASHBOARD_FILE
 
 DATASOURCE = models.DataSourceRef(type_val="prometheus", uid="${datasource}")
 _INSTANCE = f'namespace="$namespace", {INSTANCE_TARGET_LABEL}="${INSTANCE_TARGET_LABEL}"'

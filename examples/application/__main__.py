@@ -6,6 +6,7 @@ receives the name of the connection Secret. Pulumi derives the order of creation
 
 import pulumi
 import pulumi_kubernetes as kubernetes
+
 from valkey_components import ValkeyReplica
 
 config = pulumi.Config()

@@ -16,12 +16,12 @@ from typing import Any, cast
 
 import valkey
 
-from components import ClusterArgs
-from components.config.render import config_data
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
 from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.fake_api import FakeApi
+from valkey_components import ClusterArgs
+from valkey_components.config.render import config_data
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.files import USERS, AppliedConfig
 from valkeyctl.agent.config.live import read_directives

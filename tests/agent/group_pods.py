@@ -18,12 +18,12 @@ from urllib.parse import parse_qs
 
 import valkey
 
-from components.manifests.rbac import Rule, replication_rules
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventually
 from tests.dataplane.servers import PORT, new_address
 from tests.desired_states import group_state
 from tests.operation import ProgressLog
 from tests.unit.kube.fake_api import FakeApi
+from valkey_components.manifests.rbac import Rule, replication_rules
 from valkeyctl.agent.env import HOSTS_VARIABLE
 from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT
@@ -391,7 +391,7 @@ def _is_granted(request: tuple[str, str], granted: Sequence[Rule]) -> bool:
 def run_prestop(pods: GroupPods, member: Member) -> str:
     """Run the preStop hook of a member's server container, and return its output."""
     result = subprocess.run(
-        ["sh", str(CHECKOUT / "components" / "scripts" / "prestop.sh")],
+        ["sh", str(CHECKOUT / "valkey_components" / "scripts" / "prestop.sh")],
         env=pods.pods[member].environment,
         capture_output=True,
         text=True,

@@ -178,7 +178,7 @@ class Pod:
 
     def _run_container(self) -> None:
         with (self.folder / "server.log").open("ab") as log:
-            script = CHECKOUT / "components" / "scripts" / "watchdog.sh"
+            script = CHECKOUT / "valkey_components" / "scripts" / "watchdog.sh"
             self.container = subprocess.Popen(
                 [*_DIE_WITH_PARENT, "sh", str(script)],
                 env=self.environment,

@@ -25,9 +25,9 @@ from typing import Any, Self
 
 import valkey
 
-from components.config.versions import aof_checks_acl, image_of
 from tests.dataplane.servers import BUS_PORT, PORT, binary, new_address
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
+from valkey_components.config.versions import aof_checks_acl, image_of
 from valkeyctl.agent.env import AGENT_PORT, AOF_ACL_VARIABLE
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.dataplane.auth.acl import ADMIN, OPERATOR
@@ -181,7 +181,12 @@ class Pod:
     def _run_container(self) -> None:
         with (self.folder / "server.log").open("ab") as log:
             self.container = subprocess.Popen(
-                [*DIE_WITH_PARENT, *self.server_prefix, "sh", str(CHECKOUT / "components" / "scripts" / self.script)],
+                [
+                    *DIE_WITH_PARENT,
+                    *self.server_prefix,
+                    "sh",
+                    str(CHECKOUT / "valkey_components" / "scripts" / self.script),
+                ],
                 env=self.environment,
                 stdout=log,
                 stderr=log,
@@ -248,7 +253,7 @@ class Pod:
         if not check_aof.exists():
             check_aof.symlink_to(binary(self.line))
         return subprocess.run(
-            ["sh", str(CHECKOUT / "components" / "scripts" / "repair.sh"), action],
+            ["sh", str(CHECKOUT / "valkey_components" / "scripts" / "repair.sh"), action],
             env={**self.environment, "VALKEY_CHECK_AOF": str(check_aof)},
             capture_output=True,
             text=True,

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from components.args.users import User, user_specs
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, group_pods
 from tests.agent.pods import PASSWORD, Pod, Pods, eventually
 from tests.core import core_on
 from tests.dataplane.cluster_helpers import spec_of
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
+from valkey_components.args.users import User, user_specs
 from valkeyctl.agent.config.files import USERS
 from valkeyctl.agent.server.client import RawErrorReply, connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT

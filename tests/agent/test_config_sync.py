@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 import valkey
 
-from components.config.versions import image_of
 from tests.agent.config_sync_env import NAMESPACE, ROTATION, SyncEnv, SyncPod, eventually
 from tests.core import core_on
 from tests.dataplane.servers import PORT, VERSIONS
 from tests.passwords import SYSTEM_PASSWORDS
 from tests.unit.kube.fake_api import FakeApi
+from valkey_components.config.versions import image_of
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.live import MIN_REPLICAS
 from valkeyctl.agent.env import Environment

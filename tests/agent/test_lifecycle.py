@@ -94,7 +94,7 @@ def test_start_script_exits_on_sigterm_while_waiting_for_agent() -> None:
         pod.kill_agent()
         pod.stopped = True
         pod.kill_server()
-        script = str(CHECKOUT / "components" / "scripts" / "start.sh")
+        script = str(CHECKOUT / "valkey_components" / "scripts" / "start.sh")
         waiting = subprocess.Popen(["sh", script], env=pod.environment)
         time.sleep(0.5)
         assert waiting.poll() is None

@@ -18,15 +18,15 @@ from urllib.request import urlopen
 
 import valkey
 
-from components import ReplicaArgs
-from components.config.render import config_data
-from components.manifests.pod.code import SCRIPT_DIR
 from local.images.recipes import VALKEY_USER
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, GroupPod, GroupPods
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD
 from tests.cgroup_v2.containers import CGROUPS, Container, read_counters
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
+from valkey_components import ReplicaArgs
+from valkey_components.config.render import config_data
+from valkey_components.manifests.pod.code import SCRIPT_DIR
 from valkeyctl.agent.env import METRICS_PORT
 from valkeyctl.dataplane.memory_budget import MIB
 from valkeyctl.dataplane.model import Member
@@ -68,7 +68,7 @@ class ContainerPod(GroupPod):
         """The server container."""
         assert self.group is not None
         environment = self.environment | {MEMORY_LIMIT_VARIABLE: str(LIMIT)}
-        root, scripts = self.group.root, CHECKOUT / "components" / "scripts"
+        root, scripts = self.group.root, CHECKOUT / "valkey_components" / "scripts"
         volumes = {str(root): root, "/etc/hosts": self.folder / "hosts", SCRIPT_DIR: scripts}
         return Container(self.cgroup / "server", "server", LIMIT, 100, environment, volumes)
 

@@ -11,9 +11,9 @@ from unittest import mock
 import pulumi
 import yaml
 
-from components import ManagedProvider, Namespace, create_instances
 from settings import Settings, parse
 from tests.unit.components.recording import STACK, Program, record
+from valkey_components import ManagedProvider, Namespace, create_instances
 
 SPECS = Path(__file__).parent / "specs"
 MANIFESTS = Path(__file__).parent / "manifests"
@@ -54,7 +54,7 @@ def resources(spec_name: str) -> Program:
     """Return every resource that the program registers for a spec. Raises ValueError if the spec is invalid."""
     settings = settings_of(spec_name)
     # The digest is replaced before rendering, because the Pod template's revision is a hash that includes it.
-    with mock.patch("components.manifests.pod.code.digest_of", return_value=CODE_DIGEST):
+    with mock.patch("valkey_components.manifests.pod.code.digest_of", return_value=CODE_DIGEST):
         return record(lambda: _declare(settings))
 
 

@@ -7,7 +7,7 @@ An unnecessary `ignore` is an error here, so each one asserts that pyright rejec
 
 from pulumi import Output
 
-from components import (
+from valkey_components import (
     ClusterArgs,
     FailoverArgs,
     Persistence,

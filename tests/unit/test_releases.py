@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from components.config.versions import version_problem
 from tests.releases import FOLDER, commits
 from tests.releases.formats import FORMATS, frozen_names
+from valkey_components.config.versions import version_problem
 from valkeyctl.kube.records.compatibility import RELEASE, UPGRADES_FROM, is_newer
 
 RECORDED = {file.stem: json.loads(file.read_text()) for file in sorted(FOLDER.glob("*.json"))}

@@ -18,15 +18,15 @@ from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined, to_jsonable_python
 
-from components.args.defaults import INSTANCE_MODELS, NOT_IN_DEFAULTS, AnyInstance, keys_of
-from components.args.deferred import nested_model
-from components.args.pod import PodSettings
-from components.args.validation import IntegerRange
-from components.config.render import CLUSTER_DEFAULTS, SLOT_MIGRATION_DEFAULTS
-from components.config.reserved import OBSOLETE_DIRECTIVES, fixed_values, reserved_reason
-from components.config.validate import LEGACY_NAMES
-from components.config.versions import DEFAULTS, SETTINGS, START_ONLY
 from settings import Kubernetes, StackConfig
+from valkey_components.args.defaults import INSTANCE_MODELS, NOT_IN_DEFAULTS, AnyInstance, keys_of
+from valkey_components.args.deferred import nested_model
+from valkey_components.args.pod import PodSettings
+from valkey_components.args.validation import IntegerRange
+from valkey_components.config.render import CLUSTER_DEFAULTS, SLOT_MIGRATION_DEFAULTS
+from valkey_components.config.reserved import OBSOLETE_DIRECTIVES, fixed_values, reserved_reason
+from valkey_components.config.validate import LEGACY_NAMES
+from valkey_components.config.versions import DEFAULTS, SETTINGS, START_ONLY
 
 from .schema_hints import (
     GRAMMARS,

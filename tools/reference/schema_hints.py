@@ -11,17 +11,17 @@ import re
 from collections.abc import Mapping
 from typing import Any, get_args
 
-from components.args.backup import BUCKET
-from components.args.bootstrap import BACKUP_NAME, SHA256
-from components.args.instance import NODE_TIMEOUT_MS, Image
-from components.args.networking import MAX_CLUSTER_DOMAIN
-from components.args.sentinel import SentinelSettings
-from components.args.users import COMMAND
-from components.args.validation import SECRET_KEY, KubernetesObject, ObjectName, ShortString
-from components.config.validate import CLAMPED_RANGES
-from components.config.versions import NEWEST, RELEASES
-from components.manifests.monitoring.alerts import ALERT_NAMES
-from components.names import MAX_INSTANCE_NAME, MAX_SENTINEL_OWNER
+from valkey_components.args.backup import BUCKET
+from valkey_components.args.bootstrap import BACKUP_NAME, SHA256
+from valkey_components.args.instance import NODE_TIMEOUT_MS, Image
+from valkey_components.args.networking import MAX_CLUSTER_DOMAIN
+from valkey_components.args.sentinel import SentinelSettings
+from valkey_components.args.users import COMMAND
+from valkey_components.args.validation import SECRET_KEY, KubernetesObject, ObjectName, ShortString
+from valkey_components.config.validate import CLAMPED_RANGES
+from valkey_components.config.versions import NEWEST, RELEASES
+from valkey_components.manifests.monitoring.alerts import ALERT_NAMES
+from valkey_components.names import MAX_INSTANCE_NAME, MAX_SENTINEL_OWNER
 from valkeyctl.dataplane.auth.users import MAX_NAME_LENGTH
 from valkeyctl.dataplane.model import MAX_REPLICAS
 

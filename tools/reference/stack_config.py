@@ -18,21 +18,21 @@ from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined
 
-from components.args.access import Hostnames
-from components.args.cluster import ClusterArgs
-from components.args.defaults import INSTANCE_MODELS
-from components.args.deferred import PLAIN, nested_model
-from components.args.instance import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE
-from components.args.instance import InstanceSettings, Location
-from components.args.pod import PodSettings
-from components.args.replication import AutomaticFailover, FailoverArgs, ReplicaArgs
-from components.args.resources import Resources
-from components.args.sentinel import SentinelArgs
-from components.config.render import NODE_TIMEOUT_MS, base_file, live_file
-from components.config.reserved import reserved_directives, reserved_for_replication, reserved_reason
-from components.config.validate import LEGACY_NAMES
-from components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of
 from settings import Kubernetes
+from valkey_components.args.access import Hostnames
+from valkey_components.args.cluster import ClusterArgs
+from valkey_components.args.defaults import INSTANCE_MODELS
+from valkey_components.args.deferred import PLAIN, nested_model
+from valkey_components.args.instance import NODE_TIMEOUT_MS as NODE_TIMEOUT_RANGE
+from valkey_components.args.instance import InstanceSettings, Location
+from valkey_components.args.pod import PodSettings
+from valkey_components.args.replication import AutomaticFailover, FailoverArgs, ReplicaArgs
+from valkey_components.args.resources import Resources
+from valkey_components.args.sentinel import SentinelArgs
+from valkey_components.config.render import NODE_TIMEOUT_MS, base_file, live_file
+from valkey_components.config.reserved import reserved_directives, reserved_for_replication, reserved_reason
+from valkey_components.config.validate import LEGACY_NAMES
+from valkey_components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of
 from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT
 
 from .schema import models_in

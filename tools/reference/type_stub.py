@@ -1,4 +1,4 @@
-"""Generator of components/input_types.pyi, which tells type checkers where the argument models accept Outputs.
+"""Generator of valkey_components/input_types.pyi, which tells type checkers where the argument models accept Outputs.
 
 `make docs` runs it, and a test fails if the file is out of date. The models declare plain types, because their
 validators and the manifests see only resolved values.
@@ -17,8 +17,8 @@ from typing import Annotated, Any
 from pydantic import BaseModel, TypeAdapter, ValidationError
 from pydantic.fields import FieldInfo
 
-from components import input_types
-from components.args.deferred import is_plain, nested_model
+from valkey_components import input_types
+from valkey_components.args.deferred import is_plain, nested_model
 
 STUB = Path(input_types.__file__).with_suffix(".pyi")
 

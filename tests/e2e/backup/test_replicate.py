@@ -8,7 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from components.config.versions import image_of
 from tests.certificates import Authority
 from tests.e2e.harness import replication, replication_probe
 from tests.e2e.harness.certificates import SECRET, TlsSecret
@@ -20,6 +19,7 @@ from tests.e2e.harness.program import Result
 from tests.e2e.harness.replication import RECOVERY_TIMEOUT_S, REPLICA, ReplicationGroup
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 from tests.e2e.journeys.commands import status
+from valkey_components.config.versions import image_of
 
 pytestmark = pytest.mark.xdist_group("replicate")
 

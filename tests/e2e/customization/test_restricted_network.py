@@ -3,12 +3,12 @@
 from contextlib import closing
 from http.client import HTTPConnection
 
-from components.args.instance import AGENT_IMAGE
 from tests.e2e.harness import replication
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.outside import outside
 from tests.e2e.harness.s3 import s3_server
 from tests.e2e.harness.sandbox import Sandbox
+from valkey_components.args.instance import AGENT_IMAGE
 
 TIMEOUT_S = 180
 #: An HTTP proxy that logs each CONNECT request.

@@ -31,6 +31,8 @@ UP_TIMEOUT_S = 180.0
 CONTEXT = "valkey-local"
 PROVIDER = "pulumi.dynamic"
 """A substring of the command line of the process that hosts the dynamic providers."""
+PACKAGES = ("valkey_components", "valkeyctl", "components")
+"""The packages of the program. Up to release 0.2, the folder of the first was named `components`."""
 
 
 @cache
@@ -38,8 +40,9 @@ def sources(checkout: Path = CHECKOUT) -> Path:
     """Copy the program once per test process, so that edits to the checkout do not affect a running test."""
     folder = Path(tempfile.mkdtemp(prefix="valkey-e2e-"))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
-    for name in ("components", "valkeyctl"):
-        shutil.copytree(checkout / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in PACKAGES:
+        if (checkout / name / "__init__.py").exists():
+            shutil.copytree(checkout / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
     for name in ("Pulumi.yaml", "settings.py", "__main__.py"):
         shutil.copy(checkout / name, folder)
     # Compile once here, because the pulumi runs may not be allowed to write bytecode.
@@ -49,9 +52,10 @@ def sources(checkout: Path = CHECKOUT) -> Path:
 
 def use_checkout(project: Path, checkout: Path) -> None:
     """Give a project the program of `checkout`. Packages are symlinked, and files that Pulumi may modify are copied."""
-    for name in ("components", "valkeyctl"):
+    for name in PACKAGES:
         (project / name).unlink(missing_ok=True)
-        (project / name).symlink_to(sources(checkout) / name)
+        if (sources(checkout) / name).exists():
+            (project / name).symlink_to(sources(checkout) / name)
     for name in ("Pulumi.yaml", "settings.py", "__main__.py"):
         shutil.copy(sources(checkout) / name, project)
 

@@ -2,9 +2,9 @@
 
 from contextlib import suppress
 
-from components.config.versions import image_of
 from tests.e2e.harness import dataset, direct
 from tests.e2e.harness.kube import Kube, eventually
+from valkey_components.config.versions import image_of
 
 NAME = "legacy"
 PASSWORD = "password-of-the-legacy-server"  # noqa: S105 - only for the test server

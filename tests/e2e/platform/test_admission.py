@@ -10,7 +10,6 @@ from contextlib import ExitStack
 
 import pytest
 
-from components.config.versions import in_registry
 from tests.e2e.harness import probe, replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Kube, Object, eventually
@@ -19,6 +18,7 @@ from tests.e2e.harness.rbac import DEPLOYER, documented_role, write_deployer_kub
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.harness.webhook import patching_pods
 from tests.e2e.journeys.steps import assert_refused, user_of
+from valkey_components.config.versions import in_registry
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.kube.api.quantity import quantity
 

@@ -7,12 +7,12 @@ from typing import Any
 
 import pytest
 
-from components.manifests.rbac import connection_rules, rules
 from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import pod_processes, probe
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.program import sources
 from tests.e2e.harness.sandbox import INSTANCE
+from valkey_components.manifests.rbac import connection_rules, rules
 from valkeyctl.providers.bundle.archive import build
 
 pytestmark = pytest.mark.xdist_group("agent_sidecar")

@@ -17,7 +17,7 @@ from tests.e2e.harness.sandbox import Sandbox, tiny
 
 pytestmark = pytest.mark.timeout(1500)
 
-PROBE, SENTINEL_PROBE = "components/scripts/probe.sh", "components/scripts/sentinel_probe.sh"
+PROBE, SENTINEL_PROBE = "valkey_components/scripts/probe.sh", "valkey_components/scripts/sentinel_probe.sh"
 AGENT = "valkeyctl/agent/main.py"
 
 
@@ -58,7 +58,7 @@ def release(stack: Stack, line: str, *paths: str) -> Generator[None]:
 def editable_stack(sandbox: Sandbox) -> Stack:
     """Return a stack with a private copy of the sources."""
     stack = sandbox.stack()
-    for package in ("components", "valkeyctl"):
+    for package in ("valkey_components", "valkeyctl"):
         (stack.project / package).unlink()
         shutil.copytree(sources() / package, stack.project / package)
     return stack

@@ -12,7 +12,6 @@ from dataclasses import replace
 
 import pytest
 
-from components.manifests.rbac import rules
 from tests.dataplane.cluster_helpers import assert_ready, fail_over, observe_once, run
 from tests.dataplane.servers import NODE_TIMEOUT_MS
 from tests.integration.agent.leader_env import (
@@ -28,6 +27,7 @@ from tests.integration.agent.leader_env import (
 from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
+from valkey_components.manifests.rbac import rules
 from valkeyctl.agent.reconcile import cluster
 from valkeyctl.agent.reconcile.lock import Outcome, ReconcileResult
 from valkeyctl.dataplane.auth.acl import OPERATOR

@@ -16,7 +16,7 @@ def test_program_and_pack_import_with_only_requirements_txt(tmp_path: Path) -> N
     python = create_venv(tmp_path / "venv", "--require-hashes", "-r", "requirements.txt")
     assert_runs(
         python,
-        "import settings, components, valkeyctl.cli.main, valkeyctl.providers.assignment, policies.pack",
+        "import settings, valkey_components, valkeyctl.cli.main, valkeyctl.providers.assignment, policies.pack",
         CHECKOUT,
     )
 

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from components.manifests.pod.code import server_code
-from components.names import Names
 from tests.package import CHECKOUT, install_package
+from valkey_components.manifests.pod.code import server_code
+from valkey_components.names import Names
 
 pytestmark = pytest.mark.core
 
@@ -77,11 +77,11 @@ def test_installed_package_contains_all_source_files(program: Path) -> None:
     assert installed == {"bin", "valkey_components", "valkeyctl"}
     assert [path.name for path in (site / "bin").iterdir()] == ["valkeyctl"]
     assert [path.name for path in site.glob("*.dist-info/licenses/*")] == ["LICENSE"]
-    for name, package in (("components", "valkey_components"), ("valkeyctl", "valkeyctl")):
+    for name in ("valkey_components", "valkeyctl"):
         sources = {
             path.relative_to(CHECKOUT / name)
             for path in (CHECKOUT / name).rglob("*")
             if path.suffix in {".py", ".pyi", ".sh", ".json", ".txt", ".typed"} and "__pycache__" not in path.parts
         }
-        missing = {str(path) for path in sources if not (site / package / path).exists()}
+        missing = {str(path) for path in sources if not (site / name / path).exists()}
         assert missing == set()

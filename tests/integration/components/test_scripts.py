@@ -15,14 +15,14 @@ from typing import cast
 import pytest
 import valkey
 
-from components import ClusterArgs
-from components.config.render import config_data, start_hash
-from components.manifests.pod.code import server_code
-from components.names import Names
 from local.toolchain.servers import cli
 from tests.core import core_on
 from tests.dataplane.servers import VERSIONS, binary, peak_resident_kb
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
+from valkey_components import ClusterArgs
+from valkey_components.config.render import config_data, start_hash
+from valkey_components.manifests.pod.code import server_code
+from valkey_components.names import Names
 from valkeyctl.agent.server.datadir import AOF_DIRECTORY, AOF_MANIFEST, TEMPORARY_AOF
 from valkeyctl.dataplane.auth.acl import ADMIN, OPERATOR, REPLICATION
 

@@ -12,12 +12,12 @@ from pathlib import Path
 import pytest
 import valkey
 
-from components.manifests.pod.code import sentinel_code
-from components.manifests.sentinel import config_data, sentinel_id
-from components.names import SentinelNames
 from local.toolchain.servers import cli
 from tests.dataplane.servers import VERSIONS, binary
 from tests.passwords import mount_secret
+from valkey_components.manifests.pod.code import sentinel_code
+from valkey_components.manifests.sentinel import config_data, sentinel_id
+from valkey_components.names import SentinelNames
 from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
 
 DEFAULT_PASSWORD, CLIENT_PASSWORD, OPERATOR_PASSWORD = "all", "asks", "manages"

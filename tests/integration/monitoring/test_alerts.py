@@ -11,11 +11,11 @@ from pathlib import Path
 import pytest
 import yaml
 
-from components import Monitoring
-from components.manifests.monitoring.alerts import ALERT_NAMES, AlertScope
-from components.manifests.monitoring.objects import prometheus_rule_spec
 from local.toolchain import prometheus
 from tests.metrics import dashboard_queries
+from valkey_components import Monitoring
+from valkey_components.manifests.monitoring.alerts import ALERT_NAMES, AlertScope
+from valkey_components.manifests.monitoring.objects import prometheus_rule_spec
 
 MIB, DAY_S = 2**20, 86400
 CLUSTER = AlertScope("shop", "carts", "cluster", shards=2, replicas=1, tls=True)

@@ -10,14 +10,14 @@ from typing import Any
 
 import pytest
 
-from components import ClusterArgs
-from components.config.render import settings_input, start_input
-from components.config.versions import SETTINGS
 from tests.dataplane.servers import PORT, VERSIONS, Fleet
 from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from tests.unit.operations.fake_dry_run_node import DryRunNode, ended
+from valkey_components import ClusterArgs
+from valkey_components.config.render import settings_input, start_input
+from valkey_components.config.versions import SETTINGS
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.operations.config.dry_run import ConfigRejectedError

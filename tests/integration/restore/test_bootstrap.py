@@ -17,9 +17,6 @@ from typing import Any
 
 import pytest
 
-from components import ReplicaArgs
-from components.manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input
-from components.manifests.metadata import Identity
 from local.toolchain import rclone
 from tests.dataplane.servers import PORT
 from tests.integration.cli.test_replication import collect_overview
@@ -39,6 +36,9 @@ from tests.integration.restore.harness import (
 )
 from tests.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, S3Server
 from tests.unit.kube.fake_api import FakeApi, Object
+from valkey_components import ReplicaArgs
+from valkey_components.manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input
+from valkey_components.manifests.metadata import Identity
 from valkeyctl.backup import main
 from valkeyctl.backup.connection import UnavailableError
 from valkeyctl.backup.create import BackupRun

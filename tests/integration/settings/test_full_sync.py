@@ -4,10 +4,10 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any, cast
 
-from components import ReplicaArgs
-from components.config.render import settings_input
 from tests.core import core_on
 from tests.dataplane.servers import PORT, READY_S, Server, new_address
+from valkey_components import ReplicaArgs
+from valkey_components.config.render import settings_input
 from valkeyctl.dataplane.wait import Poll
 
 

@@ -8,19 +8,19 @@ from pathlib import Path
 import pytest
 import valkey
 
-from components import ClusterArgs, ReplicaArgs
-from components.config.render import base_file, live_file, settings_input
-from components.config.reserved import (
+from tests.dataplane.servers import VERSIONS, binary
+from tools.generate_catalog import TARGET, VersionCatalog, probe, render, running
+from valkey_components import ClusterArgs, ReplicaArgs
+from valkey_components.config.render import base_file, live_file, settings_input
+from valkey_components.config.reserved import (
     OBSOLETE_DIRECTIVES,
     UNLISTED_DIRECTIVES,
     fixed_values,
     reserved_directives,
     reserved_reason,
 )
-from components.config.validate import ALIASES, canonical, value_problem
-from components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
-from tests.dataplane.servers import VERSIONS, binary
-from tools.generate_catalog import TARGET, VersionCatalog, probe, render, running
+from valkey_components.config.validate import ALIASES, canonical, value_problem
+from valkey_components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
 from valkeyctl.agent.config.live import read_directives
 from valkeyctl.dataplane.settings import changed_settings, directive
 

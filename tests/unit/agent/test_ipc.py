@@ -14,7 +14,7 @@ import pytest
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from valkeyctl.agent.ipc import IpcChannel
 
-START = Path(__file__).resolve().parents[3] / "components" / "scripts" / "start.sh"
+START = Path(__file__).resolve().parents[3] / "valkey_components" / "scripts" / "start.sh"
 
 
 class Container:

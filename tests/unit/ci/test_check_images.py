@@ -5,9 +5,9 @@ from pathlib import Path
 
 import pytest
 
-from components.args.backup import RCLONE_IMAGE
-from components.config.versions import image_of
 from tools.check_images import main, pinned_images, tag_problem
+from valkey_components.args.backup import RCLONE_IMAGE
+from valkey_components.config.versions import image_of
 
 
 @pytest.mark.parametrize(

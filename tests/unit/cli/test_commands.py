@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from components.manifests.rbac import replication_rules
 from tests.unit.kube.fake_api import FakeApi
+from valkey_components.manifests.rbac import replication_rules
 from valkeyctl.cli import doctor, logs
 from valkeyctl.cli.collect import Overview
 from valkeyctl.cli.connect import select_pod

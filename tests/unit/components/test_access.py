@@ -8,10 +8,10 @@ import pulumi
 import pytest
 from pydantic import ValidationError
 
-from components import Access, ClusterArgs, FailoverArgs, Networking, ReplicaArgs, SentinelArgs, ValkeySentinel
-from components import create_instance as create
-from components.servers import Args
 from tests.unit.components.recording import Program, record
+from valkey_components import Access, ClusterArgs, FailoverArgs, Networking, ReplicaArgs, SentinelArgs, ValkeySentinel
+from valkey_components import create_instance as create
+from valkey_components.servers import Args
 
 TLS = {"certificate": {"secretName": "tls"}}
 NODE_PORT, BALANCER = {"type": "NodePort"}, {"type": "LoadBalancer"}

@@ -6,13 +6,13 @@ import pulumi
 import pytest
 from pydantic import ValidationError
 
-from components import create_instance
-from components.args.backup import RCLONE_IMAGE, Backup
-from components.args.defaults import INSTANCE_MODELS, to_args
-from components.args.validation import format_errors
 from local.toolchain import rclone
 from tests.unit.components.recording import Program, record
 from tests.unit.components.test_networking import ARCHITECTURES, rules_for, selects
+from valkey_components import create_instance
+from valkey_components.args.backup import RCLONE_IMAGE, Backup
+from valkey_components.args.defaults import INSTANCE_MODELS, to_args
+from valkey_components.args.validation import format_errors
 from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, agent_bundle
 
 PVC = {"pvc": {"claimName": "backups"}}

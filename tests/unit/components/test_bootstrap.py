@@ -8,9 +8,9 @@ from typing import Any
 import pulumi
 import pytest
 
-from components import ClusterArgs, FailoverArgs, ReplicaArgs, ValkeyCluster, ValkeyFailover, ValkeyReplica
 from settings import parse
 from tests.unit.components.recording import Program, record
+from valkey_components import ClusterArgs, FailoverArgs, ReplicaArgs, ValkeyCluster, ValkeyFailover, ValkeyReplica
 from valkeyctl.backup.main import _parser  # pyright: ignore[reportPrivateUsage]
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.bootstrap.spec import BootstrapSpec

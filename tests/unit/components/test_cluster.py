@@ -9,7 +9,8 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 import pytest
 
-from components import (
+from tests.unit.components.recording import Program, record
+from valkey_components import (
     Amounts,
     Auth,
     ClusterArgs,
@@ -21,7 +22,6 @@ from components import (
     SecretKey,
     ValkeyCluster,
 )
-from tests.unit.components.recording import Program, record
 
 OBJECTS = {
     "ConfigMap sessions-config",
@@ -560,7 +560,7 @@ def test_failed_declaration_registers_no_child(monkeypatch: pytest.MonkeyPatch) 
     def fail(*_: object) -> None:
         raise pulumi.RunError("no workloads")
 
-    monkeypatch.setattr("components.cluster.create_workloads", fail)
+    monkeypatch.setattr("valkey_components.cluster.create_workloads", fail)
     monkeypatch.setattr(
         "tests.unit.components.recording.Engine.new_resource", lambda _, args: (created.append(args.typ), {})
     )

@@ -1,4 +1,4 @@
-"""Tests that `components` exports every model that its argument types use."""
+"""Tests that `valkey_components` exports every model that its argument types use."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from typing import Any, get_args
 import pytest
 from pydantic import BaseModel
 
-import components
+import valkey_components
 
 
 def models_in(kind: Any) -> Iterator[type[BaseModel]]:
@@ -21,8 +21,8 @@ def models_in(kind: Any) -> Iterator[type[BaseModel]]:
         yield from models_in(part)
 
 
-@pytest.mark.parametrize("name", [name for name in components.__all__ if name.endswith("Args")])
+@pytest.mark.parametrize("name", [name for name in valkey_components.__all__ if name.endswith("Args")])
 def test_nested_argument_models_are_exported(name: str) -> None:
-    for model in models_in(getattr(components, name)):
-        assert getattr(components, model.__name__, None) is model, model
-        assert model.__name__ in components.__all__
+    for model in models_in(getattr(valkey_components, name)):
+        assert getattr(valkey_components, model.__name__, None) is model, model
+        assert model.__name__ in valkey_components.__all__

@@ -12,8 +12,11 @@ import pulumi_kubernetes as kubernetes
 import pytest
 from pydantic import BaseModel
 
-import components
-from components import (
+import valkey_components
+from tests.golden.render import settings_of, spec_names
+from tests.unit.components.recording import Program, record
+from tools.reference import type_stub
+from valkey_components import (
     ClusterArgs,
     Persistence,
     ReplicaArgs,
@@ -24,10 +27,7 @@ from components import (
     ValkeyReplica,
     ValkeySentinel,
 )
-from components.args.deferred import UnresolvedError, is_plain
-from tests.golden.render import settings_of, spec_names
-from tests.unit.components.recording import Program, record
-from tools.reference import type_stub
+from valkey_components.args.deferred import UnresolvedError, is_plain
 from valkeyctl.operations.props import is_unknown
 
 Wrap = Callable[[Any], Any]
@@ -77,7 +77,7 @@ def with_outputs(model: BaseModel, wrap: Wrap, *, leaves: bool) -> dict[str, Any
 
 
 def deploy(spec: BaseModel, args: Callable[[], Any], *, preview: bool = False) -> Program:
-    component = getattr(components, f"Valkey{type(spec).__name__.removesuffix('Args')}")
+    component = getattr(valkey_components, f"Valkey{type(spec).__name__.removesuffix('Args')}")
     return record(lambda: dict(component("cache", args()).summary), preview=preview)
 
 

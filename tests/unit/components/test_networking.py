@@ -4,9 +4,9 @@ from typing import Any
 
 import pytest
 
-from components import SentinelArgs, ValkeySentinel, create_instance
-from components.args.defaults import INSTANCE_MODELS, to_args
 from tests.unit.components.recording import Program, record
+from valkey_components import SentinelArgs, ValkeySentinel, create_instance
+from valkey_components.args.defaults import INSTANCE_MODELS, to_args
 from valkeyctl.kube.labels import ROLE_LABEL
 
 ARCHITECTURES = ("cluster", "failover", "replica")

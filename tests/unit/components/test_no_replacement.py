@@ -9,9 +9,9 @@ import pulumi_kubernetes as kubernetes
 import pytest
 from pulumi.runtime import MockResourceArgs
 
-from components import Connection, create_instance
-from components.args.defaults import INSTANCE_MODELS, to_args
 from tests.unit.components.recording import Engine, Program, Registered, record
+from valkey_components import Connection, create_instance
+from valkey_components.args.defaults import INSTANCE_MODELS, to_args
 
 # Fields, besides name and namespace, that make pulumi-kubernetes replace an object (see its provider/diff.go).
 # ConfigMap data is one of them unless `enableConfigMapMutable` is set.

@@ -15,10 +15,10 @@ import pulumi
 import pytest
 import yaml
 
-from components import create_instance
-from components.args.defaults import INSTANCE_MODELS, merge_defaults
 from settings import parse
 from tests.unit.components.recording import Program, record
+from valkey_components import create_instance
+from valkey_components.args.defaults import INSTANCE_MODELS, merge_defaults
 
 Object = dict[str, Any]
 

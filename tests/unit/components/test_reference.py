@@ -6,10 +6,10 @@ from pathlib import Path
 
 import yaml
 
-from components.manifests.rbac import replication_rules, rules
 from settings import parse
 from tests.golden.render import record_config
 from tools.reference import stack_config
+from valkey_components.manifests.rbac import replication_rules, rules
 
 REFERENCE = Path(__file__).parents[3] / "docs" / "reference"
 

@@ -6,7 +6,8 @@ from typing import Any
 import pulumi
 import pytest
 
-from components import (
+from tests.unit.components.recording import Program, record
+from valkey_components import (
     AutomaticFailover,
     Exporter,
     ExporterResources,
@@ -22,10 +23,9 @@ from components import (
     ValkeySentinel,
     create_instances,
 )
-from components.args.networking import Networking
-from components.args.resources import Amounts
-from components.args.sentinel import SentinelResources
-from tests.unit.components.recording import Program, record
+from valkey_components.args.networking import Networking
+from valkey_components.args.resources import Amounts
+from valkey_components.args.sentinel import SentinelResources
 
 OBJECTS = {
     "ConfigMap sessions-config",

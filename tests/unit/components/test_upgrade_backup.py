@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from components import Backup, ClusterArgs, FailoverArgs, ReplicaArgs, create_instance
-from components.args.backup import longest_interval_s
 from tests.unit.components.recording import Program, record
+from valkey_components import Backup, ClusterArgs, FailoverArgs, ReplicaArgs, create_instance
+from valkey_components.args.backup import longest_interval_s
 
 DESTINATION = {"pvc": {"claimName": "backups"}}
 HOUR_S, DAY_S = 3600, 86400

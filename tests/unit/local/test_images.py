@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
-from components.config.versions import image_of
 from local import images
 from local.errors import BuildError
 from local.images import PAUSE_REF, archive, build, layer, recipes, registry, rootfs
 from local.images.recipes import Config, File
 from local.progress import Progress
+from valkey_components.config.versions import image_of
 
 
 def _recipe(name: str) -> recipes.Recipe:

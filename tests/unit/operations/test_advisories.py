@@ -3,10 +3,10 @@
 import pulumi
 import pytest
 
-from components import FailoverArgs, SentinelArgs, ValkeyFailover, ValkeySentinel
-from components.config.versions import RELEASES
 from policies.checks.images import FIXED_IN
 from tests.unit.components.recording import record
+from valkey_components import FailoverArgs, SentinelArgs, ValkeyFailover, ValkeySentinel
+from valkey_components.config.versions import RELEASES
 from valkeyctl.operations.advisories import ADVISORIES, advisory_warnings
 
 

@@ -2,8 +2,8 @@
 
 from typing import Any
 
-from components import ClusterArgs
-from components.args.users import user_specs
+from valkey_components import ClusterArgs
+from valkey_components.args.users import user_specs
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.operations.output.preview import describe_changes
 

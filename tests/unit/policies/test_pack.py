@@ -16,7 +16,6 @@ from pulumi_policy.deserialize import SPECIAL_SECRET_SIG, SPECIAL_SIG_KEY
 from pulumi_policy.policy import _PolicyAnalyzerServicer
 from pulumi_policy.proxy import UNKNOWN_STRING_VALUE, unknown_checking_proxy
 
-from components import Amounts, ClusterArgs, Persistence, Resources, ValkeyCluster
 from policies.model import UNKNOWN, Resource, Stack, StackName
 from policies.pack import NAME, Evaluator
 from policies.profile import profile_errors
@@ -33,6 +32,7 @@ from tests.unit.policies.objects import (
     with_custom_labels,
     with_server,
 )
+from valkey_components import Amounts, ClusterArgs, Persistence, Resources, ValkeyCluster
 
 PROFILES = sorted((Path(__file__).parents[3] / "policies" / "profiles").glob("*.json"))
 LEVELS = ("advisory", "mandatory", "disabled")

@@ -13,7 +13,6 @@ from typing import Any
 import pytest
 import yaml
 
-from components import create_instance
 from policies.checks.network import COMPONENT_BUS_PORTS
 from policies.checks.resources import is_persistent
 from policies.evaluate import evaluate, evaluate_stack
@@ -25,6 +24,7 @@ from policies.servers import is_sentinel
 from settings import parse
 from tests.unit.components.recording import record
 from tests.unit.policies.objects import resource
+from valkey_components import create_instance
 from valkeyctl.kube.labels import BUS_PORTS, FIRST_BUS_PORT, bus_port
 
 CHECKOUT = Path(__file__).parents[3]

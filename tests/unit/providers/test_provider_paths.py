@@ -17,7 +17,7 @@ from pulumi import dynamic
 from tests.golden.render import resources, spec_names
 
 CHECKOUT = Path(__file__).resolve().parents[3]
-PACKAGES = ("components", "valkeyctl")
+PACKAGES = ("valkey_components", "valkeyctl")
 
 #: Type token -> import path of the provider class.
 PROVIDERS = {

@@ -370,7 +370,7 @@ def test_only_pulumi_compat_uses_pulumi_internals() -> None:
     files = [
         ROOT / "__main__.py",
         ROOT / "settings.py",
-        *ROOT.glob("components/**/*.py"),
+        *ROOT.glob("valkey_components/**/*.py"),
         *ROOT.glob("valkeyctl/**/*.py"),
     ]
     users = {file: used for file in files if (used := internals_used(file.read_text()))}

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from components import ValkeyFailover
 from tests.unit.components.recording import record
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.fake_dry_run_node import DryRunNode, ended
 from tests.unit.providers.test_providers import props
+from valkey_components import ValkeyFailover
 from valkeyctl.operations.config.dry_run import ConfigRejectedError
 from valkeyctl.providers.preflight import PreflightProvider
 

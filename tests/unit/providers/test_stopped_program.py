@@ -31,7 +31,7 @@ PROGRAM = """
 import atexit, signal, sys
 import pulumi
 {setup}
-import components
+import valkey_components
 
 atexit.register(print, "cleaned up")
 {body}

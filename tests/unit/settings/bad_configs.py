@@ -1,9 +1,9 @@
 """Invalid instance configs and the exact error lines that each one produces."""
 
-from components.args.defaults import keys_of
 from tests.unit.settings.bad import Bad
 from tests.unit.settings.bad import bad as _bad
 from tests.unit.settings.bad_replication_configs import BAD_REPLICATION
+from valkey_components.args.defaults import keys_of
 
 QUANTITY = "must be a Kubernetes quantity, such as 100m, 0.5, 128Mi or 1Gi"
 NAME = (

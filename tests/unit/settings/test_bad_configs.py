@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from components.args import validation
 from settings import load, parse
 from tests.unit.settings.bad_configs import BAD, DEFAULTS
+from valkey_components.args import validation
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED
 
 PATH = "valkey:instances.sessions"

@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from components import FailoverArgs, ReplicaArgs
-from components.args.cluster import ClusterArgs
-from components.args.defaults import InstanceArgs, keys_of, merge_defaults
 from settings import Settings, parse
+from valkey_components import FailoverArgs, ReplicaArgs
+from valkey_components.args.cluster import ClusterArgs
+from valkey_components.args.defaults import InstanceArgs, keys_of, merge_defaults
 
 
 def parsed(defaults: Any, instances: Any, secret: frozenset[str] = frozenset()) -> tuple[list[str], Settings | None]:

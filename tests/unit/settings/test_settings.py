@@ -7,7 +7,8 @@ from typing import Any
 import pytest
 import yaml
 
-from components import (
+from settings import Settings, parse
+from valkey_components import (
     AutomaticFailover,
     ClusterArgs,
     Connection,
@@ -17,8 +18,7 @@ from components import (
     Resources,
     SecretKey,
 )
-from components.args.resources import Amounts
-from settings import Settings, parse
+from valkey_components.args.resources import Amounts
 
 CHECKOUT = Path(__file__).parents[3]
 

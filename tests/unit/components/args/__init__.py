@@ -1,1 +1,1 @@
-"""Unit tests of `components.args`."""
+"""Unit tests of `valkey_components.args`."""

@@ -4,11 +4,11 @@ from typing import Any
 
 import pytest
 
-from components.args.cluster import ClusterArgs
-from components.args.defaults import INSTANCE_MODELS
-from components.args.modules import bundle_warning
-from components.config.render import start_input
 from tests.unit.components.manifests.test_customize import config_problems, program, template
+from valkey_components.args.cluster import ClusterArgs
+from valkey_components.args.defaults import INSTANCE_MODELS
+from valkey_components.args.modules import bundle_warning
+from valkey_components.config.render import start_input
 from valkeyctl.operations.output.preview import describe_config_changes
 
 JSON, SEARCH = "/usr/lib/valkey/libjson.so", "/opt/modules/libsearch.so"

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from components.args.validation import memory_bytes, size_bytes
+from valkey_components.args.validation import memory_bytes, size_bytes
 from valkeyctl.dataplane.memory_budget import MemoryBudget
 from valkeyctl.kube.api.quantity import quantity
 

@@ -7,9 +7,9 @@ import pulumi
 import pytest
 from pydantic import ValidationError
 
-from components import FailoverArgs, Scheduling, SentinelArgs, ValkeySentinel, create_instance
-from components.args.defaults import INSTANCE_MODELS, to_args
 from tests.unit.components.recording import Program, record
+from valkey_components import FailoverArgs, Scheduling, SentinelArgs, ValkeySentinel, create_instance
+from valkey_components.args.defaults import INSTANCE_MODELS, to_args
 
 NODE_SELECTION = {
     "nodeSelector": {"disk": "ssd"},

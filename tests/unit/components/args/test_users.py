@@ -7,11 +7,11 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
-from components import ClusterArgs
-from components.args.instance import name_problems
-from components.args.users import user_specs, user_warnings
-from components.args.validation import format_errors
-from components.manifests.rbac import user_rules
+from valkey_components import ClusterArgs
+from valkey_components.args.instance import name_problems
+from valkey_components.args.users import user_specs, user_warnings
+from valkey_components.args.validation import format_errors
+from valkey_components.manifests.rbac import user_rules
 from valkeyctl.dataplane.auth.acl import DEFAULT_RULES, SENTINEL_CHANNEL_GUARD, allows_all_writes
 from valkeyctl.dataplane.auth.users import UserSpec
 

@@ -1,1 +1,1 @@
-"""Unit tests of `components.config`."""
+"""Unit tests of `valkey_components.config`."""

@@ -5,10 +5,10 @@ import json
 import pulumi
 import pytest
 
-from components import ClusterArgs, FailoverArgs, SentinelArgs, ValkeyFailover, ValkeySentinel
-from components.config.render import config_data, settings_input, start_input
-from components.config.validate import check
 from tests.unit.components.recording import record
+from valkey_components import ClusterArgs, FailoverArgs, SentinelArgs, ValkeyFailover, ValkeySentinel
+from valkey_components.config.render import config_data, settings_input, start_input
+from valkey_components.config.validate import check
 
 IMAGE = "valkey/valkey:9.2.2"
 

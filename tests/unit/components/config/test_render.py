@@ -4,9 +4,9 @@ import json
 
 import pytest
 
-from components import ClusterArgs, FailoverArgs, ReplicaArgs
-from components.config.render import config_data, persists_data, volume_warning
-from components.config.versions import DEFAULTS, START_ONLY
+from valkey_components import ClusterArgs, FailoverArgs, ReplicaArgs
+from valkey_components.config.render import config_data, persists_data, volume_warning
+from valkey_components.config.versions import DEFAULTS, START_ONLY
 
 MIGRATION_LIMIT = "slot-migration-max-failover-repl-bytes"
 SAVE_BEHAVIOR = "cluster-config-save-behavior"

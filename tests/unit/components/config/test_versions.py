@@ -2,9 +2,9 @@
 
 import pytest
 
-from components import ClusterArgs
-from components.config.render import start_input
-from components.config.versions import (
+from valkey_components import ClusterArgs
+from valkey_components.config.render import start_input
+from valkey_components.config.versions import (
     DEFAULT_VERSION,
     NEWEST,
     OLDEST,

@@ -1,1 +1,1 @@
-"""Unit tests of `components.manifests`."""
+"""Unit tests of `valkey_components.manifests`."""

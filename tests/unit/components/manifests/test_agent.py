@@ -4,10 +4,10 @@ from typing import Any
 
 import pytest
 
-from components import Agent, AgentResources, Amounts, Auth, ClusterArgs, Resources, SecretKey
-from components.manifests.rbac import connection_rules, rules
 from tests.unit.components.manifests.test_pod import server, template
 from tests.unit.components.test_cluster import default_program, program
+from valkey_components import Agent, AgentResources, Amounts, Auth, ClusterArgs, Resources, SecretKey
+from valkey_components.manifests.rbac import connection_rules, rules
 from valkeyctl.agent.env import read_environment
 
 CREDENTIALS = "/var/run/secrets/kubernetes.io/serviceaccount"

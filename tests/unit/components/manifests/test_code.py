@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from components.manifests.pod.code import INSTALL_DIR, SOURCE_DIR, Code, sentinel_code, server_code
-from components.names import Names, SentinelNames
+from valkey_components.manifests.pod.code import INSTALL_DIR, SOURCE_DIR, Code, sentinel_code, server_code
+from valkey_components.names import Names, SentinelNames
 from valkeyctl.providers.bundle.archive import Bundle, code_files
 
 
@@ -64,7 +64,9 @@ def test_a_restart_runs_the_verified_copy(installer: Installer) -> None:
 
 def test_every_script_is_shipped_without_comments_and_parses() -> None:
     scripts = {**server_code(Names("a")).scripts, **sentinel_code(SentinelNames("a"), {}).scripts}
-    assert set(scripts) == {file.name for file in (Path(__file__).parents[4] / "components" / "scripts").iterdir()}
+    assert set(scripts) == {
+        file.name for file in (Path(__file__).parents[4] / "valkey_components" / "scripts").iterdir()
+    }
     for name, text in scripts.items():
         assert "# " not in text, f"{name}: only a comment on a line of its own is removed"
         subprocess.run(["sh", "-n"], input=text, text=True, check=True)

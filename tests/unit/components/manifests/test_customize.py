@@ -6,10 +6,10 @@ from typing import Any
 import pulumi
 import pytest
 
-from components import create_instance
-from components.args.defaults import INSTANCE_MODELS, to_args
 from settings import parse
 from tests.unit.components.recording import Program, record
+from valkey_components import create_instance
+from valkey_components.args.defaults import INSTANCE_MODELS, to_args
 
 SIDECAR = {"name": "proxy", "image": "example.com/proxy:1"}
 RESTRICTED = {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": True, "capabilities": {"drop": ["ALL"]}}

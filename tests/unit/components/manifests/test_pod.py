@@ -4,8 +4,8 @@ from typing import Any
 
 import pytest
 
-from components import ClusterArgs
 from tests.unit.components.test_cluster import default_program, program
+from valkey_components import ClusterArgs
 
 
 def template(args: ClusterArgs | None = None, shard: int = 0) -> dict[str, Any]:

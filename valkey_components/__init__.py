@@ -1,4 +1,4 @@
-"""Pulumi components that run Valkey on Kubernetes, for use in any Pulumi program. Installed as `valkey_components`.
+"""Pulumi components that run Valkey on Kubernetes, for use in any Pulumi program.
 
 `ValkeyCluster` is a sharded cluster. `ValkeyReplica` and `ValkeyFailover` are one primary with its replicas, with Lease
 failover and Sentinel failover respectively. `ValkeySentinel` is a set of Sentinels that several instances can share.
