@@ -23,7 +23,9 @@ def write_hosts(environment: Environment, addresses: Mapping[str, str] | None) -
     content = "".join(lines).encode() + Path("/etc/hosts").read_bytes()
     # The server container mounts this inode, and must never find it empty. Padding replaces truncation.
     with environment.hosts_file.open("r+b") as file:
-        file.write(content.ljust(environment.hosts_file.stat().st_size, b"\n"))
+        if (padded := content.ljust(len(previous := file.read()), b"\n")) != previous:
+            file.seek(0)
+            file.write(padded)
 
 
 class DnsCache:
@@ -34,10 +36,10 @@ class DnsCache:
             whose answers can be 30 s old.
     """
 
-    def __init__(self, family: socket.AddressFamily = socket.AF_UNSPEC) -> None:
-        """Create an empty cache for addresses of the given family."""
+    def __init__(self, domain: str = "", ip_family: str = "IPv4") -> None:
+        """Create an empty cache. The hosts of `domain` resolve only in `ip_family`, and all others in either family."""
         self.published: Mapping[str, str] = {}
-        self._family = family
+        self._domain, self._family = domain, socket.AF_INET6 if ip_family == "IPv6" else socket.AF_INET
         self._resolved: dict[str, str] = {}
         self._resolving: set[str] = set()
 
@@ -62,6 +64,7 @@ class DnsCache:
 
     def resolve(self, host: str) -> str:
         """Look up the address of `host`, and cache it. Blocks on DNS unless the host is published. Raises OSError."""
-        address = self.published.get(host) or socket.getaddrinfo(host, None, self._family, socket.SOCK_STREAM)[0][4][0]
+        family = self._family if host.partition(".")[2] == self._domain else socket.AF_UNSPEC
+        address = self.published.get(host) or socket.getaddrinfo(host, None, family, socket.SOCK_STREAM)[0][4][0]
         self._resolved[host] = str(address)
         return str(address)

@@ -130,6 +130,11 @@ class Environment:
         return (self.address, self.client_port) if self.tls is None else (str(self.run / SOCKET), 0)
 
     @property
+    def ip_family(self) -> str:
+        """Return the family of the Pod's address as Kubernetes spells it: `IPv4` or `IPv6`."""
+        return "IPv6" if ":" in self.address else "IPv4"
+
+    @property
     def member_name(self) -> str:
         """Return the member's name, `<instance>-s<shard>-<ordinal>`, which is the Pod's host name."""
         return pod_name(self.instance, self.member)

@@ -85,7 +85,7 @@ class HostSync:
             if self._read_at == -math.inf:
                 self._start_watch()
             self._read_at = now
-        slices = [one for one in slices if one["addressType"] == ("IPv6" if ":" in self._env.address else "IPv4")]
+        slices = [one for one in slices if one["addressType"] == self._env.ip_family]
         addresses = pod_addresses(slices, self._domains)
         if not addresses.items() <= self._dns.published.items():
             self._added_at = now

@@ -1,6 +1,7 @@
 """`HostSync`: the Pods' addresses reach the server's hosts file and a real Sentinel's, whatever DNS returns."""
 
 import io
+import socket
 import threading
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -106,3 +107,16 @@ def test_sentinel_that_starts_later_gets_the_addresses(agent: Agent, tmp_path: P
             sidecar.await_entries({sentinel.host: sentinel.address, PEER: "10.0.0.2"})
         finally:
             process.kill()
+
+
+def test_sentinels_may_have_another_ip_family_than_the_members(monkeypatch: pytest.MonkeyPatch) -> None:
+    def only_ipv6(_host: str, _port: None, family: int, kind: int) -> list[tuple[object, ...]]:
+        if family == socket.AF_INET:
+            raise socket.gaierror
+        return [(socket.AF_INET6, kind, 0, "", ("fd00::1", 0))]
+
+    monkeypatch.setattr(socket, "getaddrinfo", only_ipv6)
+    cache = DnsCache("sessions-headless.data.svc", "IPv4")
+    assert cache.resolve("shared-0.shared-sentinel.data.svc") == "fd00::1"
+    with pytest.raises(socket.gaierror):
+        cache.resolve("sessions-s0-1.sessions-headless.data.svc")

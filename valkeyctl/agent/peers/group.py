@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import socket
 from collections.abc import Mapping
 from dataclasses import replace
 
@@ -30,7 +29,7 @@ class ReplicationGroup:
         self._local = local
         self.peers = peers
         self.desired = DesiredStateCache(local.environment, peers)
-        self.dns = DnsCache(socket.AF_INET6 if ":" in local.environment.address else socket.AF_INET)
+        self.dns = DnsCache(local.environment.domain, local.environment.ip_family)
         self.last_upstream: Member | None = None
 
     def on_poll(self, state: ServerState) -> None:

@@ -94,14 +94,13 @@ SHARD = "s0"
 def recreate_endpoints(context: ReconcileContext, state: DesiredState) -> None:
     """Create the EndpointSlices if they were deleted. Raises KubeError."""
     env = context.local.environment
-    family = "IPv6" if ":" in env.address else "IPv4"
     for name in ensure_endpoints(
         context.api,
         env.namespace,
         env.instance,
         state.owner,
         architecture=state.architecture,
-        family=family,
+        family=env.ip_family,
         zone_hints=state.has_zone_hints,
     ):
         context.local.log.warning(SOURCE, f"recreated EndpointSlice {name}: it was deleted")

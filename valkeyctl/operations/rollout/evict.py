@@ -198,6 +198,8 @@ class PodReplacer:
 
     def await_dns(self, targets: Collection[Member]) -> None:
         """Wait until clients can follow a switchover to these members. Raises the errors of the operation."""
+        if not self.session.desired.announces_pod_names:
+            return
         self.refresh()
         for _ in Poll("DNS caches", DNS_CACHE_S, _POLL_S):
             if not (reason := self.pending_dns(targets)):

@@ -195,7 +195,8 @@ class LeaseFailover(FailoverMode):
 
     def _after_server_start(self, run: Callable[[threading.Event], None], worker: Worker) -> None:
         self._local.await_server_start()
-        run(worker.stopping)
+        if worker.keep_running():
+            run(worker.stopping)
 
     def _run(self, worker: Worker) -> None:
         while worker.keep_running():
