@@ -13,8 +13,8 @@ Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
 settings.register_profile(
     "quick", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
 )
-# `--hypothesis-profile=full` raises the example counts of the expensive tests: see `tests.budget`.
-settings.register_profile("full", settings.get_profile("quick"))
+# `--hypothesis-profile=full` raises the default of 100 examples, and the counts that tests set with `tests.budget`.
+settings.register_profile("full", settings.get_profile("quick"), max_examples=500)
 settings.load_profile("quick")
 
 

@@ -1,8 +1,14 @@
-"""Selection of one Valkey version for the `core` marker. `make test` runs the core, `make test-full` the rest."""
+"""Decorators that run a test on both major versions of Valkey. Any other test runs on the newest only.
+
+The versions differ in slot migration, cluster failover and shutdown, Sentinel's switchover, file formats, ACL rules and
+settings. `make test` runs the tests marked `core`, and `make test-full` the rest.
+"""
 
 import pytest
 
 from tests.dataplane.servers import VERSIONS
+
+each_version = pytest.mark.parametrize("version", VERSIONS)
 
 
 def core_on(core_version: str) -> pytest.MarkDecorator:

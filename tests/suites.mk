@@ -2,10 +2,11 @@
 
 # `make test` runs these, always all of them and in this order.
 SUITES := unit core journeys node-loss
-# `make test-full` runs these. Together they contain every test that is not in `make test`.
+# `make test-full` runs FULL_PARTS, and `make test-compat` COMPAT_PARTS. Together they contain every other test.
 E2E_PARTS := deployment config rollouts scaling storage changes kills recovery replication security customization monitoring backup memory standby upgrade
-EXCLUSIVE_PARTS := chaos outages platform
-PARTS := properties integration dataplane dataplane-large agent agent-faults versions clients ipv6 cgroup-v2 $(E2E_PARTS) $(EXCLUSIVE_PARTS)
+FULL_PARTS := properties integration dataplane dataplane-large agent agent-faults $(E2E_PARTS) chaos outages
+COMPAT_PARTS := versions clients ipv6 cgroup-v2 platform
+PARTS := $(FULL_PARTS) $(COMPAT_PARTS)
 
 # Without bytecode, each worker and each process that a test starts would compile the project again.
 PYTEST = PYTHONDONTWRITEBYTECODE= $(PY) -m pytest --durations=10 --junit-xml=tests/.results/$(@:test-%=%).xml
@@ -13,22 +14,26 @@ PYTEST = PYTHONDONTWRITEBYTECODE= $(PY) -m pytest --durations=10 --junit-xml=tes
 E2E = $(PYTEST) --timeout=900
 
 .NOTPARALLEL:
-.PHONY: test test-full chaos list-parts local-cluster $(addprefix test-,$(SUITES) $(PARTS))
+.PHONY: test test-full test-compat chaos list-parts local-cluster $(addprefix test-,$(SUITES) $(PARTS))
 $(addprefix test-,$(SUITES) $(PARTS)): venv
 
 test:  ## the tests for every change: unit, core, journeys and node-loss (about 25 minutes)
 	$(if $(PART),$(error `make test` always runs whole. To run a part, use `make test-full PART=$(PART)`))
 	@tests/run.sh $(SUITES)
 
-test-full:  ## all other tests (several hours); PART=… runs one part of `make list-parts`, RESUME=1 those that have not passed
-	$(if $(filter-out $(PARTS),$(PART)),$(error There is no part "$(PART)". Set PART to one of: $(PARTS)))
-	@tests/run.sh $(or $(PART),$(PARTS))
+RUN_PARTS = $(if $(filter-out $(PARTS),$(PART)),$(error There is no part "$(PART)". Set PART to one of: $(PARTS)))tests/run.sh
+
+test-full:  ## the long tests (several hours); PART=… runs one part of `make list-parts`, RESUME=1 those that have not passed
+	@$(RUN_PARTS) $(or $(PART),$(FULL_PARTS))
+
+test-compat:  ## the tests of other Valkey versions, client libraries and platforms; accepts PART=… and RESUME=1
+	@$(RUN_PARTS) $(or $(PART),$(COMPAT_PARTS))
 
 SEED ?= 1
 chaos: local-cluster  ## run the fault campaign of SEED=… (about 20 minutes); STEPS=… replaces its steps
 	@PYTHONDONTWRITEBYTECODE= $(PY) -m tests.e2e.chaos $(SEED) $(STEPS)
 
-list-parts:  ## print the parts of `make test-full`
+list-parts:  ## print the parts of `make test-full` and `make test-compat`
 	@printf '%s\n' $(PARTS)
 
 local-cluster: venv  ## create or repair the local Kubernetes cluster, without deploying a stack
@@ -50,10 +55,10 @@ test-journeys: local-cluster
 test-node-loss: local-cluster
 	$(E2E) -v -m exclusive tests/e2e/journeys
 
-# --- make test-full ---------------------------------------------------------------------------------------------------
+# --- make test-full and make test-compat ------------------------------------------------------------------------------
 
 test-properties:
-	$(PYTEST) -n 2 --dist worksteal --hypothesis-profile=full -m hypothesis tests/unit
+	$(PYTEST) -n 2 --dist worksteal --timeout=900 --hypothesis-profile=full -m hypothesis tests/unit
 
 test-integration:
 	$(PYTEST) -n 4 --dist worksteal -m 'not core' tests/integration
@@ -97,5 +102,5 @@ $(addprefix test-,$(E2E_PARTS)): test-%: local-cluster
 	$(E2E) -n $(E2E_WORKERS) --dist loadgroup tests/e2e/$*
 
 # These stop nodes and cut networks, which would disturb any other test.
-$(addprefix test-,$(EXCLUSIVE_PARTS)): test-%: local-cluster
+test-chaos test-outages test-platform: test-%: local-cluster
 	$(E2E) tests/e2e/$*

@@ -1,4 +1,4 @@
-# `make test` on every change. Once a week, each part of `make test-full`, and a check of the newest Pulumi SDKs.
+# `make test` on every change. Once a week, each part of `make test-full` and `make test-compat`, and the newest Pulumi SDKs.
 # The local cluster needs root, because it creates network namespaces and cgroups.
 name: test
 
@@ -70,7 +70,7 @@ jobs:
           parts=$(make -s list-parts | jq --raw-input --null-input --compact-output '[inputs]')
           echo "parts=$parts" >> "$GITHUB_OUTPUT"
 
-  test-full:
+  part:
     needs: list-parts
     runs-on: ubuntu-24.04
     timeout-minutes: 120
@@ -84,10 +84,10 @@ jobs:
       - uses: actions/checkout@v5
         with: {fetch-depth: 0}  # The part `upgrade` deploys the previous release.
       - uses: ./.github/actions/setup
-      - run: sudo --preserve-env env "PATH=$PATH" make test-full PART="$PART"
+      - run: sudo --preserve-env env "PATH=$PATH" tests/run.sh "$PART"
       - name: Make the results readable
-        if: failure()
+        if: always()
         run: sudo chown -R "$USER" .
       - uses: actions/upload-artifact@v4
-        if: failure()
+        if: always()  # With the durations.
         with: {name: "results-${{ matrix.part }}", path: tests/.results, include-hidden-files: true}

@@ -11,7 +11,7 @@ import pytest
 
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, group_pods
 from tests.agent.pods import PASSWORD, Pod, Pods, eventually
-from tests.core import core_on
+from tests.core import core_on, each_version
 from tests.dataplane.cluster_helpers import spec_of
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
@@ -69,6 +69,7 @@ def single_server(version: str) -> Generator[Pods]:
     ],
     ids=["key pattern", "disabled"],
 )
+@each_version
 def test_cluster_node_loads_everything_at_each_start(version: str, entry: dict[str, Any], refusal: str) -> None:
     with Pods(spec_of(1, 0), version, AOF) as pods:
         pods.start()

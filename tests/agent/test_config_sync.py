@@ -12,7 +12,6 @@ import pytest
 import valkey
 
 from tests.agent.config_sync_env import NAMESPACE, ROTATION, SyncEnv, SyncPod, eventually
-from tests.core import core_on
 from tests.dataplane.servers import PORT, VERSIONS
 from tests.passwords import SYSTEM_PASSWORDS
 from tests.unit.kube.fake_api import FakeApi
@@ -32,7 +31,7 @@ def env(fake: FakeApi, tmp_path: Path, version: str) -> Iterator[SyncEnv]:
         yield created
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_changed_setting_is_applied_live_and_removed_one_is_reset(env: SyncEnv) -> None:
     env.start({POLICY: "allkeys-lru", "slowlog-max-len": "77"})
     pod = env.pod
@@ -59,7 +58,7 @@ def test_removed_setting_is_reset_for_unknown_image_version(env: SyncEnv, refere
     assert "the default of this version is unknown" not in env.logs
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_rejected_change_is_reported_and_not_partly_applied(env: SyncEnv) -> None:
     env.start({POLICY: "allkeys-lru"})
     pod = env.pod
@@ -79,7 +78,7 @@ def test_rejected_change_is_reported_and_not_partly_applied(env: SyncEnv) -> Non
     assert len(env.events()) == 1, "the rejection must be reported only once"
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_manual_change_to_managed_setting_is_reverted(env: SyncEnv) -> None:
     env.start({POLICY: "allkeys-lru"})
     eventually(lambda: "settings are up to date" in env.logs)
@@ -230,7 +229,7 @@ def test_emptied_configmap_or_secret_changes_nothing(env: SyncEnv) -> None:
     assert env.pod.is_serving()
 
 
-@core_on("9.1")
+@pytest.mark.core
 @pytest.mark.parametrize("second", [b"second", b" \"\\x'\n\xff\x00 "], ids=["letters", "any bytes"])
 def test_password_rotation_under_load_causes_no_errors(
     fake: FakeApi, tmp_path: Path, version: str, second: bytes

@@ -12,7 +12,7 @@ from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD, GroupPods
 from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
 from tests.agent.test_full_restart import AOF, PRIMARY, REPLICA, SPEC, aof_rewrite_done
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
-from tests.core import core_on
+from tests.core import each_version
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import record_data_loss_consent
 
@@ -25,6 +25,7 @@ RDB = {"save": "3600 1"}
     [(PRIMARY, (PRIMARY, REPLICA)), (REPLICA, (REPLICA,))],
     ids=["primary, with replica restarted", "replica"],
 )
+@each_version
 def test_node_with_corrupt_aof_sets_it_aside_and_resyncs(
     version: str, corrupted: Member, stopped: tuple[Member, ...]
 ) -> None:
@@ -46,7 +47,7 @@ def test_node_with_corrupt_aof_sets_it_aside_and_resyncs(
         assert any(part.read_bytes() == GARBAGE for part in aside.glob("appendonlydir/*.incr.aof"))
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_corrupt_aof_stays_in_place_when_it_is_the_only_copy(version: str) -> None:
     """The data must stay in place, so that repairing the file or adding memory brings it back."""
     with Pods(replace(SPEC, formed=False), version, AOF) as pods:
@@ -62,7 +63,7 @@ def test_corrupt_aof_stays_in_place_when_it_is_the_only_copy(version: str) -> No
         eventually(lambda: cluster.has_keys(pods, PRIMARY, keys), pods)
 
 
-@core_on("9.1")
+@pytest.mark.core
 @pytest.mark.parametrize(("topology", "settings"), [(LEASE, AOF), (SENTINEL, RDB), (MANUAL, AOF)])
 def test_group_replica_sets_damaged_files_aside_and_resyncs(
     version: str, topology: str, settings: dict[str, str]
@@ -106,6 +107,7 @@ def test_only_copy_of_a_group_is_kept_until_it_is_repaired(version: str, topolog
         assert set_aside(pods.pods[FIRST]) == [damaged]
 
 
+@each_version
 def test_damaged_rdb_of_the_only_copy_can_only_be_discarded(version: str) -> None:
     with formed_group(version, MANUAL, replicas=0, **RDB) as (pods, _):
         damaged = stop_and_damage(pods, FIRST)

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import pytest
-
 from tests.dataplane.replication_group import FIRST, SECOND, ReplicationGroup, spec_of
-from tests.dataplane.servers import PORT, VERSIONS
+from tests.dataplane.servers import PORT
 from valkeyctl.agent.config.sync import force_full_sync
 from valkeyctl.agent.server.client import ServerConnection
 
 
-@pytest.mark.parametrize("version", VERSIONS)
 def test_full_sync_discards_writes_made_on_replica(version: str) -> None:
     with ReplicationGroup(spec_of(1), version) as group:
         group.start(FIRST, replicaof=None)

@@ -10,7 +10,7 @@ import pytest
 from tests.agent import cluster
 from tests.agent.pods import Pods, eventually
 from tests.agent.writer import Writer
-from tests.core import core_on
+from tests.core import core_on, each_version
 from tests.dataplane import cluster_helpers as dataplane
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS
@@ -22,6 +22,7 @@ AOF = {"appendonly": "yes"}
 
 
 @pytest.mark.parametrize("settings", [{}, RDB], ids=["empty", "old RDB"])
+@each_version
 def test_killed_primary_fails_over_and_rejoins_as_replica(version: str, settings: dict[str, str]) -> None:
     """Kill one primary that has no data or an old RDB on disk. Its replica takes over, and it rejoins as a replica."""
     with Pods(SPEC, version, settings) as pods:
@@ -106,7 +107,7 @@ def test_primary_killed_before_its_agent_has_seen_the_cluster_finds_its_replica(
         assert cluster.has_keys(pods, replica, keys)
 
 
-@core_on("9.1")
+@pytest.mark.core
 @pytest.mark.parametrize("settings", [RDB, AOF], ids=["RDB", "AOF"])
 def test_data_on_disk_survives_kill_of_all_servers(version: str, settings: dict[str, str]) -> None:
     """Kill all servers at once. Each shard must resume from its most recent copy on disk."""

@@ -22,7 +22,6 @@ from tests.agent.group_pods import (
 )
 from tests.agent.pods import NAMESPACE
 from tests.agent.test_prestop import run_prestop_hook
-from tests.core import core_on
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from tests.timeouts import TIMEOUT_S
@@ -43,7 +42,7 @@ def form(pods: GroupPods) -> dict[str, str]:
     return pods.fill()
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_switchover_updates_endpoints_and_labels_and_disconnects_clients(version: str) -> None:
     with group_pods(version, LEASE_STATE) as pods:
         keys = form(pods)
@@ -61,7 +60,7 @@ def test_switchover_updates_endpoints_and_labels_and_disconnects_clients(version
         assert pods.has_keys(THIRD, keys)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_replicas_follow_a_replaced_pod_while_dns_has_its_former_address(version: str) -> None:
     with group_pods(version, LEASE_STATE) as pods:
         keys = form(pods)
@@ -78,7 +77,7 @@ def test_replicas_follow_a_replaced_pod_while_dns_has_its_former_address(version
         assert not pods.forbidden_requests()
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_killed_primary_fails_over_to_replica_with_all_data(version: str) -> None:
     with group_pods(version, LEASE_STATE) as pods:
         keys = form(pods)

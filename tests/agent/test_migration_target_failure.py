@@ -9,6 +9,7 @@ from dataclasses import replace
 import pytest
 
 from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
+from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import PORT
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, parse_layout
@@ -29,6 +30,7 @@ BEFORE = Spec(
 AFTER = replace(BEFORE, layout=parse_layout({0: "16-8191", 1: "8192-16383", 2: "0-15"}))
 
 
+@each_version
 def test_no_keys_are_lost_when_target_is_killed_mid_migration(version: str) -> None:
     """The source has deleted the migrated keys. The target's replica has them, and must take over."""
     with Pods(BEFORE, version, {}) as pods:
@@ -53,6 +55,7 @@ def test_no_keys_are_lost_when_target_is_killed_mid_migration(version: str) -> N
 
 
 @pytest.mark.parametrize("recovery", ["restarted", "replaced"])
+@each_version
 def test_no_keys_are_lost_when_target_is_killed_before_owning_a_slot(version: str, recovery: str) -> None:
     """Between `MIGRATE` and the assignment of the first slot, the target's replica holds the only other copy."""
     with Pods(BEFORE, version, {}) as pods:

@@ -17,7 +17,6 @@ from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventually
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
-from tests.core import core_on
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.config.files import LIVE
 from valkeyctl.agent.server.client import connect_authenticated
@@ -142,7 +141,7 @@ def test_frozen_cluster_primary_fails_the_liveness_probe_if_its_replica_cannot_b
         assert pods.execute(SECOND, "DBSIZE") == len(keys)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_maxclients_is_raised_on_a_full_server(version: str) -> None:
     with formed_group(version, LEASE, replicas=1) as (pods, keys), all_connections_used(pods.pods[FIRST]):
         outcome = observe(pods.data_spec, pods.directory(), pods.dialer).outcomes[FIRST]

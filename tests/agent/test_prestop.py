@@ -13,7 +13,7 @@ import valkey
 from tests.agent import cluster
 from tests.agent.pods import CHECKOUT, NODE_TIMEOUT_MS, Pod, Pods, eventually
 from tests.agent.writer import Writer
-from tests.core import core_on
+from tests.core import core_on, each_version
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane.model import Member
 
@@ -59,6 +59,7 @@ def test_prestop_switchover_loses_no_writes(version: str) -> None:
         assert writer.gap_s < TIMEOUT_S, pods.logs()
 
 
+@each_version
 def test_former_primary_redirects_clients_before_it_stops(version: str) -> None:
     """The client keeps using the former primary, so the hook must end by its own time limit."""
     with Pods(SPEC, version) as pods, ThreadPoolExecutor(1) as pool:

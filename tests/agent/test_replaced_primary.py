@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import time
 
+import pytest
+
 from tests.agent import cluster
 from tests.agent.pods import Pods, eventually
-from tests.core import core_on
 from tests.dataplane.cluster_helpers import key_in
 from valkeyctl.dataplane.model import Member
 
@@ -16,7 +17,7 @@ HOLD_S = 4.0
 """Longer than a server needs to start, contact its peers and accept writes."""
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_former_primary_waits_for_its_successor_before_starting(version: str) -> None:
     """After a full outage, only the agent of the new primary is back to report the newer epoch."""
     with Pods(SPEC, version, {"save": "3600 1"}) as pods:

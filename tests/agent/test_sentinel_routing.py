@@ -8,6 +8,7 @@ import time
 from tests.agent.group_pods import FIRST, INSTANCE, SECOND, GroupPods, eventually, seconds_until
 from tests.agent.group_sentinels import mount_sentinel_secret, sentinel_group
 from tests.agent.pods import NAMESPACE
+from tests.core import each_version
 from tests.dataplane.servers import PORT
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S
@@ -21,6 +22,7 @@ MAX_ROUTING_DELAY_S = 2.0
 RW = slice_path(NAMESPACE, primary_service_name(INSTANCE))
 
 
+@each_version
 def test_routing_follows_switchover_before_sentinels_notice(version: str) -> None:
     with sentinel_group(version) as (pods, sentinels):
         keys = pods.fill()

@@ -14,7 +14,7 @@ import pytest
 import valkey
 
 from tests.agent.config_sync_env import CONFIG_MAPS, NAMESPACE, SyncEnv, SyncPod, eventually
-from tests.core import core_on
+from tests.core import each_version
 from tests.dataplane.servers import PORT
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config.files import USERS, AppliedConfig
@@ -77,7 +77,7 @@ def messages(env: SyncEnv, reason: str) -> list[str]:
     return [event["message"] for event in env.events() if (event["type"], event["reason"]) == ("Warning", reason)]
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_users_are_added_changed_and_removed_live(env: SyncEnv) -> None:
     pod = env.pod
     with connect(pod, "app", "one") as app:
@@ -95,7 +95,7 @@ def test_users_are_added_changed_and_removed_live(env: SyncEnv) -> None:
     assert env.events() == [], "a change of the spec is not drift"
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_lockout_lasts_until_it_is_ended_explicitly(env: SyncEnv) -> None:
     def declare(**data: str) -> None:
         env.fake.put(f"{CONFIG_MAPS}/sessions-declared", {"metadata": {}, "data": data})
@@ -123,7 +123,7 @@ def test_lockout_lasts_until_it_is_ended_explicitly(env: SyncEnv) -> None:
     eventually(lambda: accepts(pod, "app", "one"), lambda: env.logs)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_changed_secret_is_applied_and_an_emptied_one_is_reported(env: SyncEnv) -> None:
     pod, hashed = env.pod, f"#{password_hash(b'two').upper()}\n"
     write_secret(env, blue="one", green=hashed)
@@ -158,6 +158,7 @@ def test_disabling_a_user_closes_its_connections(env: SyncEnv) -> None:
     assert not accepts(pod, "default", env.password.decode())
 
 
+@each_version
 def test_disabled_default_loses_no_transaction_on_a_replica_or_in_the_aof(
     fake: FakeApi, tmp_path: Path, version: str
 ) -> None:
@@ -184,7 +185,7 @@ def test_disabled_default_loses_no_transaction_on_a_replica_or_in_the_aof(
         assert as_admin(primary, "DBSIZE") == 2
 
 
-@core_on("9.1")
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("commands", "fact"),
     [
@@ -205,7 +206,7 @@ def test_acl_drift_is_reverted_with_an_event(env: SyncEnv, commands: list[str], 
     assert message.endswith(fact)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_acl_drift_is_reported_when_it_is_reverted_together_with_a_planned_change(env: SyncEnv) -> None:
     pod = env.pod
     pod.stopping.set()
@@ -219,7 +220,7 @@ def test_acl_drift_is_reported_when_it_is_reverted_together_with_a_planned_chang
     assert messages(env, "DriftReverted")[0].endswith("ACL: removed user extra")
 
 
-@core_on("9.1")
+@pytest.mark.core
 @pytest.mark.parametrize(
     ("user", "fact"),
     [

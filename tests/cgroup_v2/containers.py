@@ -38,7 +38,7 @@ class Container:
 
     def start(self, command: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
         """Start the container, and return the runc process, which exits with the container's exit code."""
-        assert NODE.is_mount(), "these tests change cgroups; run them with `make test-full PART=cgroup-v2`"
+        assert NODE.is_mount(), "these tests change cgroups; run them with `make test-compat PART=cgroup-v2`"
         bundle = Path(tempfile.mkdtemp(prefix="container-"))
         (bundle / "config.json").write_text(json.dumps(self._runtime_spec(command)))
         with log.open("ab") as output:

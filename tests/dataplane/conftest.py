@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.dataplane.servers import VERSIONS
+from tests.dataplane.servers import NEWEST
 from tests.unit.providers.conftest import fake
 
 __all__ = ["fake"]
 
 
-@pytest.fixture(params=VERSIONS)
-def version(request: pytest.FixtureRequest) -> str:
-    """Run the test once for each supported minor version of Valkey."""
-    return str(request.param)
+@pytest.fixture
+def version() -> str:
+    """Return the newest version of Valkey. `tests.core` adds the older one to a test in which they differ."""
+    return NEWEST

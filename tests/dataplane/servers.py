@@ -32,7 +32,7 @@ from valkeyctl.kube.labels import bus_port
 PORT = 7379
 #: The cluster bus port of the instance that tests with an API server use. All servers share it.
 BUS_PORT = bus_port("sessions", "valkey")
-#: One minor version of each major version, newest first. `make test-full PART=versions` selects the other two.
+#: One minor version of each major version, newest first. `make test-compat PART=versions` selects the other two.
 VERSIONS = tuple(os.environ.get("TEST_VALKEY_VERSIONS", "9.1 8.1").split())
 NEWEST = VERSIONS[0]
 NODE_TIMEOUT_MS = 1500

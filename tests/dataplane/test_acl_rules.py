@@ -7,9 +7,10 @@ from pathlib import Path
 import pytest
 import valkey
 
+from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
-from tests.dataplane.servers import PORT, VERSIONS, Fleet
+from tests.dataplane.servers import PORT, Fleet
 from tests.dataplane.test_scale import LIBRARY, each_migration_method, fill, formed_spec, scale
 from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
@@ -61,7 +62,7 @@ def as_admin(fleet: Fleet, member: Member, *command: str) -> object:
         return client.execute_command(*command)
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 def test_each_user_has_only_its_own_permissions(version: str, tmp_path: Path) -> None:
     with fleet_with_users(version, tmp_path, 1) as fleet:
         fleet.start()
@@ -75,7 +76,7 @@ def test_each_user_has_only_its_own_permissions(version: str, tmp_path: Path) ->
             fleet.execute(FIRST, "EVAL", "server.call('PUBLISH', ARGV[1], 'forged')", 0, acl.HELLO_CHANNEL)
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@each_version
 def test_rules_do_not_depend_on_the_default_channel_permissions(version: str, tmp_path: Path) -> None:
     with fleet_with_users(version, tmp_path, 1) as fleet:
         fleet.start()

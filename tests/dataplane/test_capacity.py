@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on
+from tests.core import core_on, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.operation import ProgressLog
@@ -100,6 +100,7 @@ def test_leaving_shards_are_measured_unless_unreachable_or_denied(version: str) 
         assert measured.keys == {}
 
 
+@each_version
 def test_progress_reports_slots_bytes_and_remaining_time(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The migration uses small batches, and reports progress after each."""
     monkeypatch.setattr(migration_order, "MAX_KEYS_PER_JOB", 50)

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on
+from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.test_capacity import fill
@@ -66,7 +66,7 @@ def keys(fleet: Fleet) -> int:
     return sum(int(str(fleet.execute(member, "DBSIZE"))) for member in FOUR.members)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_scale_in_over_maxmemory_is_refused_before_migration(version: str) -> None:
     with filled(version, 0.85) as fleet:
         before, count = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet)), keys(fleet)
@@ -81,6 +81,7 @@ def test_scale_in_over_maxmemory_is_refused_before_migration(version: str) -> No
             fill(fleet, shard, FOUR.layout[shard], 10)
 
 
+@each_version
 def test_partial_scale_in_can_be_reverted_with_full_shards(version: str) -> None:
     """A scale-in without the check stops in the middle of a migration, with the remaining shards full."""
     with filled(version, 0.85, slots=16) as fleet:
@@ -92,6 +93,7 @@ def test_partial_scale_in_can_be_reverted_with_full_shards(version: str) -> None
         assert keys(fleet) == count
 
 
+@each_version
 def test_scale_in_with_eviction_policy_warns_and_evicts(version: str) -> None:
     with filled(version, 0.85, "allkeys-lru") as fleet:
         warnings: list[str] = []

@@ -10,6 +10,7 @@ from itertools import pairwise
 import pytest
 import valkey
 
+from tests.core import each_version
 from tests.dataplane.cluster_helpers import layout_of, observe_once, primaries, run_fresh, spec_of, write
 from tests.dataplane.servers import READY_S, Fleet
 from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide
@@ -43,6 +44,7 @@ def await_known(fleet: Fleet, member: Member, node_id: str) -> None:
 
 
 @pytest.mark.core
+@each_version
 def test_nodes_conf_of_killed_server_matches_its_last_state(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         view = run_fresh(fleet)
@@ -67,6 +69,7 @@ def test_nodes_conf_of_killed_server_matches_its_last_state(version: str) -> Non
 
 
 @pytest.mark.core
+@each_version
 def test_rdb_offsets_of_primary_and_replica_are_comparable(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         view = run_fresh(fleet)

@@ -6,7 +6,6 @@ import time
 
 import pytest
 
-from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import BUS_PORT, NODE_TIMEOUT_MS, PORT, Fleet
 from valkeyctl.dataplane import errors
@@ -28,7 +27,7 @@ def await_text(fleet: Fleet, member: Member, text: str) -> None:
         time.sleep(0.05)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_reconcile_is_blocked_by_foreign_node_with_slots(version: str) -> None:
     with Fleet(SPEC, version) as fleet, other_cluster(version) as other:
         fleet.start()

@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from tests.core import core_on
+from tests.core import core_on, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.operation import ProgressLog
@@ -19,6 +19,7 @@ from valkeyctl.dataplane.view import Role
 
 
 @pytest.mark.parametrize(("shards", "replicas"), [(3, 1), (6, 2), (1, 0), (3, 0)])
+@each_version
 def test_forms_cluster(version: str, shards: int, replicas: int) -> None:
     spec = cluster_helpers.spec_of(shards, replicas)
     with Fleet(spec, version) as fleet:
@@ -146,7 +147,7 @@ def test_acl_denial_names_the_command(version: str) -> None:
         assert "ACL rules" in error.remedy
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_password_is_absent_from_progress_and_reprs(version: str) -> None:
     secret = "pa ss w0rd"  # noqa: S105
     with Fleet(cluster_helpers.spec_of(3, 1), version, password=secret) as fleet:

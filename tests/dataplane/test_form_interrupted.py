@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.operation import ProgressLog
@@ -66,7 +65,7 @@ def test_formation_resumes_after_interruption_between_passes(version: str, passe
         assert fleet.ids() == ids
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_partially_joined_halves_are_merged(version: str) -> None:
     """Two halves have met only among themselves, and each has some slots assigned."""
     with Fleet(SPEC, version) as fleet:

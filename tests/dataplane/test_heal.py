@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from tests.core import core_on
+from tests.core import core_on, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.operation import ProgressLog
@@ -29,7 +29,7 @@ def formed(fleet: Fleet) -> tuple[View, dict[str, str]]:
     return view, keys
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_roles_are_kept_after_failover(version: str) -> None:
     """The promoted member with ordinal 1 stays the primary."""
     with Fleet(SPEC, version) as fleet:
@@ -44,7 +44,7 @@ def test_roles_are_kept_after_failover(version: str) -> None:
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_empty_replacement_of_primary_becomes_replica_after_failover(version: str) -> None:
     """A primary's Pod returns empty with a new node ID while its replica is being elected."""
     with Fleet(SPEC, version) as fleet:
@@ -57,6 +57,7 @@ def test_empty_replacement_of_primary_becomes_replica_after_failover(version: st
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
+@each_version
 def test_replica_of_wrong_shard_is_reattached(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         before, keys = formed(fleet)
@@ -142,6 +143,7 @@ def test_restarted_replica_is_promoted_with_forced_failover(version: str) -> Non
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
+@each_version
 def test_shard_that_replicates_another_shard_regains_its_slots(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         before = cluster_helpers.run_fresh(fleet)
@@ -169,7 +171,7 @@ def test_stale_node_is_forgotten_by_all_members(version: str) -> None:
             assert gone not in str(fleet.execute(member, "CLUSTER", "NODES"))
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_members_reconnect_after_all_addresses_change(version: str) -> None:
     """Every Pod restarts on its data with a new address. Node IDs and keys are preserved."""
     with Fleet(SPEC, version, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
@@ -203,7 +205,7 @@ def test_address_reused_by_other_instance_is_not_joined(version: str) -> None:
         assert not any(node in str(other.execute(m, "CLUSTER", "NODES")) for node in ours for m in other.directory())
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_reassigning_lost_slots_requires_allow_data_loss(version: str) -> None:
     """A shard of a formed cluster lost every copy. Its slots are not reassigned without `allowDataLoss`."""
     spec = cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
@@ -293,6 +295,7 @@ def test_open_slot_without_migrated_keys_is_closed(version: str) -> None:
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
+@each_version
 def test_slot_open_only_on_replica_is_closed(version: str) -> None:
     """The replica was disconnected when its primary closed the slot, and a full sync leaves it open."""
     with Fleet(SPEC, version, {"repl-backlog-size": "16384"}) as fleet:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.killer import Killer
 from tests.dataplane.test_scale import fill
@@ -63,6 +64,7 @@ class Stack:
     ],
     ids=["pause", "resume"],
 )
+@each_version
 def test_pause_and_resume_survive_kill_after_any_step(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, version: str, steps: set[str], *, pauses: bool, revert: bool
 ) -> None:

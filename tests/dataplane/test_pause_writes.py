@@ -7,9 +7,9 @@ import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 
+import pytest
 import valkey
 
-from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
 from valkeyctl.dataplane.auth.acl import PAUSE_COMMANDS
@@ -92,7 +92,7 @@ def keys(fleet: Fleet) -> Mapping[Member, int]:
     return {member: int(str(fleet.execute(member, "DBSIZE"))) for member in fleet.spec.members}
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_simultaneous_shutdown_after_pause_loses_no_write(version: str) -> None:
     with Fleet(SPEC, version, AOF) as fleet:
         fleet.start()

@@ -6,7 +6,6 @@ from contextlib import suppress
 
 import pytest
 
-from tests.core import core_on
 from tests.dataplane import replication_group
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, spec_of
 from tests.dataplane.servers import NEWEST, PORT
@@ -22,7 +21,7 @@ from valkeyctl.dataplane.replication.steps import Promote, SetAnnounceIp, Switch
 from valkeyctl.dataplane.view import Phase, Unreachable, UnreachableReason
 
 
-@core_on("9.1")
+@pytest.mark.core
 @pytest.mark.parametrize("replicas", [0, 1, 2])
 def test_new_members_form_primary_and_replicas(version: str, replicas: int) -> None:
     with ReplicationGroup(spec_of(replicas), version) as group:
@@ -60,7 +59,7 @@ def test_formation_resumes_after_any_step(version: str) -> None:
         assert steps > 3
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_scale_in_switches_over_before_removing_primary(version: str) -> None:
     with ReplicationGroup(spec_of(0), version) as group:
         replication_group.run_fresh(group)
@@ -76,7 +75,7 @@ def test_scale_in_switches_over_before_removing_primary(version: str) -> None:
         assert replication_group.current_plan(group) == Done()
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_required_commands_suffice_to_form_and_switch_over(version: str) -> None:
     """A user with only the listed commands can form the group and switch over without an ACL denial."""
     login = Credentials("operator", "secret")

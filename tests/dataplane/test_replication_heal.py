@@ -10,7 +10,6 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on
 from tests.dataplane import replication_group
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, Writer, spec_of
 from tests.dataplane.servers import NEWEST, PORT, new_address
@@ -25,7 +24,7 @@ RDB = {"save": "3600 1000000"}
 AOF = {"appendonly": "yes", "appendfsync": "always"}
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_failover_keeps_writes_acknowledged_by_replica(version: str) -> None:
     with ReplicationGroup(spec_of(2), version) as group:
         replication_group.run_fresh(group)
@@ -126,7 +125,7 @@ def test_empty_primary_is_demoted_for_replica_with_data(version: str) -> None:
         assert group.holds(FIRST, keys)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_manually_promoted_replica_is_demoted_with_data_loss_warning(version: str) -> None:
     with ReplicationGroup(spec_of(2), version) as group:
         replication_group.run_fresh(group)

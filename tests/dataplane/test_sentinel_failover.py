@@ -10,7 +10,7 @@ from typing import Self
 import pytest
 import valkey
 
-from tests.core import core_on
+from tests.core import core_on, each_version
 from tests.dataplane.background import Background
 from tests.dataplane.sentinels import APPLICATION, ReplicationGroup
 from tests.operation import ProgressLog
@@ -70,7 +70,7 @@ def group(version: str) -> ReplicationGroup:
     return ReplicationGroup(version)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_failover_is_left_to_sentinels(group: ReplicationGroup) -> None:
     with group:
         group.start()
@@ -150,6 +150,7 @@ def test_newer_sentinels_coordinate_switchover_of_older_servers() -> None:
         assert writer.lost(SECOND) == []
 
 
+@each_version
 def test_switchover_resumes_after_any_step(group: ReplicationGroup) -> None:
     with group:
         group.start()
@@ -189,6 +190,7 @@ def test_sentinels_are_updated_after_direct_failover_to(group: ReplicationGroup,
             assert group.execute(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
 
 
+@each_version
 def test_switchover_to_frozen_replica_aborts_and_writes_resume(group: ReplicationGroup) -> None:
     with group:
         group.start()

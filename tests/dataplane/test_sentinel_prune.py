@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.core import core_on
 from tests.dataplane.sentinels import NAME, ReplicationGroup, fixed_id, resized
 from tests.operation import ProgressLog
 from valkeyctl.dataplane.model import Member
@@ -18,7 +17,7 @@ def group(version: str) -> ReplicationGroup:
     return ReplicationGroup(version, members=2)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_stale_replica_and_replaced_sentinel_are_removed(group: ReplicationGroup) -> None:
     with group:
         group.start(sentinels=2)

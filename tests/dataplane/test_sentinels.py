@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on
 from tests.dataplane.sentinels import NAME, PARAMETERS, WATCHER, ReplicationGroup
 from tests.operation import ProgressLog
 from valkeyctl.dataplane.model import Member
@@ -20,7 +19,7 @@ def group(version: str) -> ReplicationGroup:
     return ReplicationGroup(version)
 
 
-@core_on("9.1")
+@pytest.mark.core
 @pytest.mark.parametrize("names", [False, True], ids=["addresses", "names"])
 def test_monitoring_is_configured_idempotently_and_updated(version: str, *, names: bool) -> None:
     with ReplicationGroup(version, names=names) as group:
@@ -42,7 +41,7 @@ def test_monitoring_is_configured_idempotently_and_updated(version: str, *, name
         group.assert_matches_spec(changed, FIRST)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_manual_changes_are_reverted(group: ReplicationGroup) -> None:
     with group:
         group.start()

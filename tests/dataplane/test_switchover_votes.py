@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
 from tests.dataplane.servers import Fleet
@@ -14,6 +15,7 @@ from valkeyctl.dataplane.model import Member
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=5000, formed=True)
 
 
+@each_version
 def test_switchover_is_retried_promptly_if_vote_request_is_lost(version: str) -> None:
     """A server closes its link to a node that connects on another one, which drops messages in flight."""
     with Fleet(SPEC, version, {"cluster-node-timeout": "5000"}) as fleet:

@@ -6,9 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on
 from tests.dataplane import cluster_helpers
-from tests.dataplane.servers import NODE_TIMEOUT_MS, VERSIONS, Fleet
+from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.conditions import report
@@ -22,7 +21,7 @@ from valkeyctl.dataplane.view import Phase, View
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_replicas_take_over_only_if_enabled_and_old_primaries_rejoin(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
         view = cluster_helpers.run_fresh(fleet)
@@ -54,7 +53,6 @@ def test_replicas_take_over_only_if_enabled_and_old_primaries_rejoin(version: st
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@pytest.mark.parametrize("version", VERSIONS)
 def test_takeover_interrupted_between_shards_is_resumed(version: str) -> None:
     """The first takeover restores a majority, which then elects the other replica."""
     with_takeover, reports = replace(SPEC, takeover_after_s=1.0), ProgressLog()
@@ -94,7 +92,6 @@ def test_takeover_interrupted_between_shards_is_resumed(version: str) -> None:
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@pytest.mark.parametrize("version", VERSIONS)
 def test_all_empty_volumes_require_allow_data_loss(version: str) -> None:
     persistent = replace(SPEC, persistent=True)
     with Fleet(persistent, version) as fleet:

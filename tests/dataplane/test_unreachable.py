@@ -12,7 +12,6 @@ from dataclasses import replace
 import pytest
 import valkey
 
-from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, new_address
 from tests.timeouts import TIMEOUT_S
@@ -255,7 +254,7 @@ def test_frozen_primary_is_failed_over_and_rejoins_as_replica(version: str) -> N
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_wrong_password_blocks_reconcile(version: str) -> None:
     with Fleet(SPEC, version, password="right") as fleet:  # noqa: S106
         fleet.start()

@@ -1,6 +1,7 @@
 """The rules of tests/conftest.py, checked in a nested pytest run."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -66,3 +67,8 @@ def test_skipped_module_fails_the_run(tmp_path: Path) -> None:
 def test_hypothesis_profiles_are_deterministic(tmp_path: Path, options: tuple[str, ...], expected: int) -> None:
     result = run_pytest(tmp_path, PROPERTY.format(expected=expected), *options)
     assert result.returncode == pytest.ExitCode.OK, result.stdout
+
+
+def test_no_property_test_has_the_same_number_of_examples_in_both_profiles() -> None:
+    files = (CHECKOUT / "tests" / "unit").rglob("*.py")
+    assert [str(file) for file in files if re.search(r"max_examples=\d", file.read_text())] == []

@@ -42,7 +42,7 @@ def test_members_start_as_replicas_until_up_elects_primary(version: str) -> None
         eventually(lambda: [pods.label(m) for m in ALL] == ["primary", "replica", "replica"], pods)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_group_recovers_with_all_data_after_primary_is_killed(version: str) -> None:
     with group_pods(version, TWO_REPLICAS) as pods:
         pods.start()

@@ -10,6 +10,7 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from tests.budget import examples
 from valkeyctl.agent.failover.cluster.takeover import MAX_STATUS_AGE_S
 from valkeyctl.agent.startup.failsafe import GUARANTEE_S, Failsafe
 
@@ -111,7 +112,7 @@ class Agents(RuleBasedStateMachine):
 class TestAgents(Agents.TestCase):
     """Runs the state machine."""
 
-    settings = settings(max_examples=200, stateful_step_count=30)
+    settings = settings(max_examples=examples(quick=200, full=500), stateful_step_count=30)
 
 
 @pytest.mark.parametrize("recorded", ["", "nonsense\n", "1e9\n"], ids=["empty", "malformed", "in the future"])

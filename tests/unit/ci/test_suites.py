@@ -38,7 +38,7 @@ def marker_expressions(commands: list[list[str]], file: Path) -> list[str]:
 
 
 def test_every_test_belongs_to_a_suite() -> None:
-    commands = pytest_commands("test", "test-full")
+    commands = pytest_commands("test", "test-full", "test-compat")
     complete = ([""], ["", "hypothesis"], ["core", "not core"], ["exclusive", "not exclusive"])
     files = [path.relative_to(CHECKOUT) for path in (CHECKOUT / "tests").rglob("test_*.py")]
     assert files

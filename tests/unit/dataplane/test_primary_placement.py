@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.budget import examples
 from tests.unit.dataplane.cluster.views import absent, change, formed
 from tests.unit.operations.rollout_world import spec_of
 from valkeyctl.dataplane.cluster.plan import plan
@@ -157,7 +158,7 @@ def all_choices(roles: ShardRoles, placement: Placement) -> list[dict[int, int]]
 
 
 @given(clusters())
-@settings(max_examples=300)
+@settings(max_examples=examples(quick=300, full=1000))
 def test_spread_matches_brute_force_optimum(cluster: tuple[ShardRoles, Placement]) -> None:
     roles, placement = cluster
     chosen, choices = spread(roles, placement), all_choices(roles, placement)
@@ -166,7 +167,7 @@ def test_spread_matches_brute_force_optimum(cluster: tuple[ShardRoles, Placement
 
 
 @given(clusters())
-@settings(max_examples=100)
+@settings(max_examples=examples(quick=100, full=500))
 def test_spread_is_idempotent(cluster: tuple[ShardRoles, Placement]) -> None:
     roles, placement = cluster
     chosen = spread(roles, placement)

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.budget import examples
 from tests.unit.dataplane.replication.test_plan_rules import change, formed, gone, unreachable
 from tests.unit.dataplane.replication.world import World
 from valkeyctl.dataplane.model import Member
@@ -210,7 +211,7 @@ class Rollout:
 @given(
     replicas=st.integers(1, 5), first=st.integers(0, 5), pinned=st.none() | st.integers(0, 5), stop=st.integers(0, 12)
 )
-@settings(max_examples=60)
+@settings(max_examples=examples(quick=60, full=200))
 def test_rollout_replaces_each_pod_once_without_data_loss(
     replicas: int, first: int, pinned: int | None, stop: int
 ) -> None:

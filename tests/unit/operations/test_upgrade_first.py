@@ -7,6 +7,7 @@ from dataclasses import replace
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.budget import examples
 from tests.unit.dataplane.cluster.test_properties import random_subset
 from tests.unit.dataplane.cluster.views import change_all
 from tests.unit.dataplane.cluster.world import PHASES
@@ -126,7 +127,7 @@ def reconcile(rollout: Rollout) -> None:
     assert next_plan == Done()
 
 
-@settings(max_examples=8)
+@settings(max_examples=examples(quick=8, full=40))
 @given(data=st.data(), before=st.integers(1, 3), replicas=st.integers(0, 1))
 def test_update_finishes_after_any_interruption_and_spec_change(
     data: st.DataObject, before: int, replicas: int

@@ -162,7 +162,7 @@ def test_planner_converges_when_plans_are_partly_applied(data: st.DataObject) ->
     assert_converged(world)
 
 
-@settings(max_examples=30)
+@settings(max_examples=examples(quick=30, full=100))
 @given(data=st.data())
 def test_lost_slots_are_not_reassigned_without_consent(data: st.DataObject) -> None:
     """Slots whose copies are all gone stay unowned, and the other shards keep their keys."""
@@ -192,7 +192,7 @@ def test_lost_slots_are_not_reassigned_without_consent(data: st.DataObject) -> N
     assert_converged(world)
 
 
-@settings(max_examples=20)
+@settings(max_examples=examples(quick=20, full=100))
 @given(data=st.data())
 def test_all_copies_are_kept_when_majority_is_permanently_lost(data: st.DataObject) -> None:
     shards = data.draw(st.integers(2, 4))
@@ -215,7 +215,7 @@ def test_all_copies_are_kept_when_majority_is_permanently_lost(data: st.DataObje
     assert_converged(world)
 
 
-@settings(max_examples=30)
+@settings(max_examples=examples(quick=30, full=100))
 @given(data=st.data())
 def test_takeover_recovers_from_lost_majority_without_data_loss(data: st.DataObject) -> None:
     """The Pods of the lost primaries may stay absent or return empty."""

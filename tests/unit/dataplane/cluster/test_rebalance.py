@@ -13,6 +13,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.budget import examples
 from tests.unit.dataplane.cluster.test_properties import advance, finish, layouts, random_subset
 from tests.unit.dataplane.cluster.views import actions, change
 from tests.unit.dataplane.cluster.world import PHASES, World
@@ -35,7 +36,7 @@ def batch_limits() -> Iterator[None]:
         yield
 
 
-EXAMPLES = settings(max_examples=15)
+EXAMPLES = settings(max_examples=examples(quick=15, full=60))
 
 
 def partial_plan(data: st.DataObject, next_plan: Steps[Action]) -> Steps[Action]:

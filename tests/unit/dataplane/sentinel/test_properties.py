@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from tests.budget import examples
 from tests.unit.dataplane.sentinel.world import MonitorState, Server, World, address, member, spec_of
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
@@ -66,7 +67,7 @@ def worlds(draw: st.DrawFn) -> World:
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestWarning")
-@settings(max_examples=50)
+@settings(max_examples=examples(quick=50, full=200))
 @given(world=worlds(), data=st.data())
 def test_planner_converges_when_plans_are_partly_applied(world: World, data: st.DataObject) -> None:
     for attempt in range(MAX_PASSES):
@@ -102,7 +103,7 @@ def test_planner_converges_when_plans_are_partly_applied(world: World, data: st.
         assert not state.stale_replicas
 
 
-@settings(max_examples=50)
+@settings(max_examples=examples(quick=50, full=200))
 @given(world=worlds())
 def test_converged_state_is_stable(world: World) -> None:
     for _ in range(MAX_PASSES):

@@ -5,6 +5,7 @@ from __future__ import annotations
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from tests.budget import examples
 from tests.unit.agent.failover.lease.annotations import request_switchover
 from tests.unit.agent.failover.lease.world import DURATION_S, World
 from valkeyctl.dataplane.model import Member
@@ -57,7 +58,7 @@ def inject(world: World, fault: str, member: Member, amount: int) -> None:
             request_switchover(world, member)
 
 
-@settings(max_examples=8, suppress_health_check=list(HealthCheck))
+@settings(max_examples=examples(quick=8, full=200), suppress_health_check=list(HealthCheck))
 @given(
     members=st.integers(2, 3),
     seed=st.integers(0, 1 << 32),
