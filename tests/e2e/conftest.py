@@ -14,7 +14,7 @@ from tests.e2e.harness.client import Client
 from tests.e2e.harness.group_pair import GroupPair, deploy_group_pair
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.probe import Node, assert_ready, command, faults, observe, observe_reachable
-from tests.e2e.harness.program import Result, Stack
+from tests.e2e.harness.program import Stack
 from tests.e2e.harness.replication import ARCHITECTURES, ReplicationGroup
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 from tests.e2e.platform.platform import local
@@ -64,14 +64,12 @@ def sandbox(request: pytest.FixtureRequest, kube: Kube, tmp_path: Path) -> Itera
 class FormedCluster:
     """A deployed cluster with one replica per shard, shared by several tests.
 
-    `config` is its initial spec, `first` is the result of the `pulumi up` that created it, and `nodes` is the state
-    of the nodes right after that update.
+    `config` is its initial spec, and `nodes` is the state of the nodes right after its first update.
     """
 
     sandbox: Sandbox
     stack: Stack
     config: dict[str, Any]
-    first: Result
     nodes: dict[str, Node]
     client: Client
 
@@ -118,9 +116,9 @@ def formed(request: pytest.FixtureRequest, module_sandbox: Sandbox, kube: Kube) 
 
 def _formed(sandbox: Sandbox, kube: Kube, config: dict[str, Any]) -> FormedCluster:
     stack = sandbox.stack(config=config)
-    first = stack.up()
+    stack.up()
     nodes = observe(kube, stack.namespace, INSTANCE)
-    return FormedCluster(sandbox, stack, config, first, nodes, sandbox.client(stack))
+    return FormedCluster(sandbox, stack, config, nodes, sandbox.client(stack))
 
 
 @pytest.fixture(scope="module")
@@ -157,18 +155,6 @@ def groups(module_sandbox: Sandbox) -> GroupPair:
 def group(request: pytest.FixtureRequest, groups: GroupPair) -> ReplicationGroup:
     """Run the test once for each instance of `groups`. The test must leave the instance Ready."""
     return next(item for item in groups.instances if item.architecture == request.param)
-
-
-@pytest.fixture
-def deploy_cluster(sandbox: Sandbox) -> Callable[..., Stack]:
-    """Return a function that deploys a cluster with the spec `small(**changes)` for this test only."""
-
-    def make(**changes: object) -> Stack:
-        stack = sandbox.stack(config=small(**changes))
-        stack.up()
-        return stack
-
-    return make
 
 
 @pytest.fixture(scope="session")

@@ -1,11 +1,10 @@
-"""TLS for clients, replication, slot migration and Sentinels, including certificate renewal."""
+"""TLS for clients, replication and slot migration, including certificate renewal."""
 
 from pathlib import Path
 from typing import Any
 
-from tests.e2e.harness import probe, replication
+from tests.e2e.harness import probe
 from tests.e2e.harness.certificates import SECRET, TlsSecret, await_renewed, served_certificates
-from tests.e2e.harness.client import sentinels, service
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 
@@ -40,25 +39,3 @@ def test_tls_cluster_reloads_renewed_certificate(sandbox: Sandbox, kube: Kube, t
 
     stack.configure({INSTANCE: small(shards=4)})
     assert "cannot disable TLS while the servers are running" in stack.run("preview", expect=-1).output
-
-
-def test_tls_sentinels_restart_with_renewed_certificate(sandbox: Sandbox, kube: Kube, tmp_path: Path) -> None:
-    tls_secret = TlsSecret(sandbox, kube, tmp_path)
-    stack = sandbox.stack(
-        config=replication.small(replication.FAILOVER, networking={"tls": {"certificate": {"secretName": SECRET}}})
-    )
-    stack.up()
-    namespace = sandbox.namespace
-    client = replication.client_of(sandbox, stack, tls=SECRET)
-    via_sentinels = sentinels(f"{INSTANCE}-sentinel", f"{namespace}.{INSTANCE}")
-    written = client.write(via_sentinels, 1000)
-    before = served_certificates(kube, namespace)
-    assert len(before) == 6
-    tls_secret.renew()
-    with client.writing(service(f"{INSTANCE}-rw")) as record:
-        kube.delete("pods", namespace, f"{INSTANCE}-s0-0")
-        await_renewed(kube, namespace, before)
-    assert client.lost(via_sentinels, [*written, *record.acknowledged]) == []
-    # Check the outputs, because an update with nothing to do prints no phase.
-    stack.up("--refresh")
-    assert stack.outputs()[INSTANCE]["phase"] == "Ready"

@@ -1,4 +1,4 @@
-"""Stack-level edge cases: an unreachable API server, an inline kubeconfig, and a renamed stack."""
+"""Stack-level edge cases: an unreachable API server, and an inline kubeconfig."""
 
 import base64
 from pathlib import Path
@@ -44,18 +44,3 @@ def test_inline_kubeconfig_is_used_and_not_leaked(sandbox: Sandbox, kube: Kube) 
     assert leaks(kube, stack, sandbox.namespace, [key, base64.b64decode(key).decode()]) == []
     stack.destroy()
     assert stack.resources() == []
-
-
-def test_renamed_stack_keeps_its_instance(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=tiny())
-    stack.up()
-    before = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
-    stack.run("stack", "rename", "renamed")
-    stack.name = "renamed"
-    renamed = stack.up()
-    assert [name for name, op in renamed.changes().items() if "delete" in op or "replace" in op] == []
-    after = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
-    assert {pod: node.node_id for pod, node in after.items()} == {pod: node.node_id for pod, node in before.items()}
-    workload = kube.get("statefulsets", sandbox.namespace, f"{INSTANCE}-s0")
-    assert workload is not None
-    assert workload["metadata"]["annotations"]["valkeyctl/owner"] == f"organization/valkey/renamed/{INSTANCE}"

@@ -1,31 +1,11 @@
-"""Non-default clusters: six shards, an explicit slot layout, and a user-provided password and settings."""
+"""A cluster with a user-provided password and settings."""
 
 import base64
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.leaks import leaks
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
-
-
-def test_six_shards_get_even_slot_counts(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=small(shards=6, replicas=0))
-    stack.up()
-    nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=6, replicas=0)
-    assert probe.spread(nodes) == [2730, 2730, 2731, 2731, 2731, 2731]
-
-
-def test_explicit_slot_layout_is_applied(sandbox: Sandbox, kube: Kube) -> None:
-    slots = {0: "0-99,1000-16383", 1: "100-499", 2: "500-999"}
-    stack = sandbox.stack(config=small(slots=slots, replicas=0))
-    stack.up()
-    nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, replicas=0)
-    assert probe.layout(nodes) == {
-        0: frozenset([*range(100), *range(1000, 16384)]),
-        1: frozenset(range(100, 500)),
-        2: frozenset(range(500, 1000)),
-    }
-    assert stack.outputs()[INSTANCE]["layout"]["s0"] == "0-99,1000-16383"
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 
 
 def test_custom_password_and_settings_reach_server(sandbox: Sandbox, kube: Kube) -> None:

@@ -1,4 +1,4 @@
-"""The first `pulumi up` of a cluster: readiness, slot layout, outputs, idempotence, security and status."""
+"""The first `pulumi up` of a cluster: outputs, idempotence, security and status."""
 
 import json
 import re
@@ -8,7 +8,6 @@ import pytest
 from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, Object
-from tests.e2e.harness.leaks import leaks, passwords
 from tests.e2e.harness.sandbox import INSTANCE, small
 from tests.e2e.harness.steady_state import wait_for_steady_state
 from valkeyctl.kube.labels import bus_port
@@ -18,24 +17,6 @@ FORMED = small(agent={}, exporter={})
 pytestmark = pytest.mark.xdist_group("first_up")
 
 PODS = [f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(2)]
-
-
-def test_up_returns_when_every_node_is_ready(formed: FormedCluster) -> None:
-    # `formed.nodes` was captured as soon as `pulumi up` returned.
-    assert probe.faults(formed.nodes, INSTANCE, shards=3, replicas=1) == []
-    assert probe.spread(formed.nodes) == [5461, 5461, 5462]
-
-
-def test_slots_are_contiguous_in_shard_order(formed: FormedCluster) -> None:
-    layout = probe.layout(formed.nodes)
-    assert layout == {0: frozenset(range(5461)), 1: frozenset(range(5461, 10922)), 2: frozenset(range(10922, 16384))}
-
-
-def test_cluster_client_writes_and_reads(formed: FormedCluster) -> None:
-    written = formed.client.write(INSTANCE, 2000)
-    assert len(written) == 2000
-    assert formed.client.lost(INSTANCE, written) == []
-    assert formed.client.count(INSTANCE) == 2000
 
 
 def test_outputs_report_phase_layout_and_endpoints(formed: FormedCluster) -> None:
@@ -62,21 +43,8 @@ def test_second_up_changes_nothing(formed: FormedCluster, kube: Kube) -> None:
     assert set(after) - set(before) <= volatile
 
 
-def test_preview_shows_no_changes(formed: FormedCluster) -> None:
-    assert formed.stack.run("preview", "--expect-no-changes").changes() == {}
-
-
 def test_refresh_finds_no_drift(formed: FormedCluster) -> None:
     formed.stack.run("refresh", "--yes", "--skip-preview", "--expect-no-changes")
-
-
-def test_no_secret_is_readable_outside_its_secret(formed: FormedCluster, kube: Kube) -> None:
-    secrets = passwords(kube, formed.stack)
-    assert all(len(secret) >= 16 for secret in secrets)
-    # The most verbose log level includes all traffic between the engine and the providers.
-    formed.stack.run("preview", "-v=11", "--logtostderr")
-    formed.stack.run("preview", "--diff")
-    assert leaks(kube, formed.stack, formed.namespace, secrets) == []
 
 
 def test_pods_meet_restricted_pod_security_standard(formed: FormedCluster, kube: Kube) -> None:

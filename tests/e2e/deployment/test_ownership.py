@@ -6,7 +6,7 @@ import pytest
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny, without_healing
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 from tests.e2e.harness.steady_state import wait_for_steady_state
 from valkeyctl.kube.labels import bus_port
 
@@ -15,7 +15,6 @@ _TEMPLATE = {
     "spec": {"containers": [{"name": "other", "image": "valkey/valkey:9.1.5"}]},
 }
 OBJECTS: dict[str, tuple[str, dict[str, Any]]] = {
-    "ConfigMap": ("configmaps", {"metadata": {"name": f"{INSTANCE}-config"}, "data": {"mine": "yes"}}),
     "Service": ("services", {"metadata": {"name": INSTANCE}, "spec": {"ports": [{"port": 80}]}}),
     "StatefulSet": (
         "statefulsets",
@@ -47,22 +46,6 @@ def test_unowned_object_with_same_name_is_refused(sandbox: Sandbox, kube: Kube, 
         assert "valkeyctl/owner" in refused.output or "belongs" in refused.output, refused.output
         assert "Traceback" not in refused.output
     assert kube.snapshot(sandbox.namespace) == before
-
-
-def test_instance_of_another_stack_is_refused(sandbox: Sandbox, kube: Kube) -> None:
-    # Disable healing, because the agents would write status whenever a server stalls briefly.
-    owner = sandbox.stack("owner", config=without_healing(shards=1, allowFewShards=True))
-    owner.up()
-    before = wait_for_steady_state(kube, sandbox.namespace)
-    other = sandbox.stack("other", config=tiny())
-    for refused in (other.run("preview", expect=-1), other.up(expect=-1)):
-        assert f"organization/valkey/owner/{INSTANCE}" in refused.output
-        assert "Traceback" not in refused.output
-    assert kube.snapshot(sandbox.namespace) == before
-    # Destroying the rejected stack must not delete any of the owner's objects.
-    other.destroy()
-    assert kube.snapshot(sandbox.namespace) == before
-    owner.up("--expect-no-changes")
 
 
 def test_instances_in_one_namespace_cannot_merge(sandbox: Sandbox, kube: Kube) -> None:

@@ -1,8 +1,6 @@
 """A stack with a `replica` and a `failover` instance, so that one `pulumi up` tests both topologies."""
 
 import re
-import time
-from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -11,7 +9,6 @@ from tests.e2e.harness.program import Result
 from tests.e2e.harness.replication import (
     ARCHITECTURES,
     FAILOVER,
-    IN_FLIGHT,
     REPLICA,
     ReplicationGroup,
     small,
@@ -67,19 +64,6 @@ class GroupPair(Deployment[ReplicationGroup]):
     def healed(self) -> dict[str, GroupState]:
         """Wait until both instances are Ready without a `pulumi up`, and return their observed state by name."""
         return {group.name: group.healed() for group in self.instances}
-
-    def kill_primaries(self, before: Mapping[str, GroupState], failover_wait_s: float) -> dict[str, GroupState]:
-        """Kill both primaries under write load, and return the observed state after recovery.
-
-        `before` is the state that identifies the primaries. The wait for recovery starts `failover_wait_s` seconds
-        after the kill.
-        """
-        with self.writing(in_flight=IN_FLIGHT):
-            time.sleep(3)
-            for group in self.instances:
-                group.kill_server(before[group.name].primary.pod)
-            time.sleep(failover_wait_s)
-            return self.healed()
 
 
 def deploy_group_pair(sandbox: Sandbox, **changes: Any) -> GroupPair:

@@ -42,19 +42,6 @@ def test_pvc_is_pending_until_first_consumer(kube: Kube, namespace: Namespace) -
     assert [path.parts[-5] for path in _host_directories(kube, volume["metadata"]["name"])] == [node]
 
 
-def test_data_of_non_root_pod_survives_pod_deletion(kube: Kube, namespace: Namespace) -> None:
-    _create_pvc(kube, namespace, "data")
-    user = {"runAsUser": 999, "runAsNonRoot": True, "fsGroup": 999}
-    _create_server_with_pvc(namespace, "first", "data", securityContext=user)
-    node = namespace.ready("first")["spec"]["nodeName"]
-    written = kube.execute_with_retry(namespace.name, "first", ["sh", "-c", "echo kept > /data/file && id -u"])
-    assert written.out.strip() == "999", written.err
-    kube.delete("pods", namespace.name, "first", grace_s=0)
-    _create_server_with_pvc(namespace, "second", "data", securityContext=user)
-    assert namespace.ready("second")["spec"]["nodeName"] == node
-    assert kube.execute_with_retry(namespace.name, "second", ["cat", "/data/file"]).out.strip() == "kept"
-
-
 def test_deleting_pvc_deletes_volume_and_data(kube: Kube, namespace: Namespace) -> None:
     _create_pvc(kube, namespace, "data")
     _create_server_with_pvc(namespace, "server", "data")

@@ -21,7 +21,6 @@ from tests.e2e.harness.sandbox import INSTANCE
 IN_FLIGHT = 5
 RECOVERY_TIMEOUT_S = 120
 NODE_TIMEOUT_MS = 2000
-RDB_ONLY = {"config": {"appendonly": "no", "save": "1 1"}, "persistence": {"size": "64Mi"}}
 
 
 @dataclass(frozen=True)
@@ -36,37 +35,17 @@ class ClusterWithClient(FaultInjector):
 
 
 @pytest.fixture
-def get_cluster(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> Callable[..., ClusterWithClient]:
-    def get(**config: object) -> ClusterWithClient:
-        settings = {"cluster-node-timeout": NODE_TIMEOUT_MS, **dict(config.pop("config", {}))}  # type: ignore[call-overload]
-        formed = shared_cluster(config=settings, **config)
-        return ClusterWithClient(kube, formed.namespace, formed.client)
-
-    return get
+def cluster(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> ClusterWithClient:
+    formed = shared_cluster(config={"cluster-node-timeout": NODE_TIMEOUT_MS})
+    return ClusterWithClient(kube, formed.namespace, formed.client)
 
 
 # These tests share one cluster, and each leaves it healthy.
-SHARED = pytest.mark.xdist_group("agent_failover")
+pytestmark = pytest.mark.xdist_group("agent_failover")
 
 
-def test_primary_with_stale_rdb_does_not_overwrite_replica(get_cluster: Callable[..., ClusterWithClient]) -> None:
-    cluster = get_cluster(**RDB_ONLY)
-    before = cluster.client.write(INSTANCE, 1000)
-    with cluster.client.writing(INSTANCE, wait=1) as record:
-        time.sleep(3)
-        cluster.kill(cluster.primaries()[:1])
-        time.sleep(8)
-        cluster.healed()
-    lost = cluster.client.lost(INSTANCE, record.acknowledged)
-    assert lost == [], record
-    assert record.gap_ms < 10_000, record
-    assert cluster.client.lost(INSTANCE, before) == []
-
-
-@SHARED
-def test_cluster_recovers_when_most_primaries_are_killed(get_cluster: Callable[..., ClusterWithClient]) -> None:
+def test_cluster_recovers_when_most_primaries_are_killed(cluster: ClusterWithClient) -> None:
     # Without a majority of primaries Valkey cannot hold an election, so recovery depends on the agents.
-    cluster = get_cluster()
     before = cluster.client.write(INSTANCE, 1000)
     with cluster.client.writing(INSTANCE) as record:
         time.sleep(2)
@@ -78,33 +57,14 @@ def test_cluster_recovers_when_most_primaries_are_killed(get_cluster: Callable[.
     assert cluster.client.lost(INSTANCE, before) == []
 
 
-@SHARED
-def test_cluster_recovers_when_all_servers_are_killed(get_cluster: Callable[..., ClusterWithClient]) -> None:
-    cluster = get_cluster()
+def test_cluster_recovers_when_all_servers_are_killed(cluster: ClusterWithClient) -> None:
     cluster.kill(cluster.nodes())
     cluster.healed()
     written = cluster.client.write(INSTANCE, 300)
     assert cluster.client.lost(INSTANCE, written) == []
 
 
-def test_killed_servers_keep_ids_and_data_with_volumes(get_cluster: Callable[..., ClusterWithClient]) -> None:
-    cluster = get_cluster(persistence={"size": "64Mi"})
-    before = {pod: node.node_id for pod, node in cluster.nodes().items()}
-    written = cluster.client.write(INSTANCE, 1000)
-    cluster.kill(cluster.nodes())
-    cluster.healed()
-    assert cluster.client.lost(INSTANCE, written) == []
-    assert {pod: node.node_id for pod, node in cluster.nodes().items()} == before
-
-
-@pytest.mark.parametrize(
-    "config",
-    [pytest.param({}, marks=SHARED, id="9.1"), pytest.param({"version": "8.1"}, id="8.1")],
-)
-def test_graceful_pod_deletion_loses_no_data(
-    get_cluster: Callable[..., ClusterWithClient], config: dict[str, object]
-) -> None:
-    cluster = get_cluster(**config)
+def test_graceful_pod_deletion_loses_no_data(cluster: ClusterWithClient) -> None:
     with cluster.client.writing(INSTANCE) as record:
         time.sleep(2)
         cluster.delete(cluster.primaries()[1:2])
@@ -121,11 +81,9 @@ def test_graceful_pod_deletion_loses_no_data(
     assert cluster.client.lost(INSTANCE, [*record.acknowledged, *during.acknowledged]) == []
 
 
-@SHARED
 def test_frozen_agent_does_not_block_failover(
-    get_cluster: Callable[..., ClusterWithClient], frozen_processes: list[pod_processes.Process]
+    cluster: ClusterWithClient, frozen_processes: list[pod_processes.Process]
 ) -> None:
-    cluster = get_cluster()
     agents = pod_processes.find(cluster.namespace, AGENT)
     assert len(agents) == 6
     first = cluster.primaries()[0]

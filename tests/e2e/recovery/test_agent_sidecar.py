@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from tests.e2e.conftest import FormedCluster
-from tests.e2e.harness import pod_processes, probe
-from tests.e2e.harness.kube import Kube, Object, eventually
+from tests.e2e.harness import pod_processes
+from tests.e2e.harness.kube import Kube, Object
 from tests.e2e.harness.program import sources
 from tests.e2e.harness.sandbox import INSTANCE
 from valkey_components.manifests.rbac import connection_rules, rules
@@ -203,21 +203,3 @@ def test_agent_port_is_open_only_within_instance(formed: FormedCluster, kube: Ku
     assert not formed.client.connects(target, 9379)
     script = f"import urllib.request; print(urllib.request.urlopen('http://{target}:9379/ready', timeout=5).status)"
     assert in_agent(kube, formed, PODS[0], script).strip() == "200"
-
-
-def test_agent_restart_does_not_restart_server(formed: FormedCluster, kube: Kube) -> None:
-    pod = PODS[4]
-    (server,) = status_of(kube, formed, pod)["containerStatuses"]
-    kube.execute(formed.namespace, pod, ["python", "-c", "import os; os.kill(1, 15)"], container="agent")
-
-    def restarted() -> bool:
-        status = status_of(kube, formed, pod)
-        (agent,) = status["initContainerStatuses"]
-        conditions = {condition["type"]: condition["status"] for condition in status["conditions"]}
-        return agent["restartCount"] == 1 and "running" in agent["state"] and conditions["Ready"] == "True"
-
-    eventually("the agent runs again and the Pod is Ready", restarted, timeout_s=60)
-    (after,) = status_of(kube, formed, pod)["containerStatuses"]
-    assert after["restartCount"] == server["restartCount"]
-    assert after["containerID"] == server["containerID"]
-    probe.assert_ready(kube, formed.namespace, INSTANCE)

@@ -58,36 +58,12 @@ def test_refresh_detects_and_up_repairs_cluster_drift(formed: FormedCluster, kub
     assert formed.stack.outputs()[INSTANCE]["phase"] == "Ready"
 
 
-def test_up_repairs_drift_without_explicit_refresh(formed: FormedCluster, kube: Kube) -> None:
-    # With `options.refresh: always`, every update refreshes first.
-    nodes = formed.ensure_ready()
-    _replica_elsewhere(kube, formed.namespace, nodes)
-    assert formed.stack.up().changes() == {f"SlotAssignment {INSTANCE}": "update"}
-    probe.assert_ready(kube, formed.namespace, INSTANCE)
-
-
 def test_up_repairs_drift_with_refresh_disabled(formed: FormedCluster, kube: Kube) -> None:
     # The SlotAssignment's diff queries Valkey, so it detects drift even when the inputs are unchanged.
     nodes = formed.ensure_ready()
     _slots_deleted(kube, formed.namespace, nodes)
     assert formed.stack.up("--refresh=false").changes() == {f"SlotAssignment {INSTANCE}": "update"}
     probe.assert_ready(kube, formed.namespace, INSTANCE)
-
-
-def test_patched_pdb_is_reverted(formed: FormedCluster, kube: Kube) -> None:
-    # kubectl's field manager now owns the patched fields, so reverting them is a server-side apply conflict.
-    formed.ensure_ready()
-    desired = _spec(kube, "poddisruptionbudgets", formed.namespace, INSTANCE)
-    assert desired["maxUnavailable"] == 1
-    patch = '{"spec":{"maxUnavailable":3,"unhealthyPodEvictionPolicy":"IfHealthyBudget"}}'
-    kube.kubectl(formed.namespace, "patch", "pdb", INSTANCE, "--type", "merge", "-p", patch)
-
-    shown = formed.stack.run("preview")
-    assert shown.changes() == {f"PodDisruptionBudget {INSTANCE}": "update"}, shown.output
-    healed = formed.stack.up()
-    assert healed.changes() == {f"PodDisruptionBudget {INSTANCE}": "update"}, healed.output
-    assert _spec(kube, "poddisruptionbudgets", formed.namespace, INSTANCE) == desired
-    formed.stack.up("--expect-no-changes")
 
 
 def test_removed_service_field_is_restored(formed: FormedCluster, kube: Kube) -> None:

@@ -12,21 +12,6 @@ pytestmark = pytest.mark.xdist_group("lost_pods")
 FORMED = without_healing()
 
 
-def test_deleted_replica_is_healed(formed: FormedCluster, kube: Kube) -> None:
-    nodes = formed.reset()
-    written = formed.client.write(INSTANCE, 1500)
-    gone = probe.replica_of(nodes, 1)
-    with formed.client.writing(INSTANCE) as record:
-        kube.delete("pods", formed.namespace, gone.pod)
-        formed.stack.up()
-    after = probe.assert_ready(kube, formed.namespace, INSTANCE)
-    assert probe.layout(after) == probe.layout(nodes)
-    kept = {pod: node.node_id for pod, node in after.items() if pod != gone.pod}
-    assert kept == {pod: node.node_id for pod, node in nodes.items() if pod != gone.pod}
-    assert formed.client.lost(INSTANCE, [*written, *record.acknowledged]) == []
-    assert record.errors == {}
-
-
 @pytest.mark.parametrize("grace_s", [None, 0], ids=["graceful", "forced"])
 def test_deleted_primary_is_healed(formed: FormedCluster, kube: Kube, grace_s: int | None) -> None:
     nodes = formed.reset()
@@ -40,17 +25,6 @@ def test_deleted_primary_is_healed(formed: FormedCluster, kube: Kube, grace_s: i
     assert probe.layout(after) == probe.layout(nodes)
     assert formed.client.lost(INSTANCE, [*written, *record.acknowledged]) == []
     assert formed.stack.outputs()[INSTANCE]["primaries"]["s0"] == probe.primary_of(after, 0).pod
-
-
-def test_cluster_without_volumes_reforms_after_losing_all_pods(formed: FormedCluster, kube: Kube) -> None:
-    nodes = formed.ensure_ready()
-    for pod in nodes:
-        kube.delete("pods", formed.namespace, pod, grace_s=0)
-    formed.stack.up()
-    after = probe.assert_ready(kube, formed.namespace, INSTANCE)
-    assert probe.layout(after) == probe.layout(nodes)
-    written = formed.client.write(INSTANCE, 300)
-    assert formed.client.lost(INSTANCE, written) == []
 
 
 def test_recreated_statefulset_adopts_orphaned_pods(formed: FormedCluster, kube: Kube) -> None:

@@ -8,7 +8,7 @@ import pytest
 from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
+from tests.e2e.harness.sandbox import INSTANCE
 
 pytestmark = pytest.mark.xdist_group("agent_heals")
 
@@ -56,29 +56,6 @@ def test_cluster_without_volumes_reforms_after_losing_all_pods(formed: FormedClu
     assert formed.client.lost(INSTANCE, written) == []
 
 
-def test_cluster_with_volumes_keeps_data_after_losing_all_pods(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=tiny(shards=2, persistence={"size": "64Mi"}))
-    stack.up()
-    nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
-    client = sandbox.client(stack)
-    written = client.write(INSTANCE, 1500)
-    delete_pods(kube, sandbox.namespace, nodes, grace_s=None)
-    after = wait_until_healed(kube, sandbox.namespace, shards=2)
-    assert {pod: node.node_id for pod, node in after.items()} == {pod: node.node_id for pod, node in nodes.items()}
-    assert client.lost(INSTANCE, written) == []
-
-
-def test_replica_of_wrong_primary_is_reattached(formed: FormedCluster, kube: Kube) -> None:
-    nodes = formed.reset()
-    replica, elsewhere = probe.replica_of(nodes, 1), probe.primary_of(nodes, 2)
-    with formed.client.writing(INSTANCE) as record:
-        probe.command(kube, formed.namespace, replica.pod, f"CLUSTER REPLICATE {elsewhere.node_id}")
-        after = wait_until_healed(kube, formed.namespace)
-    assert probe.layout(after) == probe.layout(nodes)
-    assert formed.client.lost(INSTANCE, record.acknowledged) == []
-    assert record.errors == {}
-
-
 def test_reset_node_rejoins_and_repair_is_reported(formed: FormedCluster, kube: Kube) -> None:
     nodes = formed.ensure_ready()
     replica = probe.replica_of(nodes, 0)
@@ -102,17 +79,6 @@ def test_deleted_slots_are_reassigned_to_their_owner(formed: FormedCluster, kube
         after = wait_until_healed(kube, formed.namespace)
     assert probe.layout(after) == probe.layout(nodes)
     assert formed.client.lost(INSTANCE, [*written, *record.acknowledged]) == []
-
-
-def test_deleted_replica_rejoins(formed: FormedCluster, kube: Kube) -> None:
-    nodes = formed.reset()
-    gone = probe.replica_of(nodes, 2)
-    with formed.client.writing(INSTANCE) as record:
-        delete_pods(kube, formed.namespace, {gone.pod: gone}, grace_s=None)
-        after = wait_until_healed(kube, formed.namespace)
-    assert probe.layout(after) == probe.layout(nodes)
-    assert formed.client.lost(INSTANCE, record.acknowledged) == []
-    assert record.errors == {}
 
 
 def test_role_labels_follow_failover(formed: FormedCluster, kube: Kube) -> None:

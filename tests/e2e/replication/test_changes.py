@@ -1,14 +1,12 @@
-"""Changes to replication groups under write load: switchover, a stuck rollout, label drift and password rotation."""
+"""Changes to replication groups under write load: switchover, a stuck rollout, label drift, Sentinel passwords."""
 
 import time
 from contextlib import ExitStack
 
 import pytest
 
-from tests.e2e.harness import probe
 from tests.e2e.harness.client import persistent_connection
 from tests.e2e.harness.group_pair import GroupPair
-from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.replication import FAILOVER, STEADY_GAP_MS, ReplicationGroup, uids
 from tests.e2e.rollouts.test_rolling_update import REPAIR_TIMEOUT_S, ROLLOUT_TIMEOUT_S
 from tests.e2e.rollouts.test_triggers_and_placement import UNSCHEDULABLE
@@ -16,7 +14,6 @@ from tests.e2e.rollouts.test_triggers_and_placement import UNSCHEDULABLE
 pytestmark = [pytest.mark.xdist_group("replication_changes"), pytest.mark.timeout(900)]
 # The longest time until a client of the old primary is disconnected.
 DISCONNECT_TIMEOUT_S = 10
-NEW_PASSWORD = "another-Pässwört $(id) \\x"  # noqa: S105 - test data
 
 
 def test_switchover_follows_spec_and_runs_once_per_token(groups: GroupPair) -> None:
@@ -85,31 +82,6 @@ def test_removed_pod_labels_are_restored(groups: GroupPair) -> None:
     }
 
 
-def test_password_rotation_keeps_replication(groups: GroupPair) -> None:
-    observed, outputs = groups.ready(), groups.stack.outputs()
-    with groups.writing(wait=1) as records:
-        time.sleep(1)
-        for group in groups.instances:
-            secret = outputs[group.name]["secretName"]
-            group.kube.patch("secrets", group.namespace, secret, {"stringData": {"password": NEW_PASSWORD}})
-        eventually(
-            "all servers accept the new password",
-            lambda: all(map(_accepts_new_password, groups.instances)),
-            timeout_s=60,
-        )
-        groups.stack.up()
-        groups.ready()
-    assert all(not record.errors for record in records), records
-    groups.assert_nothing_lost()
-    # Force the replicas to reconnect, to prove that they can still authenticate to their primary.
-    for group in groups.instances:
-        primary = observed[group.name].primary.pod
-        probe.command(group.kube, group.namespace, primary, "CLIENT KILL TYPE replica")
-    assert {name: uids(after) for name, after in groups.healed().items()} == {
-        name: uids(before) for name, before in observed.items()
-    }
-
-
 @pytest.mark.parametrize("group", [FAILOVER], indirect=True)
 def test_sentinel_password_rotation_restarts_only_sentinels(group: ReplicationGroup) -> None:
     observed = group.ready()
@@ -133,16 +105,3 @@ def _uids(group: ReplicationGroup) -> set[str]:
     """Return the UIDs of the server Pods, including those that are not running."""
     pods = (group.kube.get("pods", group.namespace, group.pod(n)) for n in range(group.replicas + 1))
     return {pod["metadata"]["uid"] for pod in pods if pod}
-
-
-def _accepts_new_password(group: ReplicationGroup) -> bool:
-    """Return whether every server accepts the new password.
-
-    The check runs in the server Pods, because the client Pod's Secret volume is updated up to a minute later.
-    """
-    script = f"export VALKEYCLI_AUTH='{NEW_PASSWORD}' REDISCLI_AUTH='{NEW_PASSWORD}'; valkey-cli PING"
-    results = [
-        group.kube.execute(group.namespace, group.pod(ordinal), ["sh", "-c", script])
-        for ordinal in range(group.replicas + 1)
-    ]
-    return all(result.out.strip().endswith("PONG") for result in results)

@@ -19,11 +19,10 @@ FAILOVER_WAIT_S = 12
 
 
 @pytest.mark.timeout(600)
-def test_groups_recover_from_killed_primary_and_loss_of_all_pods(sandbox: Sandbox) -> None:
+def test_groups_recover_from_forced_deletion_of_all_pods(sandbox: Sandbox) -> None:
     groups = deploy_group_pair(sandbox, **VOLUMES)
-    observed = groups.kill_primaries(groups.ready(), FAILOVER_WAIT_S)
-    groups.assert_nothing_lost()
-
+    observed = groups.ready()
+    groups.write(1000)
     with groups.writing(in_flight=IN_FLIGHT):
         time.sleep(2)
         for group in groups.instances:

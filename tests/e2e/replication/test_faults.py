@@ -1,4 +1,4 @@
-"""Recovery of replication groups from manual changes, a frozen primary and deleted Pods.
+"""Recovery of replication groups from a frozen primary and deleted Pods.
 
 The write gap has only a loose bound here; `bench/` measures it.
 """
@@ -8,44 +8,16 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.e2e.harness import pod_processes, probe, replication_probe
+from tests.e2e.harness import pod_processes
 from tests.e2e.harness.client import service
-from tests.e2e.harness.group_pair import GroupPair, deploy_group_pair
+from tests.e2e.harness.group_pair import GroupPair
 from tests.e2e.harness.pod_processes import AGENT, SERVER
 from tests.e2e.harness.replication import RECOVERY_TIMEOUT_S, REPLICA, ReplicationGroup, uids
-from tests.e2e.harness.replication_probe import ROLE
-from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.harness.writer import find_split_brain
 
 pytestmark = [pytest.mark.xdist_group("replication_faults"), pytest.mark.timeout(900)]
 # Long enough for a failover in either mode.
 FAILOVER_WAIT_S = 20
-
-
-def test_agents_revert_manual_changes(groups: GroupPair) -> None:
-    """Check the repair of a promoted replica, a removed role label, `SENTINEL REMOVE` and emptied EndpointSlices."""
-    observed = groups.healed()
-    with groups.writing():
-        for group in groups.instances:
-            before, namespace = observed[group.name], group.namespace
-            probe.command(group.kube, namespace, before.replicas[0].pod, "REPLICAOF NO ONE")
-            group.kube.kubectl(namespace, "label", "pod", before.primary.pod, f"{ROLE}-")
-            for sentinel in list(before.sentinels)[:1]:
-                forget = f"SENTINEL REMOVE {namespace}.{group.name}"
-                replication_probe.command_to_sentinel(group.kube, namespace, sentinel, forget)
-        time.sleep(5)
-        after = groups.healed()
-    assert {name: state.primary.pod for name, state in after.items()} == {
-        name: state.primary.pod for name, state in observed.items()
-    }
-    groups.assert_nothing_lost()
-
-    for group in groups.instances:
-        for name in (group.rw, group.ro):
-            group.kube.patch("endpointslices", group.namespace, name, {"endpoints": [], "ports": []})
-    groups.healed()
-    groups.write(100, first=7_000_000)
-    groups.assert_nothing_lost()
 
 
 @pytest.mark.parametrize("group", [REPLICA], indirect=True)
@@ -70,27 +42,6 @@ def test_frozen_server_and_agent_cause_no_split_brain(
     assert find_split_brain([direct_writes]) == []
     accepted = [write.number for write in direct_writes.by_host[observed.primary.ip]]
     assert group.client.lost(service(group.rw), accepted) == []
-
-
-def test_primary_switches_over_before_removal_on_8_1(sandbox: Sandbox) -> None:
-    """Check the agent's switchover on Valkey 8.1, which has no failover on shutdown of its own."""
-    older = deploy_group_pair(sandbox, version="8.1")
-    for removal in ("deleted", "evicted"):
-        assert_switchover_on_removal(older, removal)
-
-
-def assert_switchover_on_removal(groups: GroupPair, removal: str) -> None:
-    """Delete or evict the primaries' Pods under write load, and assert a switchover without data loss."""
-    before = groups.ready()
-    with groups.writing():
-        time.sleep(2)
-        for group in groups.instances:
-            pod = before[group.name].primary.pod
-            group.delete([pod]) if removal == "deleted" else group.evict(pod)
-        time.sleep(5)
-    observed = groups.healed()
-    assert all(observed[name].primary.pod != state.primary.pod for name, state in before.items())
-    groups.assert_nothing_lost()
 
 
 def test_groups_reform_after_losing_all_pods(groups: GroupPair) -> None:

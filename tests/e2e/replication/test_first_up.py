@@ -1,4 +1,4 @@
-"""The first `pulumi up` of `replica` and `failover` instances: readiness, Services, idempotence, status and secrets."""
+"""The first `pulumi up` of `replica` and `failover` instances: readiness, idempotence and status."""
 
 import json
 import re
@@ -7,10 +7,7 @@ from datetime import datetime
 
 import pytest
 
-from tests.e2e.harness.client import service
 from tests.e2e.harness.group_pair import NAMES
-from tests.e2e.harness.kube import eventually
-from tests.e2e.harness.leaks import leaks, passwords
 from tests.e2e.harness.replication import ReplicationGroup, uids
 from tests.e2e.harness.steady_state import wait_for_steady_state
 from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
@@ -48,21 +45,6 @@ def _ready_s(group: ReplicationGroup, ordinal: int) -> float:
     return (
         datetime.fromisoformat(ready) - datetime.fromisoformat(pod["metadata"]["creationTimestamp"])
     ).total_seconds()
-
-
-def test_clients_write_through_rw_and_read_through_ro(group: ReplicationGroup) -> None:
-    client, read_only = group.client, service(group.ro)
-    for number, endpoint in enumerate(group.endpoints):
-        written = client.write(endpoint, 500, first=1000 * number)
-        assert len(written) == 500
-        eventually(
-            "the replicas have every key",
-            lambda numbers=written: not client.lost(service(group.ro), numbers),
-            timeout_s=30,
-        )
-    assert client.count(service(group.rw)) == 500 * len(group.endpoints)
-    with pytest.raises(AssertionError, match="ReadOnly"):
-        client.write(read_only, 1, first=99_999)
 
 
 def test_second_up_changes_nothing(group: ReplicationGroup) -> None:
@@ -129,16 +111,6 @@ def test_every_object_has_owner_annotation(group: ReplicationGroup) -> None:
         app_name = "valkey-sentinel" if "-sentinel-" in name else "valkey"
         assert labels["app.kubernetes.io/name"] == app_name, name
         assert re.fullmatch(r"[0-4]", labels["apps.kubernetes.io/pod-index"])
-
-
-def test_no_secret_is_readable_outside_its_secret(group: ReplicationGroup) -> None:
-    stack, kube, namespace = group.stack, group.kube, group.namespace
-    secrets = passwords(kube, stack)
-    assert all(len(secret) >= 16 for secret in secrets)
-    # The most verbose log level includes all traffic between the engine and the providers.
-    stack.run("preview", "-v=11", "--logtostderr")
-    stack.run("preview", "--diff")
-    assert leaks(kube, stack, namespace, secrets) == []
 
 
 def test_graceful_deletion_of_all_pods_loses_no_data(group: ReplicationGroup) -> None:

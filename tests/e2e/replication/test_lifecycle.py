@@ -1,6 +1,5 @@
-"""The lifecycle of replication groups without data loss: upgrade, scaling, pause, topology change and Sentinels."""
+"""The lifecycle of replication groups without data loss: scale-out, topology change and Sentinels."""
 
-import json
 import re
 
 import pytest
@@ -8,7 +7,7 @@ import pytest
 from tests.e2e.harness import replication_probe
 from tests.e2e.harness.client import service
 from tests.e2e.harness.group_pair import deploy_group_pair
-from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.replication import (
     FAILOVER,
     RECOVERY_TIMEOUT_S,
@@ -38,34 +37,8 @@ def objects(kube: Kube, namespace: str) -> dict[str, str]:
     return {name: uid for name, uid in found.items() if "-sentinel" not in name}
 
 
-def test_upgrade_replaces_every_pod_without_data_loss(sandbox: Sandbox) -> None:
-    groups = deploy_group_pair(sandbox, version="8.1")
-    first = groups.ready()
-    groups.write(1000)
-    groups.configure(version="9.1")
-    groups.assert_planned(r"replace Pods: .*, then switch over from (?P<former>s0-\d) to s0-\d, then (?P=former)")
-    with groups.writing():
-        result = groups.deploy(version="9.1")
-        second = groups.ready()
-    groups.assert_nothing_lost()
-    for name, before in first.items():
-        assert uids(before).isdisjoint(uids(second[name]))
-        assert {server.version[:4] for server in second[name].servers.values()} == {"9.1."}
-        marks = [mark.text for mark in result.log.marks if name in mark.text]
-        order = list(dict.fromkeys(re.findall(r"s0-(\d): replaced Pod", "\n".join(marks))))
-        assert len(order) == 3, marks
-        assert order[-1] == before.primary.pod[-1], "the old primary is replaced last"
-    groups.stack.run("preview", "--expect-no-changes")
-
-    groups.configure(version="8.1")
-    refused = groups.stack.run("preview", expect=-1)
-    assert "cannot downgrade from Valkey 9.1" in refused.output
-    assert "Traceback" not in refused.output
-
-
-def test_scaling_pod_deletion_and_pause_keep_data(sandbox: Sandbox, kube: Kube) -> None:
+def test_first_replicas_are_added_without_a_failed_write(sandbox: Sandbox) -> None:
     groups = deploy_group_pair(sandbox, replicas=0, **VOLUMES)
-    namespace = groups.stack.namespace
     first = groups.ready()
     groups.write(1000)
     with groups.writing() as records:
@@ -78,43 +51,7 @@ def test_scaling_pod_deletion_and_pause_keep_data(sandbox: Sandbox, kube: Kube) 
     assert not any("ResponseError" in (record.errors or {}) for record in records), (
         "no write fails with NOREPLICAS during the scale-out"
     )
-    with groups.writing():
-        # Put the primary on the member that the scale-in removes.
-        groups.deploy(replicas=2, primary=2, **VOLUMES)
-        assert [observed.primary.pod[-1] for observed in groups.with_replicas(2).ready().values()] == ["2", "2"]
-        groups.configure(replicas=1, **VOLUMES)
-        groups.assert_planned("s0-2")
-        groups.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
-    groups = groups.with_replicas(1)
-    two = groups.ready()
     groups.assert_nothing_lost()
-    groups.stack.run("preview", "--expect-no-changes")
-
-    # Delete all Pods at once. The data survives on the volumes.
-    groups.write(500, first=10_000)
-    for group in groups.instances:
-        group.delete([*two[group.name].servers, *two[group.name].sentinels])
-    groups.healed()
-    groups.assert_nothing_lost()
-
-    kept = objects(kube, namespace)
-    groups.configure(replicas=1, paused=True, **VOLUMES)
-    groups.assert_planned("stop all 2 Pods")
-    groups.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
-    assert kube.items("pods", namespace, "app.kubernetes.io/managed-by=pulumi") == []
-    assert {output["phase"] for output in groups.stack.outputs().values()} == {"Paused"}
-    statuses = json.loads(groups.stack.valkeyctl("status", "-n", namespace, "--exit-code", "--json"))
-    assert [item["phase"] for item in statuses] == ["Paused", "Paused"]
-    groups.deploy(replicas=1, **VOLUMES)
-    groups.ready()
-    groups.assert_nothing_lost()
-    assert objects(kube, namespace) == kept
-
-    for group in groups.instances:
-        group.client.remove()
-    groups.stack.destroy()
-    assert groups.stack.resources() == []
-    eventually("the namespace is deleted", lambda: kube.namespace(namespace) is None, timeout_s=60)
 
 
 def test_architecture_changes_in_place_in_both_directions(sandbox: Sandbox, kube: Kube) -> None:

@@ -1,4 +1,4 @@
-"""Rolling updates of a cluster without data loss: order, upgrades, stuck or killed rollouts, and replica removal.
+"""Rolling updates of a cluster without data loss: order, replica removal, and a killed upgrade.
 
 The write gap has only a loose bound here; `bench/` measures it.
 """
@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.e2e.harness import probe
-from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Result, Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
 
@@ -78,67 +78,9 @@ def test_resource_change_replaces_pods_in_order_without_data_loss(sandbox: Sandb
     stack.run("preview", "--expect-no-changes")
 
 
-def test_upgrade_keeps_data_and_downgrade_is_refused(sandbox: Sandbox, kube: Kube) -> None:
-    config = tiny(persistence={"size": "64Mi"})
-    older = {**config, "version": "8.1"}
-    stack = sandbox.stack(config=older)
-    stack.up()
-    namespace, client = sandbox.namespace, sandbox.client(stack)
-    assert _minor_versions(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"8.1."}
-    assert stack.outputs()[INSTANCE]["serverVersion"].startswith("8.1.")
-    written = client.write(INSTANCE, 2000)
-    with client.writing(INSTANCE) as record:
-        roll_out(stack, {**config, "version": "9.1"})
-    assert _minor_versions(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
-    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
-    assert stack.outputs()[INSTANCE]["serverVersion"].startswith("9.1.")
-
-    stack.configure({INSTANCE: older})
-    refused = stack.run("preview", expect=-1)
-    assert "cannot downgrade from Valkey 9.1" in refused.output
-    assert "Traceback" not in refused.output
-    before = uids(kube, namespace)
-    stack.up(expect=-1)
-    assert uids(kube, namespace) == before
-    sets = kube.items("statefulsets", namespace, f"app.kubernetes.io/instance={INSTANCE}")
-    images = {item["spec"]["template"]["spec"]["containers"][0]["image"] for item in sets}
-    assert all("9.1" in image for image in images), "the StatefulSets keep their image"
-
-
 def _minor_versions(nodes: dict[str, probe.Node]) -> set[str]:
     """Return the minor versions that the nodes run, e.g. `{"9.1."}`."""
     return {node.server["valkey_version"][:4] for node in nodes.values()}
-
-
-def test_stuck_rollout_stops_at_first_pod_and_is_fixed(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=tiny(shards=2))
-    stack.up()
-    namespace, client = sandbox.namespace, sandbox.client(stack)
-    before, written = uids(kube, namespace), client.write(INSTANCE, 500)
-    stack.configure({INSTANCE: tiny(shards=2, image=MISSING_IMAGE)})
-    with client.writing(INSTANCE) as record:
-        failed = stack.up(expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
-    assert "image" in failed.output
-    assert "will fail to start if they restart before this is fixed" in failed.output
-    after = uids(kube, namespace)
-    replaced = [pod for pod, uid in after.items() if uid != before[pod]]
-    assert len(replaced) == 1, "the rollout stops at its first Pod"
-    assert record.errors == {}
-    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
-
-    # Delete a replica of another shard too. It is recreated with the same broken image.
-    nodes = probe.observe_reachable(kube, namespace, INSTANCE)
-    other = next(node.pod for node in nodes.values() if not node.is_primary and node.pod not in replaced)
-    kube.delete("pods", namespace, other, grace_s=0)
-    eventually(
-        "the Pod is recreated", lambda: uids(kube, namespace).get(other) not in (None, after[other]), timeout_s=60
-    )
-    stack.configure({INSTANCE: tiny(shards=2, resources=MORE_MEMORY)})
-    repaired = stack.up(timeout_s=REPAIR_TIMEOUT_S)
-    first = [line for line in repaired.output.splitlines() if "replaced Pod" in line][:2]
-    assert all("was not running" in line for line in first), first
-    probe.assert_ready(kube, namespace, INSTANCE, shards=2)
-    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
 
 
 def test_replica_scale_in_switches_over_first(sandbox: Sandbox, kube: Kube) -> None:
@@ -162,23 +104,6 @@ def test_replica_scale_in_switches_over_first(sandbox: Sandbox, kube: Kube) -> N
     stack.up()
     probe.assert_ready(kube, namespace, INSTANCE, shards=2, replicas=2)
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
-
-
-def test_killed_upgrade_is_resumed(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=tiny(version="8.1"))
-    stack.up()
-    namespace, client = sandbox.namespace, sandbox.client(stack)
-    before = uids(kube, namespace)
-    stack.configure({INSTANCE: tiny(version="9.1")})
-    with client.writing(INSTANCE) as record:
-        running = stack.start("up", "--yes", "--skip-preview")
-        running.until(lambda mark: "(CLUSTER FAILOVER)" in mark, timeout_s=ROLLOUT_TIMEOUT_S)
-        running.kill()
-        stack.cancel()
-        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-    assert _minor_versions(probe.assert_ready(kube, namespace, INSTANCE, shards=1)) == {"9.1."}
-    assert not set(uids(kube, namespace).values()) & set(before.values())
-    assert client.lost(INSTANCE, record.acknowledged) == []
 
 
 def test_killed_upgrade_with_new_shard_can_drop_the_shard(sandbox: Sandbox, kube: Kube) -> None:

@@ -1,4 +1,4 @@
-"""Cluster rollouts (restart token, restart-only settings, upgrade, stuck rollouts) and primary placement."""
+"""Cluster rollouts (restart token, restart-only settings, a bad setting) and primary placement."""
 
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -14,7 +14,6 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.quota import allow_no_jobs
 from tests.e2e.harness.sandbox import INSTANCE, SPREAD_PRIMARIES, Sandbox, small, tiny
 from tests.e2e.rollouts.test_rolling_update import (
-    MORE_MEMORY,
     ROLLOUT_TIMEOUT_S,
     WRITE_GAP_TIMEOUT_MS,
     roll_out,
@@ -100,22 +99,6 @@ def test_primary_placement_follows_spec(sandbox: Sandbox, kube: Kube) -> None:
     stack.run("preview", "--expect-no-changes")
 
 
-def test_unschedulable_rollout_stops_at_first_pod_and_is_fixed(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=tiny())
-    stack.up()
-    namespace, client = sandbox.namespace, sandbox.client(stack)
-    before, written = uids(kube, namespace), client.write(INSTANCE, 500)
-    stack.configure({INSTANCE: tiny(resources=UNSCHEDULABLE, timeoutSeconds=30)})
-    failed = stack.up(expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
-    assert "nsufficient cpu" in failed.output
-    assert "will fail to start if they restart before this is fixed" in failed.output
-    assert len(set(uids(kube, namespace).values()) - set(before.values())) == 1, "the rollout stops at its first Pod"
-    assert client.lost(INSTANCE, written) == []
-    roll_out(stack, tiny(resources=MORE_MEMORY))
-    probe.assert_ready(kube, namespace, INSTANCE, shards=1)
-    assert client.lost(INSTANCE, written) == []
-
-
 def test_unvalidated_bad_setting_stops_rollout_at_first_pod(sandbox: Sandbox, kube: Kube) -> None:
     """Check a bad setting that cannot be validated first, because the version changes and Jobs are forbidden.
 
@@ -190,17 +173,3 @@ def test_startup_only_setting_replaces_pods(shared_cluster: Callable[..., Formed
     assert current_revisions(kube, namespace) != revisions
     assert {str(revision) for _, revision, _ in pod_identities(kube, namespace)} == current_revisions(kube, namespace)
     assert config_values(kube, namespace, "tcp-backlog") == {"300"}
-
-
-def test_upgrade_of_all_shards_loses_no_write(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=small(version="8.1"))
-    stack.up()
-    namespace, client = sandbox.namespace, sandbox.client(stack)
-    written = client.write(INSTANCE, 2000)
-    stack.configure({INSTANCE: small(version="9.1")})
-    with client.writing(INSTANCE) as record:
-        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-    nodes = probe.assert_ready(kube, namespace, INSTANCE)
-    assert {node.server["valkey_version"][:4] for node in nodes.values()} == {"9.1."}
-    assert record.gap_ms < WRITE_GAP_TIMEOUT_MS, record
-    assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []

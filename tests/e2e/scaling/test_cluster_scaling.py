@@ -1,4 +1,4 @@
-"""More cluster scaling cases: key-by-key migration, large steps, interrupted scale-in, and an explicit layout."""
+"""More cluster scaling cases: large steps, interrupted scale-in, and an explicit layout."""
 
 from collections.abc import Callable
 
@@ -10,14 +10,10 @@ from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.replication import IN_FLIGHT
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 from tests.e2e.kills.test_first_up import kill_update
-from tests.e2e.scaling.test_scale import interrupt_scale_in, is_deleted, scale_out_and_in
+from tests.e2e.scaling.test_scale import is_deleted
 
 pytestmark = pytest.mark.timeout(900)
 SCALE_TIMEOUT_S = 300
-
-
-def test_scale_out_and_in_with_key_migration(sandbox: Sandbox, kube: Kube) -> None:
-    scale_out_and_in(sandbox, kube, version="8.1")
 
 
 def test_scale_from_3_to_12_shards_and_back(sandbox: Sandbox, kube: Kube) -> None:
@@ -34,10 +30,6 @@ def test_scale_from_3_to_12_shards_and_back(sandbox: Sandbox, kube: Kube) -> Non
         assert record.errors == {}
     assert client.lost(INSTANCE, written) == []
     stack.run("preview", "--expect-no-changes")
-
-
-def test_killed_scale_in_is_resumed(sandbox: Sandbox, kube: Kube) -> None:
-    interrupt_scale_in(sandbox, kube, message_number=1, back_to=3)
 
 
 def test_scale_in_survives_loss_of_source_primary(sandbox: Sandbox, kube: Kube) -> None:

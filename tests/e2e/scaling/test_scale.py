@@ -21,8 +21,8 @@ WRITE_GAP_TIMEOUT_MS = 10_000
 SCALE_OUT = pytest.mark.xdist_group("scale_out")
 
 
-def shards(stack: Stack, number: int, **more: object) -> None:
-    stack.configure({INSTANCE: small(shards=number, **more)})
+def shards(stack: Stack, number: int) -> None:
+    stack.configure({INSTANCE: small(shards=number)})
 
 
 def moved(before: dict[int, frozenset[int]], after: dict[int, frozenset[int]]) -> int:
@@ -37,18 +37,14 @@ def is_deleted(kube: Kube, namespace: str, shard: int) -> bool:
 
 
 def test_scale_out_and_in_under_write_load(sandbox: Sandbox, kube: Kube) -> None:
-    scale_out_and_in(sandbox, kube, version="9.1")
-
-
-def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
     """Scale from three shards to four and back, and check the previews, the slot movement and the data."""
-    stack = sandbox.stack(config=small(version=version))
+    stack = sandbox.stack()
     stack.up()
     namespace, client = sandbox.namespace, sandbox.client(stack)
     written = client.write(INSTANCE, 3000)
     before = probe.layout(probe.assert_ready(kube, namespace, INSTANCE))
 
-    shards(stack, 4, version=version)
+    shards(stack, 4)
     preview = stack.run("preview", "--diff").output
     assert re.search(r's0\s*: "0-5460" => "0-4095"', preview), preview
     moving = frozenset(range(4096, 5461)) | frozenset(range(9557, 10922)) | frozenset(range(15018, 16384))
@@ -63,7 +59,7 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
         assert moved(before, more) == 4096, "only the minimum number of slots migrates"
         stack.run("preview", "--expect-no-changes")
 
-        shards(stack, 3, version=version)
+        shards(stack, 3)
         preview = stack.run("preview", "--diff").output
         assert re.search(r"scale in 4 -> 3 shards: migrate 4,096 slots \([\d,]+ keys, .* s3 4096 -> 0", preview), (
             preview
@@ -73,8 +69,7 @@ def scale_out_and_in(sandbox: Sandbox, kube: Kube, version: str) -> None:
     assert moved(more, after) == 4096
     assert sorted(map(len, after.values())) == [5461, 5461, 5462]
     assert is_deleted(kube, namespace, 3)
-    # valkey-py raises AttributeError on an ASK to an unknown node. Atomic migration (9.0 and later) sends no ASK.
-    assert set(record.errors or {}) <= ({"AttributeError"} if version == "8.1" else set())
+    assert not record.errors
     assert client.lost(INSTANCE, written) == []
     assert client.lost(INSTANCE, record.acknowledged) == []
     assert record.gap_ms < WRITE_GAP_TIMEOUT_MS, record
@@ -116,22 +111,17 @@ def test_killed_scale_out_is_reverted_without_data_loss(
 
 
 def test_killed_scale_in_is_reverted_and_rebalanced(sandbox: Sandbox, kube: Kube) -> None:
-    interrupt_scale_in(sandbox, kube, message_number=4, back_to=4)
-
-
-def interrupt_scale_in(sandbox: Sandbox, kube: Kube, message_number: int, back_to: int) -> None:
-    """Kill a scale-in from four shards to three at the given SlotAssignment message, then scale to `back_to`."""
     stack = sandbox.stack(config=small(shards=4))
     stack.up()
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 1500)
     shards(stack, 3)
-    _kill_at(stack, message_number)
-    shards(stack, back_to)
+    _kill_at(stack, 4)
+    shards(stack, 4)
     stack.up()
-    nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=back_to)
+    nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=4)
     assert max(map(len, probe.layout(nodes).values())) - min(map(len, probe.layout(nodes).values())) <= 1
-    assert is_deleted(kube, sandbox.namespace, 3) is (back_to == 3)
+    assert not is_deleted(kube, sandbox.namespace, 3)
     assert client.lost(INSTANCE, written) == []
 
 

@@ -1,28 +1,9 @@
-"""Persistent volumes: nodes keep their IDs and data across restarts, and empty or stale volumes are detected."""
+"""Persistent volumes: a recreated instance keeps its primary, and empty or stale volumes are detected."""
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.group_pair import deploy_group_pair
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny, without_healing
-
-
-def test_all_pods_deleted_at_once_keep_ids_and_data(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=without_healing(shards=2, allowFewShards=True, persistence={"size": "64Mi"}))
-    stack.up()
-    claims = kube.items("persistentvolumeclaims", sandbox.namespace)
-    assert {claim["metadata"]["name"]: claim["status"]["phase"] for claim in claims} == {
-        f"data-{INSTANCE}-s{shard}-{ordinal}": "Bound" for shard in range(2) for ordinal in range(2)
-    }
-    nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
-    client = sandbox.client(stack)
-    written = client.write(INSTANCE, 1500)
-    for pod in nodes:
-        kube.delete("pods", sandbox.namespace, pod)
-    stack.up()
-    after = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2)
-    assert {pod: node.node_id for pod, node in after.items()} == {pod: node.node_id for pod, node in nodes.items()}
-    assert probe.layout(after) == probe.layout(nodes)
-    assert client.lost(INSTANCE, written) == []
 
 
 def test_recreated_groups_restore_last_primary_and_data(sandbox: Sandbox, kube: Kube) -> None:

@@ -1,12 +1,11 @@
-"""An API server crash during a scale-out under write load. No write is lost, and the next update finishes."""
+"""An API server crash during slot migration under write load. No write is lost, and the next update finishes."""
 
-from collections.abc import Callable
+import pytest
 
 from local.cluster.layout import Layout
 from local.paths import state_dir
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
 from tests.e2e.platform.host import kill, running
 from tests.e2e.platform.platform import local
@@ -15,14 +14,11 @@ from tests.e2e.platform.platform import local
 VERSION = "8.1"
 
 
-def test_scale_out_resumes_after_api_server_crash(
-    sandbox: Sandbox, deploy_cluster: Callable[..., Stack], kube: Kube
-) -> None:
-    scale_during_api_crash(sandbox, deploy_cluster(version=VERSION), kube, shards=4)
-
-
-def scale_during_api_crash(sandbox: Sandbox, stack: Stack, kube: Kube, shards: int) -> None:
-    """Scale to `shards`, kill the API server during slot migration, and verify that the next update recovers."""
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(("before", "shards"), [(3, 4), (4, 3)], ids=["out", "in"])
+def test_scaling_resumes_after_api_server_crash(sandbox: Sandbox, kube: Kube, before: int, shards: int) -> None:
+    stack = sandbox.stack(config=small(shards=before, version=VERSION))
+    stack.up()
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 3000)
     client.fill(INSTANCE, 60_000, 300)
