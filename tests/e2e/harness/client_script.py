@@ -34,6 +34,7 @@ import socket
 import sys
 import threading
 import time
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
@@ -175,7 +176,10 @@ class Pauses:
 
     def without(self, begin: float, end: float) -> float:
         """Return the seconds between two monotonic timestamps, excluding scheduling pauses."""
-        return end - begin - sum(max(0.0, min(end, last) - max(begin, first)) for first, last in self._found)
+        # The pauses are disjoint and in order.
+        start = bisect_right(self._found, begin, key=lambda pause: pause[1])
+        stop = bisect_left(self._found, end, key=lambda pause: pause[0])
+        return end - begin - sum(min(end, last) - max(begin, first) for first, last in self._found[start:stop])
 
     def _watch(self) -> None:
         last = time.monotonic()
