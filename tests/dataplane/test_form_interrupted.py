@@ -15,8 +15,6 @@ SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
 # Forming 3 shards with one replica each takes 3 config epochs, 3 slot assignments, 15 `CLUSTER MEET`s, 3 `CLUSTER
 # REPLICATE`s and a varying number of slot announcements. The range extends past the last step that always occurs.
 STEPS = range(26)
-# Valkey 8.1 takes the same steps, so every second one is enough.
-CASES = [*(("9.1", steps) for steps in STEPS), *(("8.1", steps) for steps in STEPS[::2])]
 
 
 def write_where_safe(fleet: Fleet, view: View, dropped: Member) -> dict[str, str]:
@@ -29,7 +27,7 @@ def write_where_safe(fleet: Fleet, view: View, dropped: Member) -> dict[str, str
     return keys
 
 
-@pytest.mark.parametrize(("version", "steps"), CASES)
+@pytest.mark.parametrize("steps", STEPS)
 def test_formation_resumes_after_any_step_and_node_loss(version: str, steps: int) -> None:
     dropped = SPEC.members[steps * 5 % len(SPEC.members)]
     with Fleet(SPEC, version) as fleet:
@@ -47,7 +45,7 @@ def test_formation_resumes_after_any_step_and_node_loss(version: str, steps: int
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@pytest.mark.parametrize(("version", "passes"), [("9.1", 1), ("8.1", 3), ("9.1", 4), ("8.1", 6), ("9.1", 8)])
+@pytest.mark.parametrize("passes", [1, 3, 4, 6, 8])
 def test_formation_resumes_after_interruption_between_passes(version: str, passes: int) -> None:
     remaining = iter(range(passes))
 
