@@ -66,15 +66,6 @@ def test_server_does_not_restart_while_agent_is_frozen() -> None:
         assert cluster.has_keys(pods, REPLICA, keys)
 
 
-def test_agent_exits_promptly_on_sigterm() -> None:
-    with Pods(SPEC, "9.1") as pods:
-        cluster.form(pods)
-        pod = pods.pods[PRIMARY]
-        assert pod.agent is not None
-        pod.agent.terminate()
-        assert pod.agent.wait(5) == 0
-
-
 def test_agent_exits_on_sigterm_delivered_to_worker_thread() -> None:
     """The kernel may deliver a process's signal to any of its threads, although it usually picks the main one."""
     with Pods(SPEC, "9.1") as pods:

@@ -26,8 +26,6 @@ from valkeyctl.dataplane.settings import changed_settings, directive
 
 pytestmark = pytest.mark.core
 
-# Settings whose defaults use legacy terms (`slave`), which are accepted but not documented.
-WIRE_DEFAULTS = {"client-output-buffer-limit"}
 CATALOGS = {line: VersionCatalog(SETTINGS[line], START_ONLY[line], DEFAULTS[line]) for line in SETTINGS}
 
 

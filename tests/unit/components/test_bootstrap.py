@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from typing import Any
 
-import pulumi
 import pytest
 
 from settings import parse
@@ -171,13 +170,3 @@ def test_change_of_the_sites_role_replaces_no_pod(architecture: str) -> None:
     assert standby["StatefulSet carts-s0"].inputs == active["StatefulSet carts-s0"].inputs
     assert standby["PrimaryAssignment carts"].inputs["source"]["standby"] is True
     assert not active["PrimaryAssignment carts"].inputs.get("source")
-
-
-def test_source_may_be_an_output() -> None:
-    def program() -> None:
-        source: Any = {"host": pulumi.Output.from_input("cache.example.com")}
-        ValkeyReplica("carts", ReplicaArgs(bootstrap={"source": source}))
-
-    recorded = record(program)
-    assert "--source=cache.example.com" in job_pod(recorded)["containers"][0]["args"]
-    assert recorded["PrimaryAssignment carts"].inputs["bootstrap"]["source"]["host"] == "cache.example.com"

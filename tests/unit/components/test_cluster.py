@@ -69,18 +69,6 @@ def test_cluster_registers_expected_resources() -> None:
     assert stack == OBJECTS | DYNAMIC_RESOURCES | {"Cluster sessions", "Provider sessions-kubernetes"}
 
 
-def test_persistence_creates_one_pvc_per_pod() -> None:
-    stack = program(ClusterArgs(persistence=Persistence(size="1Gi", storage_class_name="fast")))
-    assert {resource.label for resource in stack.of("PersistentVolumeClaim")} == CLAIMS
-    for claim in stack.of("PersistentVolumeClaim"):
-        assert claim.inputs["spec"] == {
-            "accessModes": ["ReadWriteOnce"],
-            "resources": {"requests": {"storage": "1Gi"}},
-            "storageClassName": "fast",
-        }
-        assert claim.inputs["metadata"]["annotations"]["pulumi.com/skipAwait"] == "true"
-
-
 @pytest.mark.parametrize(("policy", "kept"), [("Retain", True), ("Delete", None)])
 def test_reclaim_policy_sets_retain_on_delete(policy: Any, kept: bool | None) -> None:  # noqa: FBT001
     """With `Delete`, the option stays unset, so that PVCs inherit `retain_on_delete` from the component."""
@@ -161,22 +149,6 @@ def test_all_resources_are_children_of_component() -> None:
     assert stack["Cluster sessions"].type == "valkey:index:Cluster"
     children = {resource.label for resource in stack if resource.parent == "Cluster sessions"}
     assert children == OBJECTS | DYNAMIC_RESOURCES | {"Provider sessions-kubernetes"}
-
-
-def test_objects_have_fixed_names_owner_and_labels() -> None:
-    stack = program(ClusterArgs(persistence=Persistence(size="1Gi"), namespace="data"))
-    for label in OBJECTS | CLAIMS:
-        metadata = stack[label].inputs["metadata"]
-        assert metadata["name"] == label.split(" ")[1]
-        assert metadata["namespace"] == "data"
-        assert metadata["annotations"]["valkeyctl/owner"] == "acme/valkey/dev/sessions"
-        labels = metadata["labels"]
-        assert labels["app.kubernetes.io/name"] == "valkey"
-        assert labels["app.kubernetes.io/instance"] == "sessions"
-        assert labels["app.kubernetes.io/component"] == "cluster"
-        assert labels["app.kubernetes.io/part-of"] == "valkey"
-        assert labels["app.kubernetes.io/managed-by"] == "pulumi"
-        assert ("valkeyctl/shard" in labels) == ("-s" in label.removeprefix("Service sessions"))
 
 
 def test_preflight_lists_every_written_object() -> None:

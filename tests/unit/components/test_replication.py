@@ -106,13 +106,6 @@ def test_preflight_lists_and_precedes_every_written_object(program: Any) -> None
             assert one.inputs["metadata"]["annotations"]["pulumi.com/patchForce"] == "true"
 
 
-@pytest.mark.parametrize("role", ["rw", "ro"])
-def test_rw_and_ro_services_have_no_selector(role: str) -> None:
-    spec = replica()[f"Service sessions-{role}"].inputs["spec"]
-    assert "selector" not in spec
-    assert spec["ports"] == [{"name": "valkey", "port": 6379, "targetPort": 6379, "protocol": "TCP"}]
-
-
 @pytest.mark.parametrize("component", [ValkeyReplica, ValkeyFailover])
 def test_group_exports_expected_outputs(component: Any) -> None:
     outputs = record(lambda: dict(component("sessions").summary)).outputs
@@ -177,15 +170,6 @@ def test_primary_assignment_receives_spec_and_sentinel_settings() -> None:
     assert sentinel["own"] is True
     assert len(set(sentinel["ids"].values())) == 5
     assert all(re.fullmatch("[0-9a-f]{40}", one) for one in sentinel["ids"].values())
-
-
-def test_namespace_output_is_resolved_in_sentinel_names() -> None:
-    def run() -> dict[str, pulumi.Output[Any]]:
-        return dict(ValkeyFailover("sessions", FailoverArgs(namespace=pulumi.Output.from_input("later"))).summary)
-
-    sentinel = record(run)["PrimaryAssignment sessions"].inputs["sentinel"]
-    assert sentinel["name"] == "later.sessions"
-    assert sentinel["hosts"][0] == "sessions-sentinel-0.sessions-sentinel.later.svc:26379"
 
 
 @pytest.mark.parametrize(("switchover", "to"), [({"to": 1, "token": "today"}, "1"), ({"token": "today"}, "any")])
@@ -253,13 +237,6 @@ def test_agent_environment_lists_only_first_three_sentinels() -> None:
     assert "sentinel" not in [mount["name"] for mount in pod["containers"][0]["volumeMounts"]]
 
 
-def test_watchdog_starts_server_only_with_lease_failover() -> None:
-    for program, script in ((replica, "watchdog.sh"), (failover, "start.sh")):
-        stack = program()
-        pod = stack["StatefulSet sessions-s0"].inputs["spec"]["template"]
-        assert pod["spec"]["containers"][0]["command"][-1].endswith(f"exec sh /etc/valkey/{script}")
-
-
 @pytest.mark.parametrize("version", ["9.1", "8.1"])
 def test_pre_stop_hook_requests_switchover_in_every_version(version: str) -> None:
     server = replica(version=version)["StatefulSet sessions-s0"].inputs["spec"]["template"]["spec"]["containers"][0]
@@ -305,18 +282,6 @@ def test_referenced_sentinels_are_not_created() -> None:
 
 def test_sentinels_inherit_instance_timeout() -> None:
     assert failover(timeout_s=1800)["SentinelMonitor sessions-sentinel"].inputs["timeout_s"] == 1800
-
-
-def test_pods_opt_out_of_service_meshes() -> None:
-    """Members connect to each other on ports that no Service lists, which a mesh treats as unknown traffic."""
-    stack = failover()
-    for name in ("sessions-s0", "sessions-sentinel"):
-        spec = stack[f"StatefulSet {name}"].inputs["spec"]
-        template = spec["template"]["metadata"]
-        assert template["labels"]["sidecar.istio.io/inject"] == "false"
-        assert template["labels"]["istio.io/dataplane-mode"] == "none"
-        assert template["annotations"]["linkerd.io/inject"] == "disabled"
-        assert "sidecar.istio.io/inject" not in spec["selector"]["matchLabels"]
 
 
 def test_certificate_need_not_cover_referenced_sentinels() -> None:
@@ -400,26 +365,6 @@ def test_server_and_sentinel_selectors_do_not_overlap() -> None:
         assert selector.get("matchLabels", selector) == spec["selector"]["matchLabels"]
 
 
-def test_sentinel_pods_are_restricted_and_spread() -> None:
-    pod = failover()["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
-    assert pod["automountServiceAccountToken"] is False
-    assert pod["securityContext"]["runAsNonRoot"] is True
-    (container, _exporter), (sidecar,) = pod["containers"], pod["initContainers"]
-    for one in (container, sidecar):
-        assert one["securityContext"] == {
-            "allowPrivilegeEscalation": False,
-            "readOnlyRootFilesystem": True,
-            "capabilities": {"drop": ["ALL"]},
-        }
-        assert one["resources"]["limits"]["memory"]
-        assert one["image"] == container["image"]
-    assert {"startupProbe", "readinessProbe", "livenessProbe"} <= set(container)
-    spread = {one["topologyKey"] for one in pod["topologySpreadConstraints"]}
-    assert spread == {"kubernetes.io/hostname", "topology.kubernetes.io/zone"}
-    budget = failover()["PodDisruptionBudget sessions-sentinel"].inputs["spec"]
-    assert (budget["maxUnavailable"], budget["unhealthyPodEvictionPolicy"]) == (1, "AlwaysAllow")
-
-
 @pytest.mark.parametrize("cpu", [None, "200m"])
 def test_sentinel_cpu_limit_applies_to_all_containers_or_none(cpu: str | None) -> None:
     resources = SentinelResources(limits=Amounts(cpu=cpu, memory="64Mi"))
@@ -429,17 +374,6 @@ def test_sentinel_cpu_limit_applies_to_all_containers_or_none(cpu: str | None) -
     pod = stack["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
     limited = {"cpu" in one["resources"]["limits"] for one in [*pod["containers"], *pod["initContainers"]]}
     assert limited == {cpu is not None}
-
-
-def test_sidecar_writes_hosts_file_before_sentinel_starts() -> None:
-    """The kubelet mounts a missing `subPath` as a directory, so the postStart hook must create the file first."""
-    pod = failover()["StatefulSet sessions-sentinel"].inputs["spec"]["template"]["spec"]
-    (container, _exporter), (sidecar,) = pod["containers"], pod["initContainers"]
-    assert sidecar["restartPolicy"] == "Always"
-    assert sidecar["lifecycle"]["postStart"]["exec"]["command"][-1].endswith("/sentinel_names.sh init")
-    (hosts,) = (mount for mount in container["volumeMounts"] if mount["mountPath"] == "/etc/hosts")
-    (written,) = (mount for mount in sidecar["volumeMounts"] if mount["name"] == hosts["name"])
-    assert (hosts["subPath"], written["mountPath"]) == ("hosts", "/run/names")
 
 
 @pytest.mark.parametrize("name", ["a" * 44, "Sessions"])

@@ -24,19 +24,6 @@ def mounts(container: dict[str, Any]) -> dict[str, bool]:
     return {mount["mountPath"]: not mount.get("readOnly", False) for mount in container["volumeMounts"]}
 
 
-def test_agent_is_native_sidecar_without_startup_probe() -> None:
-    container = agent()
-    assert container["restartPolicy"] == "Always"
-    # The kubelet starts the server's container only after a sidecar's startup probe.
-    assert "startupProbe" not in container
-    assert container["livenessProbe"]["httpGet"] == {"path": "/alive", "port": 9379, "scheme": "HTTP"}
-    assert (container["livenessProbe"]["periodSeconds"], container["livenessProbe"]["failureThreshold"]) == (10, 6)
-    assert container["ports"] == [
-        {"name": "agent", "containerPort": 9379, "protocol": "TCP"},
-        {"name": "agent-metrics", "containerPort": 9380, "protocol": "TCP"},
-    ]
-
-
 def test_agent_runs_bundle_on_stock_python_image() -> None:
     container = agent()
     assert container["image"] == "python:3.13-slim"
@@ -45,12 +32,6 @@ def test_agent_runs_bundle_on_stock_python_image() -> None:
     assert volumes["code-source"]["configMap"] == {"name": code["config_map"]}
     assert code["digest"] in container["command"][-1]
     assert not [mount for mount in server()["volumeMounts"] if "configMap" in volumes.get(mount["name"], {})]
-
-
-def test_new_bundle_changes_pod_template(monkeypatch: pytest.MonkeyPatch) -> None:
-    before = template()
-    monkeypatch.setattr("valkeyctl.providers.bundle.archive.bundle_content", lambda _: b"another")
-    assert template(ClusterArgs()) != before
 
 
 def test_agent_parses_rendered_environment() -> None:

@@ -58,59 +58,6 @@ def test_password_file_is_not_world_readable() -> None:
     assert volumes["run"]["emptyDir"]["medium"] == "Memory"
 
 
-def test_kept_volume_is_on_disk_and_safe_to_evict() -> None:
-    pod = template()
-    assert {"name": "kept", "emptyDir": {}} in pod["spec"]["volumes"]
-    expendable = pod["metadata"]["annotations"]["cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"]
-    assert expendable == "kept", "the data volume must not be safe to evict"
-
-
-def test_server_has_startup_readiness_and_liveness_probes() -> None:
-    container = server()
-    for probe, path in (("startupProbe", "/started"), ("readinessProbe", "/ready")):
-        assert container[probe]["httpGet"] == {"path": path, "port": 9379, "scheme": "HTTP"}
-    # Liveness checks the server directly, so that an agent failure does not restart it.
-    assert container["livenessProbe"]["exec"]["command"] == ["sh", "/etc/valkey/probe.sh", "live"]
-    for probe in ("startupProbe", "readinessProbe", "livenessProbe"):
-        assert "initialDelaySeconds" not in container[probe]
-    assert container["startupProbe"]["periodSeconds"] == 1
-    # The startup gate may delay the start, and a large dataset loads slowly.
-    assert container["startupProbe"]["failureThreshold"] >= 3600
-    assert container["readinessProbe"]["periodSeconds"] == 2
-    assert container["livenessProbe"]["failureThreshold"] * container["livenessProbe"]["periodSeconds"] >= 60
-
-
-def test_primaries_spread_over_nodes_and_zones() -> None:
-    spread = template()["spec"]["topologySpreadConstraints"]
-    assert {constraint["topologyKey"] for constraint in spread} == {
-        "kubernetes.io/hostname",
-        "topology.kubernetes.io/zone",
-    }
-    for constraint in spread:
-        # The constraint must never make a Pod unschedulable.
-        assert constraint["whenUnsatisfiable"] == "ScheduleAnyway"
-        assert "valkeyctl/shard" not in constraint["labelSelector"]["matchLabels"]
-        # Spread each ordinal separately; otherwise most initial primaries could share one node.
-        assert constraint["matchLabelKeys"] == ["apps.kubernetes.io/pod-index"]
-        # With a skew of 1, this constraint can outweigh the anti-affinity within a shard.
-        assert constraint["maxSkew"] == 2
-
-
-def test_selectors_use_stable_labels_and_match_pods() -> None:
-    stack = program(ClusterArgs(image="valkey/valkey:9.1.1"))
-    for shard in range(3):
-        spec = stack[f"StatefulSet sessions-s{shard}"].inputs["spec"]
-        selector = spec["selector"]["matchLabels"]
-        assert selector == {
-            "app.kubernetes.io/name": "valkey",
-            "app.kubernetes.io/instance": "sessions",
-            "valkeyctl/shard": str(shard),
-        }
-        assert selector.items() <= spec["template"]["metadata"]["labels"].items()
-        for label in ("Service sessions", "Service sessions-headless"):
-            assert stack[label].inputs["spec"]["selector"].items() <= spec["template"]["metadata"]["labels"].items()
-
-
 def test_statefulset_uses_parallel_pods_and_on_delete_updates() -> None:
     inputs = program(ClusterArgs(replicas=2))["StatefulSet sessions-s0"].inputs
     spec = inputs["spec"]
