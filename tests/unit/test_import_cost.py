@@ -79,4 +79,4 @@ def test_help_imports_no_client() -> None:
 
 def test_status_does_not_import_the_update() -> None:
     modules = imported_by("import valkeyctl.cli.collect, valkeyctl.cli.tables")
-    assert not modules & {"valkeyctl.operations.preflight", "valkeyctl.operations.topology"}
+    assert not modules & {"valkeyctl.operations.preflight", "valkeyctl.operations.updater"}

@@ -28,7 +28,7 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import KubeError, SecretMissingError
 from valkeyctl.operations.bootstrap.estimate import open_bucket
 from valkeyctl.operations.bootstrap.forward import Forwarder
-from valkeyctl.operations.bootstrap.spec import BucketAccess, SecretKeyRef
+from valkeyctl.operations.props import BucketAccess, SecretKeyRef
 
 _CREDENTIAL_KEYS = {KEY_ID_VARIABLE: "accessKeyIdKey", SECRET_KEY_VARIABLE: "secretAccessKeyKey"}
 

@@ -135,6 +135,10 @@ class BlockedError(_ReconcileError):
     """The reconcile needs a decision by the user. All steps that were possible without it have been applied."""
 
 
+class ChangeRefusedError(ValkeyctlError):
+    """The program requests a change that cannot be applied safely."""
+
+
 class MigrationRefusedError(BlockedError):
     """A slot cannot migrate safely between the running servers. Updated Pods may allow it."""
 

@@ -23,9 +23,9 @@ from valkeyctl.operations.pause import pause, read_published_state, resume
 from valkeyctl.operations.preflight.conflicts import find_conflict, read_existing_pods, require_downtime
 from valkeyctl.operations.preflight.desired import is_replication_group, pause_spec_of, sentinels_of, shards_of
 from valkeyctl.operations.props import Props, instance_ref_of
-from valkeyctl.operations.session import hold_update_lease, kube_client
+from valkeyctl.operations.session import API_RETRY_S, hold_update_lease, kube_client
 from valkeyctl.operations.teardown import clear_endpoints
-from valkeyctl.operations.update import API_RETRY_S, await_pods_gone
+from valkeyctl.operations.update import await_pods_gone
 
 
 def is_pending(props: Props) -> bool:

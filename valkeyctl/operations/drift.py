@@ -20,15 +20,15 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
 from valkeyctl.kube.records.bootstrap import parse_lockout
 from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
 from valkeyctl.kube.records.status import InstanceStatus, read_status
-from valkeyctl.operations.auth.connection_secrets import describe_drift
+from valkeyctl.operations.auth.secret_distribution import describe_drift
 from valkeyctl.operations.bootstrap.plan import describe_withdrawal
 from valkeyctl.operations.props import endpoint_outputs
 from valkeyctl.operations.release import release_after_update
 from valkeyctl.operations.rollout.interim import has_temporary_replica, with_temporary_replica
 from valkeyctl.operations.scale_in.replicas import departing_members
 from valkeyctl.operations.session import kube_client
-from valkeyctl.operations.topology.base import DriftQuery, Observation, Topology, health_outputs
 from valkeyctl.operations.topology.external import with_external_addresses
+from valkeyctl.operations.updater import DriftQuery, Observation, Topology, health_outputs
 
 #: Seconds before the retry in `read_drift`.
 RETRY_DELAY_S = 1.0

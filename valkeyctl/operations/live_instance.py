@@ -6,17 +6,15 @@ The preflight checks, scale-in and pause use it before Pulumi changes any Kubern
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.model import MAX_REPLICAS, Member, Spec, member_of_host
-from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.dataplane.model import MAX_REPLICAS, Spec, member_of_host
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ServerView
 from valkeyctl.dataplane.replication.observe import observe as observe_group
-from valkeyctl.dataplane.view import View
+from valkeyctl.dataplane.view import NodeView, View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -26,14 +24,9 @@ from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import SentinelAccess, previous_sentinel_access_of
-from valkeyctl.operations.primary.lease import LeaseStrategy
-from valkeyctl.operations.primary.sentinel import SentinelStrategy
-from valkeyctl.operations.primary.switchover import ManualStrategy, SwitchoverStrategy
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout.plan import VersionedServer
-from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.session import REPLY_TIMEOUT_S, kube_client
 from valkeyctl.operations.teardown import recorded_sentinels
-from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S
 
 SecretReference = Mapping[str, str | None] | None
 
@@ -51,7 +44,7 @@ class LiveInstance:
         """Observe all existing members as cluster nodes."""
         return observe(self.spec, self.discovery(), self.dialer, timeout_s=REPLY_TIMEOUT_S)
 
-    def servers(self, shards: int | None) -> Collection[VersionedServer]:
+    def servers(self, shards: int | None) -> Collection[NodeView | ServerView]:
         """Return the reachable servers. `shards` is the desired shard count, or None for a replication group.
 
         Shards that are being removed and have no slots or keys are omitted, because they hold no data.
@@ -129,19 +122,6 @@ class LiveGroup:
             recorded=self.last_primary,
         )
 
-    def failover_mode(self, stack: ExitStack) -> SwitchoverStrategy:
-        """Return the group's current failover mode. Its connections close with `stack`."""
-        return open_strategy(
-            self.discovery,
-            self.ref,
-            self.dialer,
-            self.spec.members,
-            stack,
-            access=self.sentinels,
-            uses_lease=self.uses_lease,
-            recorded=self.last_primary,
-        )
-
 
 def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0) -> LiveGroup | None:
     """Return the existing replication group, or None if its StatefulSet is missing or scaled to zero.
@@ -170,22 +150,3 @@ def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, ret
         sentinels=previous_sentinel_access_of(recorded_sentinels(status, ref), members, api, ref.transport, resolved),
         uses_lease=bool(recorded.automatic_failover_s),
     )
-
-
-def open_strategy(
-    discovery: MemberDiscovery,
-    ref: InstanceRef,
-    dialer: Dialer,
-    members: Sequence[Member],
-    stack: ExitStack,
-    *,
-    access: SentinelAccess | None,
-    uses_lease: bool,
-    recorded: int | None,
-) -> SwitchoverStrategy:
-    """Return the failover mode of a replication group. Its connections close with `stack`."""
-    if access is not None:
-        server_pool = stack.enter_context(ConnectionPool(dialer, timeout_s=TIMEOUT_S))
-        sentinel_pool = stack.enter_context(ConnectionPool(access.dialer, timeout_s=TIMEOUT_S))
-        return SentinelStrategy(access, discovery, server_pool, sentinel_pool, recorded)
-    return LeaseStrategy(discovery.api, ref, members, recorded) if uses_lease else ManualStrategy(recorded)

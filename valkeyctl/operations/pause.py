@@ -49,6 +49,7 @@ from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_gro
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import PulumiOperation
 from valkeyctl.operations.pods.repair import restore_selector_labels
+from valkeyctl.operations.primary.mode import current_strategy
 from valkeyctl.operations.primary.switchover import SwitchoverStrategy, spec_with_fresh_primary
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout.model import serving_primary
@@ -371,7 +372,7 @@ def _connect(ref: InstanceRef, desired: PauseSpec, stack: ExitStack) -> _PauseTo
     """Return the existing instance, or None if it has no StatefulSet. Its connections close with `stack`."""
     if not desired.is_cluster:
         group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
-        return group and _GroupPause(group, frozenset(group.spec.members), group.failover_mode(stack))
+        return group and _GroupPause(group, frozenset(group.spec.members), current_strategy(group, stack))
     cluster = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
     if cluster is None:
         return None

@@ -24,6 +24,11 @@ from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef
 
+#: Seconds to wait for a server's reply in a read-only observation.
+REPLY_TIMEOUT_S = 2.0
+#: Seconds for which requests are retried when the API server stops responding during an update.
+API_RETRY_S = 15.0
+
 
 def dialer_by_secret(
     transport: str, api: Api, namespace: str, reference: Mapping[str, str | None] | None, *, instance: str

@@ -10,7 +10,7 @@ from dataclasses import replace
 from valkeyctl.dataplane.connection.client import Client, Credentials
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline, Milestone
-from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
+from valkeyctl.dataplane.errors import ChangeRefusedError, ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize, pod_name
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.sentinel.model import UNKNOWN_NAME_ERROR
@@ -28,7 +28,6 @@ from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, read_
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import (
     WRITE_RETRY_S,
     AssignmentInputs,

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import Any
 
+from valkeyctl.backup.manifest import start_time_of
+from valkeyctl.backup.names import LATEST
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline, Milestone
-from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.errors import ChangeRefusedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member, join_names, pluralize, pod_name
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.placement.tolerance import tolerance_in, tolerance_warning
@@ -18,7 +21,10 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
-from valkeyctl.kube.labels import agent_name, backup_name
+from valkeyctl.kube.labels import (
+    agent_name,
+    backup_name,
+)
 from valkeyctl.kube.ownership import prune_stale_managed_fields
 from valkeyctl.kube.pods.diagnosis import (
     as_remedy,
@@ -40,11 +46,12 @@ from valkeyctl.kube.records.status import (
     record_kubernetes_cluster,
     write_status,
 )
-from valkeyctl.operations.auth import connection_secrets
+from valkeyctl.operations.auth import secret_distribution
+from valkeyctl.operations.backup.commands import Backups, describe_contents
 from valkeyctl.operations.bootstrap.lifecycle import BootstrapPhase
-from valkeyctl.operations.bootstrap.lost import check_first_contents, has_never_had_data
 from valkeyctl.operations.config.verify import verify_config, verify_modules
 from valkeyctl.operations.memory.eviction import prepare_lower_limit
+from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health, ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pods.code import CodeStore
@@ -56,7 +63,6 @@ from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.release import read_release, release_after_update
 from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.interim import (
-    await_aofs,
     create_temporary_claims,
     delete_temporary_claims,
     has_temporary_replica,
@@ -64,16 +70,15 @@ from valkeyctl.operations.rollout.interim import (
     with_temporary_replica,
 )
 from valkeyctl.operations.scale_in.replicas import ReplicaScaleIn, move_primaries
-from valkeyctl.operations.session import hold_update_lease, kube_client
-from valkeyctl.operations.topology.base import AnyUpdater, Topology, UpdateContext, health_outputs
+from valkeyctl.operations.session import API_RETRY_S, AnySession, hold_update_lease, kube_client
 from valkeyctl.operations.topology.external import await_external_addresses, release_node_ports
+from valkeyctl.operations.updater import AnyUpdater, Topology, UpdateContext, health_outputs
 
-#: Seconds for which requests are retried when the API server stops responding during an update.
-API_RETRY_S = 15.0
 #: Seconds to wait for the first Ready Pod after the servers are reconciled. The default probe runs every 2 s.
 READY_POD_TIMEOUT_S = 30.0
 _POLL_INTERVAL_S = 0.3
 _MAX_LISTED_PODS = 4
+_MAX_LISTED_BACKUPS = 3
 
 
 def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[str, Any]:
@@ -118,7 +123,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         )
         if desired.paused:
             outputs = _pause(topology, context, discovery)
-            connection_secrets.write(desired, api, engine)
+            secret_distribution.write(desired, api, engine)
         else:
             _pass_through_interim_spec(topology, context, discovery)
             outputs = _reconcile(topology, context)
@@ -203,7 +208,7 @@ def _roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateCon
     previous = context.previous.desired if context.previous else None
     _record_new_warnings(reporter.recorder, previous, spec)
     release = _publish(desired, context.api, formed=context.formed)
-    connection_secrets.write_before_rollout(desired, previous, context.api)
+    secret_distribution.write_before_rollout(desired, previous, context.api)
     prune_stale_managed_fields(context.api, session.ref.namespace, session.discovery.workloads())
     create_temporary_claims(desired, session.discovery)
     reporter.record_steps(
@@ -236,7 +241,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         _try_new_release(release, updater, context)
         context.check_interrupted()
         release = _publish(topology.desired, context.api, formed=context.formed, rolled_out=True)
-        connection_secrets.write(topology.desired, context.api, engine)
+        secret_distribution.write(topology.desired, context.api, engine)
         if bootstrap.is_due:
             # From the first key on, the agents must protect the data as they do in any formed instance.
             reporter.record_formed(updater.finish().health)
@@ -383,3 +388,91 @@ def _pause_timed_out(discovery: MemberDiscovery, pods: Sequence[Object]) -> Upda
         remedy=f"Find the cause with `kubectl -n {discovery.namespace} describe pod {names[0]}`, then run `pulumi up` "
         "again; it resumes where it stopped.",
     )
+
+
+def await_aofs(session: AnySession, deadline: Deadline, operation: Operation) -> None:
+    """Wait until no server is writing a complete AOF, so that each volume has its member's data. Read-only.
+
+    Raises DeadlineExceededError, or the errors of `operation`.
+    """
+    busy: list[str] = []
+    with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
+        for _ in Poll("the servers to write their AOFs", deadline, _POLL_INTERVAL_S, operation):
+            servers = read_servers(pool, session.discovery())
+            if not (busy := [str(member) for member, server in servers.items() if server.aof_busy]):
+                return
+    raise DeadlineExceededError(
+        f"the AOF of {join_names(busy)} is incomplete",
+        cause="its rewrite is still running, or fails and is retried",
+        remedy="Check the server's log and the free space on its volume, then run `pulumi up` again.",
+    )
+
+
+def has_never_had_data(status: InstanceStatus | None, *, formed: bool) -> bool:
+    """Return whether neither a client nor a bootstrap can have written a key. `formed` is from Pulumi's state."""
+    if status is None or (formed and not status.original):
+        return False
+    is_pending = status.bootstrap is not None and status.bootstrap.is_preparing
+    return not status.formed or (is_pending and not status.finished)
+
+
+def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *, is_lost: bool) -> None:
+    """Check that an instance without any data may start with what its spec declares. Changes no data.
+
+    This runs before the agents get a desired state, so a refused instance accepts no write and takes no backup (ADR 8).
+
+    Args:
+        is_lost: Whether Pulumi's state records that the instance has been Ready. In a new stack, only the backups
+            reveal that.
+
+    Raises:
+        ChangeRefusedError: Earlier data would be abandoned, and `allowDataLoss` is not set.
+        JobError, BackupNotConfiguredError, KubeError: The backups cannot be listed.
+    """
+    spec, location = desired.bootstrap, desired.backup_location
+    restores_own_latest = spec is not None and spec.backup == LATEST and spec.location == location
+    if desired.source is not None or restores_own_latest:
+        return
+    backups = _earlier_backups(desired, api, engine) if location else {}
+    if spec is None:
+        outcome = "start empty"
+        is_loss = bool(backups or (is_lost and (location or desired.persistent or desired.bootstrapped)))
+    else:
+        outcome = f"be filled from {spec.origin}"
+        is_loss = bool(backups) and list(backups)[-1] != spec.backup
+    if not is_loss:
+        return
+    cause = _describe_backups(backups, location)
+    # An origin that was already in the spec before the loss is no decision about the newer backups.
+    if desired.allow_data_loss or (spec is not None and spec.origin != desired.previous_origin):
+        engine.warn(f"{desired.instance} existed before, and will {outcome}: {cause}")
+        return
+    restore = "`bootstrap: {backup: {name: latest}}`" if backups else "`bootstrap` to a copy of the data"
+    raise ChangeRefusedError(
+        f"the instance existed before, and would {outcome}",
+        where=desired.instance,
+        cause=cause,
+        remedy=f"To restore it, set {restore} and run `pulumi up`. To let it {outcome}, set `allowDataLoss: true` for "
+        "one run. See docs/how-to/recover-a-namespace.md.",
+    )
+
+
+def _earlier_backups(desired: AssignmentInputs, api: Api, engine: Engine) -> dict[str, str]:
+    """Return the contents of each backup that may be the instance's, by name and oldest first. Runs a Job."""
+    names = (desired.namespace, desired.instance)
+    listing = Backups(api, *names, engine).list()
+    backups = {
+        backup["name"]: describe_contents(backup["keys"], backup["sizeBytes"])
+        for backup in listing["backups"]
+        if (backup["namespace"], backup["instance"]) == names or backup["owner"] == desired.owner
+    }
+    # Only the name shows the age of an unreadable backup. The Job has logged a warning with the cause.
+    newest = max(filter(start_time_of, backups), default="")
+    return backups | {name: "unreadable" for name in listing["unreadable"] if name > newest}
+
+
+def _describe_backups(backups: Mapping[str, str], location: str) -> str:
+    if not backups:
+        return "its Pods and volumes are gone" + (location and f", and {location} has no backup of it")
+    newest = ", ".join(f"{name} ({backups[name]})" for name in reversed(list(backups)[-_MAX_LISTED_BACKUPS:]))
+    return f"its newest backups in {location} are {newest}"

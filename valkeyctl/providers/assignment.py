@@ -41,7 +41,7 @@ from valkeyctl.providers.downtime import has_downtime
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
 
 if TYPE_CHECKING:
-    from valkeyctl.operations.topology.base import Observation, Topology
+    from valkeyctl.operations.updater import Observation, Topology
 
 # ruff: noqa: PLC0415 - see the module docstring
 
@@ -84,7 +84,7 @@ class AssignmentProvider(Provider):
         """
         from valkeyctl.dataplane.placement.tolerance import tolerance_warning
         from valkeyctl.operations.drift import read_drift, read_drift_with_timeout
-        from valkeyctl.operations.topology.base import DriftQuery
+        from valkeyctl.operations.updater import DriftQuery
 
         if not engine().in_refresh:
             _refuse_newer_state(olds)
@@ -130,7 +130,7 @@ class AssignmentProvider(Provider):
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Return the observed state. If no server responds, keep the resource with the phase Unreachable."""
         from valkeyctl.operations.drift import read_drift
-        from valkeyctl.operations.topology.base import DriftQuery
+        from valkeyctl.operations.updater import DriftQuery
 
         query = DriftQuery(_is_formed(props), _revision(props))
         observed = read_drift(self.topology(props, props), query, was_ready=_is_ready(props))
@@ -283,7 +283,7 @@ class SlotAssignmentProvider(AssignmentProvider):
             # `check` found no status. The layout that the cluster took is also in its outputs.
             news = planned_inputs(_as_planned(olds), news, None)
         elif news.get(_LAYOUT_FROM_BACKUP) and _may_take_layout_of_backup(news) and not news.get("paused"):
-            from valkeyctl.operations.bootstrap.layout import layout_of_backup
+            from valkeyctl.operations.bootstrap.lifecycle import layout_of_backup
 
             news = {**news, "layout": describe_layout(layout_of_backup(parse_inputs(news), engine()))}
         outputs = super().on_update(olds, news)

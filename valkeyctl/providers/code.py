@@ -10,8 +10,7 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.operations.preflight.immutable import owners
-from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of
+from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, owners
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.bundle.archive import code_files, digest_of
 from valkeyctl.providers.pulumi_compat import engine

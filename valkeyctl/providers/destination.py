@@ -30,8 +30,7 @@ class BackupDestinationProvider(Provider):
         """Test the destination in a Job. Idempotent. Raises like `Backups.check_destination`."""
         from valkeyctl.operations.backup.commands import Backups
         from valkeyctl.operations.output.progress import format_duration
-        from valkeyctl.operations.session import kube_client
-        from valkeyctl.operations.update import API_RETRY_S
+        from valkeyctl.operations.session import API_RETRY_S, kube_client
 
         ref, started_at = instance_ref_of(news), time.monotonic()
         backups = Backups(kube_client(ref, retry_s=API_RETRY_S), ref.namespace, ref.instance, engine())

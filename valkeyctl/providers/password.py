@@ -11,8 +11,7 @@ from pulumi import dynamic
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, EXPORTER, INSTANCE_USERS, SENTINEL_SET_USERS
 from valkeyctl.kube.labels import INSTANCE_LABEL, PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
-from valkeyctl.operations.preflight.immutable import owners
-from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, is_unknown
+from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, is_unknown, owners
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.pulumi_compat import engine
 

@@ -12,11 +12,12 @@ from typing import Any, TypeVar
 import pulumi
 from pulumi import dynamic
 
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.pods.mutations import with_mutations
 from valkeyctl.operations.output.preview import describe_changes
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError, owners, refuse_access_change, refuse_move
-from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
+from valkeyctl.operations.preflight.immutable import refuse_access_change, refuse_move
+from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown, owners
 from valkeyctl.providers.base import Connection, Props, Provider, urns, with_secret_outputs
 from valkeyctl.providers.downtime import has_downtime
 from valkeyctl.providers.pulumi_compat import OutputState, engine, output_of, requested_urn, state_of
@@ -65,11 +66,11 @@ class PreflightProvider(Provider):
         instance does not allow. If a later resource rejected them, they would already be partly applied.
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
-        from valkeyctl.operations.auth import connection_secrets  # noqa: PLC0415
-        from valkeyctl.operations.memory.check import check_lower_memory  # noqa: PLC0415
+        from valkeyctl.operations.auth import secret_distribution  # noqa: PLC0415
         from valkeyctl.operations.preflight import checks, desired, orphans, pod_templates, source, storage, users  # noqa: PLC0415
         from valkeyctl.operations.preflight.admission import check_restricted_endpoints, find_mutations  # noqa: PLC0415
         from valkeyctl.operations.preflight.conflicts import DOWNTIME_KEY, as_pause, check_conflicts  # noqa: PLC0415
+        from valkeyctl.operations.preflight.memory import check_lower_memory  # noqa: PLC0415
 
         refuse_move(olds, news)
         refuse_replaced_provider(olds, news)
@@ -103,7 +104,7 @@ class PreflightProvider(Provider):
                     engine().log_planned(line, warn=True)
             checks.check_certificate(inputs, engine(), planning=True)
             users.check_user_secrets(inputs, engine(), planning=True)
-            connection_secrets.check(olds, inputs, engine(), planning=True)
+            secret_distribution.check(olds, inputs, engine(), planning=True)
             checks.warn_of_missing_classes(olds, inputs, engine())
             pod_templates.check_pod_templates(olds, inputs, engine())
             # Inputs rather than only outputs, because Pulumi previews the outputs as equal to the checked inputs.
@@ -146,12 +147,12 @@ class PreflightProvider(Provider):
         settings before they reach a ConfigMap. Existing objects are not in Pulumi's state unless this is a replacement
         (`pulumi up --replace`), so their old field managers are released.
         """
-        from valkeyctl.operations.auth import connection_secrets  # noqa: PLC0415
+        from valkeyctl.operations.auth import secret_distribution  # noqa: PLC0415
         from valkeyctl.operations.preflight import checks, desired, steps, users  # noqa: PLC0415
 
         found = checks.refuse_foreign_objects(props)
         users.check_user_secrets(props, engine())
-        connection_secrets.check({}, props, engine())
+        secret_distribution.check({}, props, engine())
         checks.check_certificate(props, engine())
         steps.wait_for_terminating(props, found, engine())
         if not urns.is_in_state(requested_urn()):
@@ -179,7 +180,7 @@ class PreflightProvider(Provider):
         Switchovers away from members to be removed, and the preparation for a pause, must happen here: the workloads
         are updated next, and they stop Pods regardless of role.
         """
-        from valkeyctl.operations.auth import connection_secrets  # noqa: PLC0415
+        from valkeyctl.operations.auth import secret_distribution  # noqa: PLC0415
         from valkeyctl.operations.preflight import checks, desired, steps, trial, users, volumes  # noqa: PLC0415
         from valkeyctl.operations.preflight.conflicts import as_pause  # noqa: PLC0415
 
@@ -192,7 +193,7 @@ class PreflightProvider(Provider):
             )
         found = checks.refuse_foreign_objects(news)
         users.check_user_secrets(news, engine())
-        connection_secrets.check(olds, news, engine())
+        secret_distribution.check(olds, news, engine())
         checks.check_certificate(news, engine())
         steps.wait_for_terminating(news, found, engine())
         steps.delete_replaced_budgets(olds, news)
@@ -210,7 +211,7 @@ class PreflightProvider(Provider):
         if not desired.has_servers(news):
             return dict(news)
         steps.pause_or_resume(news, engine())
-        connection_secrets.release(olds, news, engine())
+        secret_distribution.release(olds, news, engine())
         return {**news, _LOST: False}
 
     def on_delete(self, props: Props) -> None:
@@ -224,12 +225,12 @@ class PreflightProvider(Provider):
         """
         from valkeyctl.kube.ownership import delete_owned  # noqa: PLC0415
         from valkeyctl.kube.records.status import delete_runtime_objects  # noqa: PLC0415
-        from valkeyctl.operations.auth import connection_secrets  # noqa: PLC0415
+        from valkeyctl.operations.auth import secret_distribution  # noqa: PLC0415
         from valkeyctl.operations.preflight import desired, orphans  # noqa: PLC0415
         from valkeyctl.operations.session import kube_client  # noqa: PLC0415
         from valkeyctl.operations.teardown import save_retained_state  # noqa: PLC0415
 
-        connection_secrets.delete(props, engine())
+        secret_distribution.delete(props, engine())
         ref = instance_ref_of(props)
         api, owner_ids = kube_client(ref), owners({}, props)
         leftovers = {item for item in desired.objects_of(props) if item.kind != "PersistentVolumeClaim"}

@@ -54,8 +54,7 @@ class UpgradeBackupProvider(Provider):
     def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Take a backup if an upgrade is about to begin. Resumable. Raises like `back_up_before`."""
         from valkeyctl.operations.backup.upgrade import back_up_before, pending_upgrade
-        from valkeyctl.operations.session import kube_client
-        from valkeyctl.operations.update import API_RETRY_S
+        from valkeyctl.operations.session import API_RETRY_S, kube_client
 
         ref = instance_ref_of(news)
         api = kube_client(ref, retry_s=API_RETRY_S)

@@ -12,11 +12,11 @@ from tests.dataplane.test_capacity import fill
 from tests.integration.operations.test_rollout import RolloutEnv, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, with_memory_limit
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member
-from valkeyctl.operations.memory.check import check_lower_memory
 from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.preflight.memory import check_lower_memory
 
 LIMIT = 32 * MIB
 MAXMEMORY = str(MemoryBudget(LIMIT).maxmemory)

@@ -12,7 +12,7 @@ from tests.unit.components.recording import Program, record
 from valkey_components import ClusterArgs, FailoverArgs, ReplicaArgs, ValkeyCluster, ValkeyFailover, ValkeyReplica
 from valkeyctl.backup.main import _parser  # pyright: ignore[reportPrivateUsage]
 from valkeyctl.kube.records.serialization import decode
-from valkeyctl.operations.bootstrap.spec import BootstrapSpec
+from valkeyctl.operations.props import BootstrapSpec
 
 BUCKET = {"s3": {"bucket": "backups", "credentialsSecret": {"name": "s3"}}}
 SOURCE = {"host": "redis.legacy.svc"}

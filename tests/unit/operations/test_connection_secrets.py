@@ -20,7 +20,7 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import KubeError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION
 from valkeyctl.kube.records.desired_state import KEY, render_desired_state
-from valkeyctl.operations.auth import connection_secrets
+from valkeyctl.operations.auth import secret_distribution
 from valkeyctl.operations.props import AssignmentInputs, parse_inputs
 from valkeyctl.operations.session import kube_client
 
@@ -54,9 +54,9 @@ class World:
 
     def up(self, olds: dict[str, Any], news: dict[str, Any]) -> AssignmentInputs:
         desired = parse_inputs(news)
-        connection_secrets.check(olds, news, self.engine)
-        connection_secrets.release(olds, news, self.engine)
-        connection_secrets.write(desired, kube_client(desired.ref), self.engine)
+        secret_distribution.check(olds, news, self.engine)
+        secret_distribution.release(olds, news, self.engine)
+        secret_distribution.write(desired, kube_client(desired.ref), self.engine)
         return desired
 
     def put(self, name: str, values: dict[str, str]) -> None:
@@ -72,8 +72,8 @@ class World:
 @pytest.fixture
 def world(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> World:
     world = World(fake, Mock(), Mock())
-    monkeypatch.setattr(connection_secrets, "PodAcls", lambda *_: world.acls)
-    monkeypatch.setattr(connection_secrets, "ACCEPT_TIMEOUT_S", 0.0)
+    monkeypatch.setattr(secret_distribution, "PodAcls", lambda *_: world.acls)
+    monkeypatch.setattr(secret_distribution, "ACCEPT_TIMEOUT_S", 0.0)
     monkeypatch.setattr(agent, "MemberAcls", lambda *_: world.acls)
     fake.put("/api/v1/namespaces/shop", {})
     world.put("sessions-auth", {"password": PASSWORD})
@@ -143,18 +143,18 @@ def test_drift_is_reported_and_repaired(world: World) -> None:
     props = world.props(**COPIED)
     desired = world.up({}, props)
     api = kube_client(desired.ref)
-    assert connection_secrets.describe_drift(desired, api) == []
+    assert secret_distribution.describe_drift(desired, api) == []
     world.fake.remove(path(SECRET, "shop"))
     api.merge(path(SECRET), {"stringData": {"host": "elsewhere"}})
-    assert len(connection_secrets.describe_drift(desired, api)) == 2
+    assert len(secret_distribution.describe_drift(desired, api)) == 2
     world.up(props, props)
-    assert connection_secrets.describe_drift(desired, api) == []
+    assert secret_distribution.describe_drift(desired, api) == []
 
 
 def test_copies_are_previewed_and_deleted(world: World) -> None:
     both, one, none = world.props(**COPIED, users=[USER]), world.props(**COPIED), world.props()
-    connection_secrets.check(none, one, world.engine, planning=True)
-    connection_secrets.check(one, none, world.engine, planning=True)
+    secret_distribution.check(none, one, world.engine, planning=True)
+    secret_distribution.check(one, none, world.engine, planning=True)
     assert [call.args[0] for call in world.engine.log_planned.mock_calls] == [
         f"{verb} connection Secret shop/{SECRET}" for verb in ("write", "delete")
     ]
@@ -163,7 +163,7 @@ def test_copies_are_previewed_and_deleted(world: World) -> None:
     assert world.in_shop() == [f"{kind}/{SECRET}" for kind in ("rolebindings", "roles", "secrets")]
     renamed = {**one, "owner": "acme/valkey/renamed/sessions"}
     world.up(one, renamed)
-    connection_secrets.delete(renamed, world.engine)
+    secret_distribution.delete(renamed, world.engine)
     assert world.in_shop() == []
     assert path(SECRET) not in world.fake.objects
 
@@ -172,10 +172,10 @@ def test_secret_of_another_owner_is_neither_written_nor_deleted(world: World) ->
     props = world.props(**COPIED)
     theirs = world.fake.put(path(SECRET, "shop"), {"metadata": {"annotations": {OWNER_ANNOTATION: "other"}}})
     with pytest.raises(OwnershipError, match="belongs to other"):
-        connection_secrets.check({}, props, world.engine, planning=True)
+        secret_distribution.check({}, props, world.engine, planning=True)
     world.up(props, props)
     assert "belongs to other" in world.engine.warn.call_args.args[0]
-    connection_secrets.delete(props, world.engine)
+    secret_distribution.delete(props, world.engine)
     assert world.fake.objects[path(SECRET, "shop")] is theirs
     assert world.in_shop() == [f"secrets/{SECRET}"]
 
@@ -190,24 +190,24 @@ def test_lost_namespace_of_a_copy_does_not_block_the_update(world: World) -> Non
 
 def test_tls_reaches_the_secrets_before_the_rollout(world: World) -> None:
     plain, secured = world.up({}, world.props(**COPIED)), parse_inputs(world.props(**TLS, **COPIED, users=[USER]))
-    connection_secrets.write_before_rollout(secured, plain, kube_client(plain.ref))
+    secret_distribution.write_before_rollout(secured, plain, kube_client(plain.ref))
     assert (world.read()["ssl"], world.read(namespace="shop")["ca.crt"]) == ("true", "the CA")
     assert path(f"{SECRET}-app-rw") not in world.fake.objects  # The servers do not have this user yet.
 
 
 def test_errors_name_their_cause(world: World) -> None:
     missing = world.props(connectionSecret={"namespaces": ["typo"]})
-    connection_secrets.check({}, missing, world.engine, planning=True)
+    secret_distribution.check({}, missing, world.engine, planning=True)
     assert "typo" in world.engine.warn.call_args.args[0]
     with pytest.raises(KubeError, match="namespace does not exist"):
         world.up({}, missing)
     world.put("logins", {"current": f"#{password_hash(b'new')}"})
     with pytest.raises(KubeError, match="only a hash"):
-        connection_secrets.check({}, world.props(users=[USER]), world.engine, planning=True)
+        secret_distribution.check({}, world.props(users=[USER]), world.engine, planning=True)
     world.fake.fault = lambda _method, target: 403 if "/shop" in target else None
     with pytest.raises(KubeError, match=r"grant-permissions\.md"):
-        connection_secrets.check({}, world.props(**COPIED), world.engine, planning=True)
-    connection_secrets.delete(world.props(**COPIED), world.engine)  # A deleted namespace must not block a destroy.
+        secret_distribution.check({}, world.props(**COPIED), world.engine, planning=True)
+    secret_distribution.delete(world.props(**COPIED), world.engine)  # A deleted namespace must not block a destroy.
 
 
 @pytest.fixture
@@ -240,4 +240,4 @@ def test_agent_follows_the_sources_in_every_copy(world: World, sync: agent.Conne
     sync_until("uri", "rediss://default:next@sessions-rw.valkey.svc:6379")
     world.acls.sentinels.return_value = [accepting("edited")]
     sync_until("sentinel.password", "edited")
-    assert connection_secrets.describe_drift(desired, kube_client(desired.ref)) == []
+    assert secret_distribution.describe_drift(desired, kube_client(desired.ref)) == []

@@ -8,7 +8,7 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import DEPLOYMENTS, PODS, Object, deployment, deployment_pod, store
 from tests.unit.providers.test_providers import props
-from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -16,7 +16,6 @@ from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.operations.live_instance import shard_sizes
 from valkeyctl.operations.pods.repair import restore_replica_counts
 from valkeyctl.operations.preflight.checks import check_workload_kind
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout import evict
 from valkeyctl.operations.rollout.evict import EvictionRefusal, Evictor

@@ -13,13 +13,13 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, store, workload
 from tests.unit.providers.test_providers import NAMESPACE, OWNER, props
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig, read_desired_state, write_desired_state
 from valkeyctl.kube.records.status import InstanceStatus, write_status
 from valkeyctl.operations import downtime
 from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.providers.downtime import DowntimeProvider, has_downtime
 from valkeyctl.providers.preflight import PreflightProvider
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanLine, Steps
-from valkeyctl.operations.topology.base import Observation, data_loss_blocker
+from valkeyctl.operations.updater import Observation, data_loss_blocker
 
 DATA_LOSS, OTHER = Blocked("slots 0-5460 have no owner", "Set `allowDataLoss: true`."), Blocked("a foreign node", "")
 

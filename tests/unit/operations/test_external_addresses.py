@@ -9,12 +9,13 @@ from unittest.mock import Mock
 import pytest
 
 from valkeyctl.dataplane.deadline import Deadline
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.kube.records.desired_state import KEY, parse_desired_state, render_desired_state
 from valkeyctl.operations import update
 from valkeyctl.operations.output.preview import describe_access_changes
 from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError, refuse_access_change
+from valkeyctl.operations.preflight.immutable import refuse_access_change
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs, parse_inputs
 from valkeyctl.operations.topology import external
 from valkeyctl.operations.topology.replication import ReplicationTopology

@@ -14,7 +14,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.test_rollout_plan_replication import A, B, C, next_step, pods
 from tests.unit.providers.test_providers import OWNER, props
 from valkeyctl.agent.source.report import SourceProblem, SourceReport
-from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
@@ -25,7 +25,6 @@ from valkeyctl.dataplane.view import Phase, ReplicaLink, Role
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
 from valkeyctl.kube.records.source import SourceRecord
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.preflight.source import check_source
 from valkeyctl.operations.props import parse_inputs
 from valkeyctl.operations.rollout.model import Replace

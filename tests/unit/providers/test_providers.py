@@ -13,12 +13,11 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
-from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.kube.api.errors import ApiUnreachableError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus, parse_status, render_status
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION
 from valkeyctl.providers import assignment
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider, ShardGuardProvider, SlotAssignmentProvider
@@ -503,8 +502,8 @@ def test_new_cluster_takes_and_keeps_the_layout_of_its_backup(fake: FakeApi, mon
     result = {**Dataset(server="", shards=3, databases={}, memory_bytes=0).to_json(), "slots": list(scaled.values())}
     job = {"metadata": {"labels": {}}, "spec": {"template": {"spec": {"containers": [{"name": "job"}]}}}}
     template = {"metadata": {"name": "t", "namespace": "valkey", "uid": "1"}, "spec": {"jobTemplate": job}}
-    monkeypatch.setattr("valkeyctl.operations.bootstrap.layout.read_template", lambda *_: template)
-    monkeypatch.setattr("valkeyctl.operations.bootstrap.layout.run_job", lambda *_, **__: result)
+    monkeypatch.setattr("valkeyctl.operations.bootstrap.lifecycle.read_template", lambda *_: template)
+    monkeypatch.setattr("valkeyctl.operations.bootstrap.lifecycle.run_job", lambda *_, **__: result)
     monkeypatch.setattr("valkeyctl.operations.update.update", lambda *_, **__: {"formed": True})
     provider, news = SlotAssignmentProvider(), props(fake, **INPUTS, bootstrap={"origin": "o", "backup": "latest"})
     inputs = provider.on_check({}, news)

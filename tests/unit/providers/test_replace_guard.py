@@ -8,7 +8,7 @@ import pytest
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OBJECTS, OWNER, SECRET, SET, STATUS, props
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.providers import base, preflight
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.password import PasswordProvider

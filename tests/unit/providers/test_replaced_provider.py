@@ -9,7 +9,7 @@ from pulumi.runtime import rpc
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from tests.unit.providers.test_providers import OBJECTS, OTHER, SECRET, props
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.replace_guard import refuse_replaced_provider
 

@@ -31,7 +31,7 @@ from valkeyctl.kube.labels import (
     SYSTEM_VOLUME,
     job_selector,
 )
-from valkeyctl.operations.bootstrap.spec import NAMESPACE_REFERENCE
+from valkeyctl.operations.props import NAMESPACE_REFERENCE
 
 from ...args.backup import S3, Backup, Destination, JobSettings, Pvc
 from ...args.instance import InstanceSettings

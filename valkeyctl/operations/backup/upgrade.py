@@ -10,6 +10,7 @@ import time
 from dataclasses import dataclass
 from hashlib import sha256
 
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import member_of_host
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
@@ -23,7 +24,6 @@ from valkeyctl.operations.backup.jobs import job_from
 from valkeyctl.operations.backup.runner import run_job
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import format_duration
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import InstanceRef
 
 #: On the Job: a hash of the target image and of the Pods that were backed up.

@@ -32,7 +32,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.secrets import read_keys
 from valkeyctl.operations.bootstrap.forward import Forwarder
-from valkeyctl.operations.bootstrap.spec import BootstrapSpec, BucketAccess, SecretKeyRef
+from valkeyctl.operations.props import BootstrapSpec, BucketAccess, SecretKeyRef
 
 #: Seconds that a preview waits for the origin.
 TIMEOUT_S = 15.0

@@ -15,12 +15,14 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from valkeyctl.backup.dataset import format_keys
+from valkeyctl.backup.dataset import Dataset, format_keys
+from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.labels import backup_name, bootstrap_name, status_name
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, read_lockout, write_lockout
-from valkeyctl.kube.records.status import read_status, write_bootstrap, write_empty_restart
+from valkeyctl.kube.records.status import read_status, record_kubernetes_cluster, write_bootstrap, write_empty_restart
 from valkeyctl.operations.backup.commands import describe_contents, require_template
 from valkeyctl.operations.backup.diagnosis import JobError
 from valkeyctl.operations.backup.jobs import delete_job, job_from, main_container, read_template
@@ -29,7 +31,8 @@ from valkeyctl.operations.bootstrap.lockout import Lockout, UnconfirmedError
 from valkeyctl.operations.bootstrap.plan import canceled, plan_bootstrap, recovery_options, require_consent
 from valkeyctl.operations.output.progress import format_duration
 from valkeyctl.operations.props import AssignmentInputs
-from valkeyctl.operations.topology.base import AnyUpdater, UpdateContext
+from valkeyctl.operations.session import API_RETRY_S, kube_client
+from valkeyctl.operations.updater import AnyUpdater, UpdateContext
 
 
 def take_safety_backup(desired: AssignmentInputs, context: UpdateContext, alternative: str) -> tuple[str, str]:
@@ -217,3 +220,24 @@ class BootstrapPhase:
     def _write(self, record: BootstrapRecord | None) -> None:
         write_bootstrap(*self._scope, record)
         self._record = record
+
+
+def layout_of_backup(desired: AssignmentInputs, operation: Operation) -> Layout:
+    """Return the balanced layout that is closest to the backup's, or `desired.layout` for another number of shards.
+
+    Scaling leaves another layout than a new cluster has. Large keys or hash tags from two shards of the backup could
+    then meet in one shard, and not fit.
+
+    A Job reads the manifest, because this machine may have no access to it. Idempotent. Raises JobError or KubeError.
+    """
+    api = kube_client(desired.ref, retry_s=API_RETRY_S)
+    template = read_template(api, desired.namespace, bootstrap_name(desired.instance))
+    if template is None or desired.bootstrap is None:
+        return desired.layout  # The bootstrap reports the missing template.
+    record_kubernetes_cluster(api, desired.namespace, desired.instance)  # `latest` depends on it.
+    job = job_from(template, f"{desired.instance}-layout", ["inspect", f"--backup={desired.bootstrap.backup}"])
+    result = run_job(
+        api, job, operation, action="the bootstrap", spec_key="bootstrap", stall_timeout_s=desired.timeout_s
+    )
+    slots = tuple(map(SlotSet.parse, Dataset.from_json(result).slots))
+    return planned_layout(desired.shards, slots) if len(slots) == desired.shards else desired.layout

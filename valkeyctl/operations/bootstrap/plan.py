@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import AssignmentInputs
 
 

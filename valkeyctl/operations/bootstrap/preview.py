@@ -25,12 +25,10 @@ from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.bootstrap.estimate import NotReadableError, estimate
 from valkeyctl.operations.bootstrap.plan import plan_bootstrap, require_consent
-from valkeyctl.operations.bootstrap.spec import BootstrapSpec
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import AssignmentInputs
-from valkeyctl.operations.session import kube_client
-from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S
+from valkeyctl.operations.props import AssignmentInputs, BootstrapSpec
+from valkeyctl.operations.session import REPLY_TIMEOUT_S, kube_client
 
 _CHECKED_LATER = "`pulumi up` checks the origin and its size before it writes a key"
 

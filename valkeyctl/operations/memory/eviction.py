@@ -22,7 +22,7 @@ from valkeyctl.kube.pods.workloads import revision_of, template_of
 from valkeyctl.operations.memory.limits import format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.memory.servers import ServerMemory, read_servers
 from valkeyctl.operations.session import AnySession
-from valkeyctl.operations.topology.base import UpdateContext
+from valkeyctl.operations.updater import UpdateContext
 
 _POLL_INTERVAL_S = 0.3
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Any
 
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError
 from valkeyctl.kube.api.objects import path_of
@@ -17,7 +18,6 @@ from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import WorkloadKind, primary_service_name, replicas_service_name
 from valkeyctl.kube.pods.mutations import mutable_fields, with_mutations
 from valkeyctl.operations.preflight import desired
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.preflight.pod_templates import PodTemplate, may_create
 from valkeyctl.operations.props import Props, instance_ref_of, is_unknown
 from valkeyctl.operations.session import kube_client

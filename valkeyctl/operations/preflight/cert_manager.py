@@ -7,14 +7,13 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CERT_MANAGER_API
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef, Props
 from valkeyctl.operations.session import kube_client
 

@@ -10,7 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Any
 
-from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.api.client import Api
@@ -57,12 +57,7 @@ from valkeyctl.operations.preflight.desired import (
     workload_kind_of,
     workloads_of_other_kind,
 )
-from valkeyctl.operations.preflight.immutable import (
-    ChangeRefusedError,
-    owners,
-    refuse_fewer_shards,
-    refuse_unsafe,
-)
+from valkeyctl.operations.preflight.immutable import refuse_fewer_shards, refuse_unsafe
 from valkeyctl.operations.preflight.storage import (
     missing_classes,
     refuse_mismatch_with_existing,
@@ -70,7 +65,7 @@ from valkeyctl.operations.preflight.storage import (
 )
 from valkeyctl.operations.preflight.tls import check_certificates
 from valkeyctl.operations.preflight.trial import check_temporary_replicas
-from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, is_unknown
+from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of, is_unknown, owners
 from valkeyctl.operations.release import check_release
 from valkeyctl.operations.rollout.interim import has_temporary_replica
 from valkeyctl.operations.rollout.plan import VersionedServer, nodes_blocking_downgrade

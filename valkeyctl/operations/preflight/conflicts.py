@@ -11,6 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
@@ -25,7 +26,6 @@ from valkeyctl.operations.auth.pods import servers_using
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.pause import read_published_state
 from valkeyctl.operations.preflight.desired import has_servers, sentinels_of
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.preflight.tls import CONFIG_PATH, trust_problem
 from valkeyctl.operations.props import Props, changed, instance_ref_of
 from valkeyctl.operations.session import kube_client

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError
 from valkeyctl.kube.ownership import ObjectRef, plural_of
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 
 
 @dataclass(frozen=True)

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from valkeyctl.dataplane.cluster.slots.layout import Layout, describe_layout, planned_layout
-from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError
+from valkeyctl.dataplane.errors import ChangeRefusedError, InvalidSlotsError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
 from valkeyctl.kube.records.desired_state import layout_of
+from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.props import Props, is_unknown, parse_switchover
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.records.status import InstanceStatus
 
 # These functions run in `check`, before any write. They use only the old inputs, the new inputs and the last status.
 #
@@ -33,10 +31,6 @@ ROLLOUT_KEYS = (
     "prefer_ordinal_zero",
     "automatic_switchover",
 )
-
-
-class ChangeRefusedError(ValkeyctlError):
-    """The program requests a change that cannot be applied safely."""
 
 
 def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dict[str, Any]:
@@ -303,20 +297,6 @@ def refuse_move(olds: Props, news: Props) -> None:
 
 def _differ(before: object, after: object) -> bool:
     return bool(before and after) and not is_unknown([before, after]) and before != after
-
-
-def owners(olds: Props, news: Props, limit: int = 8) -> list[str]:
-    """Return the current owner and up to `limit` former ones, so that a renamed stack still owns its objects."""
-    previous: Mapping[str, None] = dict.fromkeys(
-        str(owner)
-        for owner in (
-            *(news.get("former_owners") or []),
-            olds.get("owner"),
-            *(olds.get("former_owners") or []),
-        )
-        if owner and owner != news.get("owner") and not is_unknown(owner)
-    )
-    return [str(news.get("owner") or ""), *list(previous)[:limit]]
 
 
 def refuse_invalid_primary(news: Props) -> None:

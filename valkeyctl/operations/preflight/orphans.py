@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.objects import owner_of, path_of
 from valkeyctl.kube.labels import sentinel_set_name, status_name
 from valkeyctl.kube.pods.eviction import delete_pod
@@ -15,8 +16,7 @@ from valkeyctl.kube.pods.orphans import Orphan, find_orphans
 from valkeyctl.kube.pods.workloads import shard_of
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.preflight.desired import has_servers, objects_of, sentinels_of
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError, owners
-from valkeyctl.operations.props import Props, instance_ref_of
+from valkeyctl.operations.props import Props, instance_ref_of, owners
 from valkeyctl.operations.session import kube_client
 
 

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.labels import CLUSTER
 from valkeyctl.kube.records.status import parse_status, read_status
 from valkeyctl.operations.preflight.desired import architecture_of, claims_of
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import Props, changed, instance_ref_of, parse_source
 from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.teardown import read_retained_state

@@ -35,8 +35,7 @@ from valkeyctl.operations.preflight.desired import (
     workloads_of,
     workloads_of_other_kind,
 )
-from valkeyctl.operations.preflight.immutable import owners
-from valkeyctl.operations.props import WRITE_RETRY_S, Props, changed, instance_ref_of, users_of
+from valkeyctl.operations.props import WRITE_RETRY_S, Props, changed, instance_ref_of, owners, users_of
 from valkeyctl.operations.scale_in import replicas as scale_in
 from valkeyctl.operations.scale_in.replicas import ReplicaScaleIn
 from valkeyctl.operations.scale_in.shards import ShardScaleIn, require_shard_capacity

@@ -11,6 +11,7 @@ import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import member_of_host
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiInvalidError
@@ -21,7 +22,6 @@ from valkeyctl.kube.ownership import PLURALS, ObjectRef
 from valkeyctl.kube.pods.volumes import Claim, read_claims
 from valkeyctl.kube.records.storage import Storage, storage_from
 from valkeyctl.operations.preflight.desired import claims_of
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
 from valkeyctl.operations.session import kube_client
 

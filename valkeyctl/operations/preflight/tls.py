@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from valkeyctl.dataplane.connection.tls import Certificates, verify_certificates
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.view import join_truncated
 from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.labels import service_host
 from valkeyctl.kube.secrets import read_certificates
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.props import InstanceRef, Props
 from valkeyctl.operations.session import kube_client
 

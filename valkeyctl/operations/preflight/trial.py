@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
@@ -29,7 +30,6 @@ from valkeyctl.operations.config.dry_run_job import job_manifest
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.pods.watch import stuck_timeout_s
 from valkeyctl.operations.preflight.desired import claims_of, shards_of
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.preflight.pod_templates import PodTemplate
 from valkeyctl.operations.preflight.tls import check_certificates
 from valkeyctl.operations.preflight.volumes import VolumePlan

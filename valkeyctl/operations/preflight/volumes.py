@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.memory_budget import MIB
 from valkeyctl.dataplane.model import CLIENT_PORT, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
@@ -33,9 +33,8 @@ from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.preflight.desired import claims_of, has_servers
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError, owners
 from valkeyctl.operations.preflight.storage import STORAGES, resizes_in_place
-from valkeyctl.operations.props import WRITE_RETRY_S, Props, instance_ref_of
+from valkeyctl.operations.props import WRITE_RETRY_S, Props, instance_ref_of, owners
 from valkeyctl.operations.release import read_release
 from valkeyctl.operations.session import kube_client
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Member
@@ -22,11 +22,8 @@ from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
+from valkeyctl.operations.live_instance import LiveGroup
 from valkeyctl.operations.session import ReplicationSession
-
-if TYPE_CHECKING:
-    from valkeyctl.operations.live_instance import LiveGroup
-
 
 DECISION_CACHE_S = 0.5
 """Maximum age in seconds of a cached decision on the primary."""

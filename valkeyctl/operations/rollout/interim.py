@@ -14,12 +14,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.errors import DeadlineExceededError
-from valkeyctl.dataplane.model import Member, join_names, pod_name
-from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.api.quantity import quantity
@@ -29,14 +24,11 @@ from valkeyctl.kube.pods.state import VolumeChange
 from valkeyctl.kube.pods.volumes import TEMPORARY, claim_name, claims_path, read_claims
 from valkeyctl.kube.pods.workloads import name_of, shard_of, storage_of
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
-from valkeyctl.operations.session import AnySession
 
 #: The remedy for a temporary replica that cannot start or synchronize.
 IN_PLACE_REMEDY = "To restart the Pods without a temporary replica instead, set `allowDowntime: true`."
-_POLL_S = 0.3
 
 
 def interim_spec(
@@ -104,21 +96,3 @@ def delete_temporary_claims(api: Api, namespace: str, instance: str) -> None:
     for claim in read_claims(api, namespace).values():
         if claim.temporary and claim.labels.get(INSTANCE_LABEL) == instance:
             api.delete(claim.path, uid=claim.uid)
-
-
-def await_aofs(session: AnySession, deadline: Deadline, operation: Operation) -> None:
-    """Wait until no server is writing a complete AOF, so that each volume has its member's data. Read-only.
-
-    Raises DeadlineExceededError, or the errors of `operation`.
-    """
-    busy: list[str] = []
-    with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
-        for _ in Poll("the servers to write their AOFs", deadline, _POLL_S, operation):
-            servers = read_servers(pool, session.discovery())
-            if not (busy := [str(member) for member, server in servers.items() if server.aof_busy]):
-                return
-    raise DeadlineExceededError(
-        f"the AOF of {join_names(busy)} is incomplete",
-        cause="its rewrite is still running, or fails and is retried",
-        remedy="Check the server's log and the free space on its volume, then run `pulumi up` again.",
-    )

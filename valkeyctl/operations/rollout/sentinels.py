@@ -49,7 +49,7 @@ from valkeyctl.operations.rollout.sentinel_plan import (
     unhealthy_names,
 )
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
-from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.session import API_RETRY_S, kube_client
 
 Reference = Mapping[str, str | None]
 
@@ -114,8 +114,6 @@ class SentinelAuthCheck:
         return any(user in protected and (user, digest) not in listed for user, digest in self._hashes.items())
 
 
-_API_RETRY_S = 15.0
-"""Seconds for which requests are retried while the API server is unavailable."""
 UNHEALTHY_NAME_TIMEOUT_S = 60.0
 """Seconds for which a name's problem may delay the rollout.
 
@@ -154,7 +152,7 @@ class SentinelSet:
 def sentinel_set_of(props: Props, operation: Operation = SILENT) -> SentinelSet:
     """Return the Sentinel set that a resource's properties describe."""
     ref = instance_ref_of(props)
-    api = kube_client(ref, retry_s=_API_RETRY_S)
+    api = kube_client(ref, retry_s=API_RETRY_S)
     discovery = SentinelDiscovery(api, ref.namespace, str(props["set_name"]), int(props.get("port") or SENTINEL_PORT))
     storage = decode(Storage, props["volumes"]) if props.get("volumes") else None
     return SentinelSet(

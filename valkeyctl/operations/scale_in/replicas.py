@@ -29,6 +29,7 @@ from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_gro
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import PulumiOperation
 from valkeyctl.operations.pause import holds_data
+from valkeyctl.operations.primary.mode import current_strategy
 from valkeyctl.operations.primary.sentinel import reconcile_sentinels
 from valkeyctl.operations.primary.switchover import GroupLoop, SwitchoverStrategy
 from valkeyctl.operations.props import InstanceRef
@@ -160,7 +161,7 @@ class _GroupScaleIn:
     def move_primaries(self, operation: Operation) -> None:
         group = self.group
         with ExitStack() as stack:
-            mode = group.failover_mode(stack)
+            mode = current_strategy(group, stack)
             view = _group_loop(group, mode, operation).reconcile(
                 lambda spec, view: plan_group_scale_in(spec, view, keep=self.keep), SCALE_IN_TIMEOUT_S
             )
@@ -249,5 +250,5 @@ def deregister_departing_sentinels(
             remaining = replace(published.replication, sentinel=sentinels)
             write_desired_state(group.api, ref.namespace, replace(published, owner=ref.owner, replication=remaining))
         access = sentinel_access_of(sentinels, members, group.api, ref.transport, group.credentials)
-        mode = replace(group, sentinels=access).failover_mode(stack)
+        mode = current_strategy(replace(group, sentinels=access), stack)
         reconcile_sentinels(_group_loop(group, mode, PulumiOperation(engine, lease)))

@@ -50,9 +50,8 @@ from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout
 from valkeyctl.operations.rollout.model import ObservedCluster, RolloutOptions, default_parallel_shards, rollout_pods
 from valkeyctl.operations.rollout.plan import migration_waits_for_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
-from valkeyctl.operations.session import ClusterSession, kube_client, open_session
-from valkeyctl.operations.topology.base import (
-    REPLY_TIMEOUT_S,
+from valkeyctl.operations.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
+from valkeyctl.operations.updater import (
     DriftQuery,
     MigrationEstimate,
     Observation,

@@ -19,7 +19,7 @@ from valkeyctl.kube.labels import CLUSTER, INSTANCE_LABEL, external_service_name
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.props import AssignmentInputs, ExternalAccess
-from valkeyctl.operations.topology.base import Topology
+from valkeyctl.operations.updater import Topology
 
 _POLL_INTERVAL_S = 1.0
 

@@ -8,28 +8,30 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
-from valkeyctl.dataplane.replication.conditions import GroupReport
-from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError
-from valkeyctl.kube.pods.diagnosis import pod_conditions
-from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
-from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.kube.replication import ReplicationObservation
-from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.pods.zones import are_zone_hints_outdated
-from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
+from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.rollout.model import ObservedGroup, rollout_pods
 from valkeyctl.operations.rollout.plan import preview_rollout
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
-from valkeyctl.operations.session import ReplicationSession, kube_client, open_session
+from valkeyctl.operations.session import kube_client
 from valkeyctl.operations.teardown import clear_endpoints, leave_shared_sentinels, recorded_sentinels
-from valkeyctl.operations.topology.base import DriftQuery, Observation, UpdateContext, data_loss_blocker, health_outputs
-from valkeyctl.operations.topology.replication_update import ReplicationUpdater, best_replica, observe_group
+from valkeyctl.operations.topology.replication_update import (
+    ReplicationUpdater,
+    best_replica,
+    connect_group,
+    connect_sentinels,
+    group_outputs,
+    observe_group,
+    pending_switchover,
+)
+from valkeyctl.operations.updater import DriftQuery, Observation, UpdateContext, data_loss_blocker
 
 
 @dataclass(frozen=True)
@@ -42,52 +44,12 @@ class ReplicationTopology:
         """Return the same topology with another desired state."""
         return ReplicationTopology(desired)
 
-    def connect(self, api: Api, status: InstanceStatus | None, *, formed: bool) -> ReplicationSession:
-        """Open a session whose spec includes the members that are being removed. Raises a KubeError.
-
-        The spec does not yet include the failover mode's choice of primary; `SwitchoverStrategy` adds it.
-        """
-        desired = self.desired
-        spec = desired.replication_spec(desired.instance, status, formed=formed)
-        # The agents do not get this field: they never accept data loss.
-        spec = replace(spec, accept_data_loss=desired.allow_data_loss)
-
-        def with_leaving(discovery: MemberDiscovery) -> ReplicationSpec:
-            leaving = (
-                member for member in discovery.existing_members() if member.shard == 0 and member not in spec.members
-            )
-            return replace(spec, leaving=tuple(sorted(leaving)))
-
-        return open_session(desired, api, with_leaving)
-
-    def connect_sentinels(self, session: ReplicationSession) -> SentinelAccess | None:
-        """Return the clients for the desired Sentinels, if there are any.
-
-        Raises SecretMissingError or another KubeError.
-        """
-        desired = self.desired
-        if desired.monitored_by is None:
-            return None
-        return sentinel_access_of(
-            desired.monitored_by, desired.group, session.api, desired.ref.transport, session.dialer.credentials
-        )
-
-    def outputs(self, health: GroupReport, pods: list[PodState], token: str) -> dict[str, Any]:
-        """Return the resource's outputs for a health report. `token` is the promotion token of a fenced instance."""
-        conditions = (*health.conditions, *(pod_conditions(pods) if pods else ()), *self.desired.conditions)
-        return {
-            **health_outputs(health.phase, conditions, health.server_version),
-            **endpoint_outputs(self.desired),
-            **({"primary": health.primary} if health.primary else {}),
-            **({"issued_token": token} if self.desired.source else {}),
-        }
-
     def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:
         """Compare the servers, the Sentinels and the EndpointSlices with the desired state."""
-        session = self.connect(kube_client(self.desired.ref), status, formed=query.formed)
+        session = connect_group(self.desired, kube_client(self.desired.ref), status, formed=query.formed)
         sentinels = None
         with suppress(SecretMissingError):  # The update that is being previewed may create the Sentinels.
-            sentinels = self.connect_sentinels(session)
+            sentinels = connect_sentinels(session)
         observed = observe_group(session, sentinels, status, query.timeout_s)
         volumes = VolumeReplacer(session.discovery, self.desired.volumes, temporary=self.desired.temporary_members)
         pod_states = volumes.read_pods(session.spec.members)
@@ -114,20 +76,15 @@ class ReplicationTopology:
             data_loss=data_loss_blocker(
                 lambda allowed: plan(replace(observed.spec, accept_data_loss=allowed), observed.view)
             ),
-            outputs=self.outputs(observed.report, pod_states, status.promotion_token if status else ""),
+            outputs=group_outputs(self.desired, observed.report, pod_states, status.promotion_token if status else ""),
             tolerance=tolerance.conditions(observed.report.phase, observed.report.primaries, pod_states),
         )
-
-    def pending_switchover(self, status: InstanceStatus | None) -> SwitchoverSpec | None:
-        """Return the requested switchover, unless the status shows that it is already done."""
-        request = self.desired.switchover
-        return None if request is None or (status is not None and status.switchover_id == request.token) else request
 
     def _final_primary(self, observed: ReplicationObservation, status: InstanceStatus | None) -> int | None:
         """Return the ordinal that the next update will make primary, or None if it leaves the primary where it is."""
         if self.desired.source is not None:
             return None
-        request = self.pending_switchover(status)
+        request = pending_switchover(self.desired, status)
         if self.desired.primary is not None or request is None or status is None or not status.finished:
             return self.desired.primary
         if request.to is not None:
@@ -137,7 +94,7 @@ class ReplicationTopology:
 
     def start_update(self, context: UpdateContext) -> ReplicationUpdater:
         """Open a session, and return the updater of one update."""
-        return ReplicationUpdater(self, context)
+        return ReplicationUpdater(self.desired, context)
 
     def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:
         """Remove the group from its shared Sentinels, record the last primary, and empty the EndpointSlices.

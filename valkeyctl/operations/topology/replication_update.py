@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import replace
-from typing import TYPE_CHECKING
+from typing import Any
 
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
@@ -14,16 +14,19 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Plan, Steps
 from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
+from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.election import decide_primary, settled_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action, Promote
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.endpointslices import ensure_endpoints, slice_path, write_endpoints
 from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
 from valkeyctl.kube.pods.diagnosis import pod_conditions
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.status import InstanceStatus, recorded_primary
 from valkeyctl.kube.replication import (
@@ -32,12 +35,12 @@ from valkeyctl.kube.replication import (
     desired_endpoints_of,
     observe_replication_group,
 )
-from valkeyctl.kube.sentinels import SentinelAccess
-from valkeyctl.operations.live_instance import open_strategy
+from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
 from valkeyctl.operations.output.progress import Health
 from valkeyctl.operations.pods.watch import check_overloaded
 from valkeyctl.operations.pods.zones import changed_zone_hints, zone_hints_warning
 from valkeyctl.operations.primary.lease import vacate_stale_lease, vacate_unused_lease
+from valkeyctl.operations.primary.mode import open_strategy
 from valkeyctl.operations.primary.sentinel import reconcile_sentinels
 from valkeyctl.operations.primary.switchover import (
     SWITCHOVER_TIMEOUT_S,
@@ -46,7 +49,7 @@ from valkeyctl.operations.primary.switchover import (
     SwitchoverStrategy,
     spec_with_fresh_primary,
 )
-from valkeyctl.operations.props import SwitchoverSpec
+from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
 from valkeyctl.operations.rollout.evict import PodReplacer
 from valkeyctl.operations.rollout.execute import GroupRollout
 from valkeyctl.operations.rollout.model import (
@@ -57,20 +60,67 @@ from valkeyctl.operations.rollout.model import (
     serving_primary,
 )
 from valkeyctl.operations.rollout.plan import restart_warning
-from valkeyctl.operations.session import ReplicationSession
+from valkeyctl.operations.session import ReplicationSession, open_session
 from valkeyctl.operations.teardown import leave_previous_sentinels
-from valkeyctl.operations.topology.base import UpdateContext, Updater, UpdateResult
 from valkeyctl.operations.topology.source.reports import current_source
 from valkeyctl.operations.topology.source.update import SourceUpdate
-
-if TYPE_CHECKING:
-    from valkeyctl.operations.topology.replication import ReplicationTopology
+from valkeyctl.operations.updater import UpdateContext, Updater, UpdateResult, health_outputs
 
 FINAL_OBSERVATION_TIMEOUT_S = 15.0
 """Seconds for which the final observation is repeated if it is not Ready: five attempts if a member times out."""
 ENDPOINT_WRITE_ATTEMPTS = 5
 """Maximum attempts to write the EndpointSlices when agents write them concurrently."""
 _RETRY_INTERVAL_S = 1.0
+
+
+def connect_group(
+    desired: AssignmentInputs, api: Api, status: InstanceStatus | None, *, formed: bool
+) -> ReplicationSession:
+    """Open a session whose spec includes the members that are being removed. Raises a KubeError.
+
+    The spec does not yet include the failover mode's choice of primary; `SwitchoverStrategy` adds it.
+    """
+    spec = desired.replication_spec(desired.instance, status, formed=formed)
+    # The agents do not get this field: they never accept data loss.
+    spec = replace(spec, accept_data_loss=desired.allow_data_loss)
+
+    def with_leaving(discovery: MemberDiscovery) -> ReplicationSpec:
+        leaving = (
+            member for member in discovery.existing_members() if member.shard == 0 and member not in spec.members
+        )
+        return replace(spec, leaving=tuple(sorted(leaving)))
+
+    return open_session(desired, api, with_leaving)
+
+
+def connect_sentinels(session: ReplicationSession) -> SentinelAccess | None:
+    """Return the clients for the desired Sentinels, if there are any.
+
+    Raises SecretMissingError or another KubeError.
+    """
+    desired = session.desired
+    if desired.monitored_by is None:
+        return None
+    return sentinel_access_of(
+        desired.monitored_by, desired.group, session.api, desired.ref.transport, session.dialer.credentials
+    )
+
+
+def group_outputs(desired: AssignmentInputs, health: GroupReport, pods: list[PodState], token: str) -> dict[str, Any]:
+    """Return the resource's outputs for a health report. `token` is the promotion token of a fenced instance."""
+    conditions = (*health.conditions, *(pod_conditions(pods) if pods else ()), *desired.conditions)
+    return {
+        **health_outputs(health.phase, conditions, health.server_version),
+        **endpoint_outputs(desired),
+        **({"primary": health.primary} if health.primary else {}),
+        **({"issued_token": token} if desired.source else {}),
+    }
+
+
+def pending_switchover(desired: AssignmentInputs, status: InstanceStatus | None) -> SwitchoverSpec | None:
+    """Return the requested switchover, unless the status shows that it is already done."""
+    request = desired.switchover
+    return None if request is None or (status is not None and status.switchover_id == request.token) else request
 
 
 def observe_group(
@@ -161,17 +211,14 @@ class _UpdateLoop(GroupLoop):
 class ReplicationUpdater(Updater[ReplicationSpec]):
     """The `Updater` of one update of a replication group."""
 
-    def __init__(self, topology: ReplicationTopology, context: UpdateContext) -> None:
+    def __init__(self, desired: AssignmentInputs, context: UpdateContext) -> None:
         """Open a session and select the failover mode. Raises SecretMissingError or another KubeError."""
-        session = topology.connect(context.api, context.previous, formed=context.formed)
+        session = connect_group(desired, context.api, context.previous, formed=context.formed)
         super().__init__(session, context)
-        self._topology, self._ref = topology, session.ref
-        self._sentinels = topology.connect_sentinels(session)
+        self._ref = session.ref
+        self._sentinels = connect_sentinels(session)
         self._mode = open_strategy(
-            session.discovery,
-            session.ref,
-            session.dialer,
-            session.spec.members,
+            session,
             context.cleanup,
             access=self._sentinels,
             uses_lease=self._desired.automatic_failover_s is not None,
@@ -200,7 +247,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
 
     def reconcile(self) -> None:
         """Reconcile the servers, Pods and Sentinels, and finally switch over to the desired primary."""
-        request = self._topology.pending_switchover(self._reporter.status)
+        request = pending_switchover(self._desired, self._reporter.status)
         if request is not None and request.to is not None and self._context.finished:
             self._rollout.desired_primary = request.to  # Make the rollout promote the requested target directly.
         view = self._rollout.run()
@@ -257,7 +304,9 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         summary = f"{role} {observed.report.primary}, {pluralize(spec.replicas, 'replica')}"
         if token:
             summary = "fenced, and waiting for the promotion of the other instance"
-        return UpdateResult(self._health(observed, pods), summary, self._topology.outputs(observed.report, pods, token))
+        return UpdateResult(
+            self._health(observed, pods), summary, group_outputs(self._desired, observed.report, pods, token)
+        )
 
     def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:  # noqa: ARG002
         """Return the health in a new observation. After a refused change of the source, the previous role counts."""

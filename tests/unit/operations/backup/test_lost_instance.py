@@ -7,12 +7,11 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup.fake_jobs import INSTANCE, NAMESPACE, FakeJobs, cron_job
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
-from valkeyctl.operations.bootstrap.lost import check_first_contents
-from valkeyctl.operations.bootstrap.spec import BootstrapSpec
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
-from valkeyctl.operations.props import AssignmentInputs
+from valkeyctl.operations.props import AssignmentInputs, BootstrapSpec
+from valkeyctl.operations.update import check_first_contents
 
 NAME = "20260101-000000-abcd"
 BACKUP = {"name": NAME, "namespace": NAMESPACE, "instance": INSTANCE, "owner": "old", "keys": 5, "sizeBytes": 500}

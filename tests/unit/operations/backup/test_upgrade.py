@@ -8,12 +8,12 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.backup.fake_jobs import INSTANCE, NAMESPACE, PODS, FakeJobs, cron_job
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import SHARD_LABEL, VERSION_LABEL, instance_labels
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.status import InstanceStatus, write_bootstrap, write_status
 from valkeyctl.operations.backup.diagnosis import JobFailedError
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.providers import upgrade_backup
 from valkeyctl.providers.upgrade_backup import UpgradeBackupProvider
 

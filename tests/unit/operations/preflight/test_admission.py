@@ -10,8 +10,8 @@ from tests.unit.components.recording import Engine, Program
 from tests.unit.components.test_backup import bucket, declare
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.preflight.test_storage import storage_inputs
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.operations.preflight.admission import check_restricted_endpoints, find_mutations
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 
 Mutate = Callable[[Object], None]
 

@@ -6,16 +6,11 @@ from typing import Any
 import pytest
 from pulumi.runtime import rpc
 
-from valkeyctl.dataplane.errors import InvalidSlotsError
+from valkeyctl.dataplane.errors import ChangeRefusedError, InvalidSlotsError
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.preflight.immutable import (
-    ChangeRefusedError,
-    owners,
-    planned_inputs,
-    refuse_move,
-    refuse_unsafe,
-)
+from valkeyctl.operations.preflight.immutable import planned_inputs, refuse_move, refuse_unsafe
+from valkeyctl.operations.props import owners
 
 THREE = {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
 FORMED = InstanceStatus("Ready", layout=THREE, formed=True)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.certificates import Authority
 from valkeyctl.dataplane.connection.tls import Certificates
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.operations.preflight.tls import trust_problem
 
 

@@ -17,7 +17,7 @@ from valkeyctl.operations.bootstrap.preview import preview_first_sync
 from valkeyctl.operations.live_instance import find_group
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs
-from valkeyctl.operations.topology.base import REPLY_TIMEOUT_S
+from valkeyctl.operations.session import REPLY_TIMEOUT_S
 from valkeyctl.operations.topology.source.reports import current_source, request_report
 from valkeyctl.operations.topology.source.rules import (
     cutover_obstacle,

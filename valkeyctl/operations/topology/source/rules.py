@@ -6,12 +6,11 @@ import time
 from datetime import UTC, datetime
 
 from valkeyctl.agent.source.report import SourceReport
-from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 
 IDLE_S = 3.0
 """Seconds without a write after which the source's clients count as stopped."""

@@ -25,7 +25,6 @@ from valkeyctl.kube.records.status import write_source
 from valkeyctl.operations.pause import read_published_state
 from valkeyctl.operations.primary.switchover import GroupLoop
 from valkeyctl.operations.session import ReplicationSession
-from valkeyctl.operations.topology.base import UpdateContext
 from valkeyctl.operations.topology.source import reports
 from valkeyctl.operations.topology.source.fence import Fence
 from valkeyctl.operations.topology.source.rules import (
@@ -35,6 +34,7 @@ from valkeyctl.operations.topology.source.rules import (
     promotion_error,
     promotion_obstacle,
 )
+from valkeyctl.operations.updater import UpdateContext
 
 _POLL_S = 0.1
 _CONSENT = "To cut over with the data that has arrived so far, set `allowDataLoss: true` for this `pulumi up`."

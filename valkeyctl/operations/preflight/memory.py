@@ -15,7 +15,7 @@ from valkeyctl.dataplane.cluster.slots.capacity import (
     describe_overfull,
 )
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
 from valkeyctl.dataplane.model import CLIENT_PORT, Member
@@ -24,7 +24,6 @@ from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.preflight.desired import settings_of, shards_of
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
 from valkeyctl.operations.preflight.pod_templates import PodTemplate
 from valkeyctl.operations.props import Props, instance_ref_of
 

@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import pytest
 
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member
-from valkeyctl.operations.memory.check import MemorySpec, evaluate
 from valkeyctl.operations.memory.limits import PodLimits
-from valkeyctl.operations.preflight.immutable import ChangeRefusedError
+from valkeyctl.operations.preflight.memory import MemorySpec, evaluate
 
 MB, MEMBER = 1_000_000, Member(0, 0)
 #: A server with 140 MB of data, a tenth of it with a TTL, and a limit of 256Mi.

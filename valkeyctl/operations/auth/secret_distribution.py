@@ -1,4 +1,4 @@
-"""The connection Secrets in `pulumi up`: their checks, creation and deletion, and the agents' access to the copies.
+"""Distribution of the connection Secrets: their checks, creation and deletion, and the agents' access to the copies.
 
 `Preflight` checks and deletes them, because its state lists each one before it exists. The update of the instance
 writes them once the servers are ready. Their data never reaches Pulumi's engine (ADR 0020).
@@ -29,7 +29,6 @@ from valkeyctl.kube.records.serialization import decode
 from valkeyctl.kube.sentinels import sentinel_access_of
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.preflight.immutable import owners
 from valkeyctl.operations.props import (
     WRITE_RETRY_S,
     AssignmentInputs,
@@ -38,6 +37,7 @@ from valkeyctl.operations.props import (
     changed,
     endpoint_outputs,
     instance_ref_of,
+    owners,
 )
 from valkeyctl.operations.session import kube_client
 

@@ -26,10 +26,7 @@ from valkeyctl.operations.pods.watch import PodWatch
 from valkeyctl.operations.pods.zones import set_server_zones
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.rollout.evict import PodReplacer
-from valkeyctl.operations.session import Session, SpecT
-
-#: Seconds to wait for a server's reply in a read-only observation.
-REPLY_TIMEOUT_S = 2.0
+from valkeyctl.operations.session import REPLY_TIMEOUT_S, Session, SpecT
 
 
 @dataclass(frozen=True)

@@ -1,0 +1,34 @@
+"""The selection of a replication group's failover mode."""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
+from valkeyctl.kube.sentinels import SentinelAccess
+from valkeyctl.operations.live_instance import LiveGroup
+from valkeyctl.operations.primary.lease import LeaseStrategy
+from valkeyctl.operations.primary.sentinel import SentinelStrategy
+from valkeyctl.operations.primary.switchover import ManualStrategy, SwitchoverStrategy
+from valkeyctl.operations.session import ReplicationSession
+
+
+def open_strategy(
+    group: ReplicationSession | LiveGroup,
+    stack: ExitStack,
+    *,
+    access: SentinelAccess | None,
+    uses_lease: bool,
+    recorded: int | None,
+) -> SwitchoverStrategy:
+    """Return the failover mode of a replication group. Its connections close with `stack`."""
+    if access is not None:
+        server_pool = stack.enter_context(ConnectionPool(group.dialer, timeout_s=TIMEOUT_S))
+        sentinel_pool = stack.enter_context(ConnectionPool(access.dialer, timeout_s=TIMEOUT_S))
+        return SentinelStrategy(access, group.discovery, server_pool, sentinel_pool, recorded)
+    return LeaseStrategy(group.api, group.ref, group.spec.members, recorded) if uses_lease else ManualStrategy(recorded)
+
+
+def current_strategy(group: LiveGroup, stack: ExitStack) -> SwitchoverStrategy:
+    """Return the failover mode that the group's status records. Its connections close with `stack`."""
+    return open_strategy(group, stack, access=group.sentinels, uses_lease=group.uses_lease, recorded=group.last_primary)
