@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
 
 import pulumi
 
-from valkeyctl.agent.config.files import USERS
+from valkeyctl.agent.files import USERS
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import CLIENT_PORT, Member
 from valkeyctl.kube.labels import (
@@ -20,7 +20,7 @@ from valkeyctl.kube.labels import (
     external_service_name,
     system_credentials,
 )
-from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
+from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers.preflight import PreflightArgs, ServerInputs, TopologyInputs
 

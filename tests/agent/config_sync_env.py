@@ -23,11 +23,11 @@ from tests.unit.kube.fake_api import FakeApi
 from valkey_components import ClusterArgs
 from valkey_components.config.render import config_data
 from valkeyctl.agent.config import render
-from valkeyctl.agent.config.files import USERS, AppliedConfig
 from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.config.passwords import RotationTimeouts
 from valkeyctl.agent.config.sync import ConfigSync
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.files import USERS, AppliedConfig
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.server.files import ServerFiles

@@ -24,7 +24,7 @@ from valkeyctl.agent.dns import DnsCache
 from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses
-from valkeyctl.agent.reconcile.sentinels import SentinelReconciler
+from valkeyctl.agent.failover.sentinel.reconcile import SentinelReconciler
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.operation import SILENT

@@ -21,11 +21,11 @@ from valkeyctl.agent.http import AgentHttpServer, probe
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.server import client
 from valkeyctl.agent.server.monitor import REPLICATION_POLL, ServerPoller
 from valkeyctl.agent.server.state import ServerPhase, ServerState
-from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.ranking import DataState

@@ -16,7 +16,7 @@ from tests.dataplane.cluster_helpers import spec_of
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from valkey_components.args.users import User, user_specs
-from valkeyctl.agent.config.files import USERS
+from valkeyctl.agent.files import USERS
 from valkeyctl.agent.server.client import RawErrorReply, connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.kube.records.serialization import encode

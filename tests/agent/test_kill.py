@@ -13,7 +13,7 @@ from tests.agent.writer import Writer
 from tests.core import core_on, each_version
 from tests.dataplane import cluster_helpers as dataplane
 from tests.timeouts import TIMEOUT_S
-from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
 from valkeyctl.dataplane.model import Member
 
 SPEC = cluster.SPEC

@@ -18,7 +18,7 @@ from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventually
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
 from tests.dataplane.servers import PORT
-from valkeyctl.agent.config.files import LIVE
+from valkeyctl.agent.files import LIVE
 from valkeyctl.agent.server.client import connect_authenticated
 from valkeyctl.agent.server.monitor import IDLE_POLL_S
 from valkeyctl.dataplane.auth.acl import DEFAULT

@@ -17,8 +17,8 @@ from tests.agent.config_sync_env import CONFIG_MAPS, NAMESPACE, SyncEnv, SyncPod
 from tests.core import each_version
 from tests.dataplane.servers import PORT
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.config.files import USERS, AppliedConfig
 from valkeyctl.agent.config.users import AppliedUsers, initialize_users
+from valkeyctl.agent.files import USERS, AppliedConfig
 from valkeyctl.agent.log import Log
 from valkeyctl.dataplane.auth.acl import ADMIN, DEFAULT_RULES, REPLICATION, password_hash
 from valkeyctl.dataplane.auth.users import UserSpec

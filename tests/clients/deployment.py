@@ -13,7 +13,7 @@ import valkey
 
 from tests.agent.config_sync_env import eventually
 from tests.dataplane.servers import PORT, binary, new_address
-from valkeyctl.agent.config.zone import zone_settings
+from valkeyctl.agent.config.render import zone_settings
 from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.info import minor_version_tuple

@@ -14,8 +14,8 @@ from tests.core import each_version
 from tests.dataplane.cluster_helpers import layout_of, observe_once, primaries, run_fresh, spec_of, write
 from tests.dataplane.servers import READY_S, Fleet
 from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.server.datadir import read_disk
-from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.ranking import CandidateRanking, DataKind

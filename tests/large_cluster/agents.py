@@ -14,17 +14,17 @@ from unittest import mock
 from tests.large_cluster.instance import Instance
 from tests.large_cluster.servers import INSTANCE, NAMESPACE, Node, formed, with_failed
 from tests.unit.agent.fakes import FakeMonitor, FakeReporter, fake_local
-from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
 from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.metrics.collector import AgentCollector
 from valkeyctl.agent.reconcile.health import check_cluster
 from valkeyctl.agent.reconcile.leader import Leader
 from valkeyctl.agent.reconcile.policy import ClusterReconcilePolicy
+from valkeyctl.agent.reporter import ClusterStatusReporter
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.startup.cluster import ClusterStartPolicy
-from valkeyctl.agent.status.cluster import ClusterStatusReporter
-from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.agent.threads import Worker
+from valkeyctl.agent.timeouts import Timeouts
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import status_name

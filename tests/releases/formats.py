@@ -16,9 +16,9 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.providers.test_provider_paths import CHECKOUT, pickled_paths
 from valkeyctl.agent import http
 from valkeyctl.agent.failover.lease import peers as lease_peers
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.api import PATH, PeerApi
 from valkeyctl.agent.source.report import SourceReport
-from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.backup import manifest
 from valkeyctl.backup.storage import DirectoryStorage
 from valkeyctl.dataplane.auth import system_secret

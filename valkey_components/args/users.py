@@ -11,7 +11,7 @@ from pydantic import AfterValidator, Field, model_validator
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, DEFAULT_COMMAND_RULES, SENTINEL_CHANNEL_GUARD
 from valkeyctl.dataplane.auth.users import UserSpec, name_problem, rules_problem, word_problem
-from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
+from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 
 from ..names import Names, namespace_problem
 from .validation import SECRET_KEY, Model, ObjectName, Problem, SecretKey, SecretKeyName, fail, list_of, raise_problems

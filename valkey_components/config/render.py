@@ -10,8 +10,8 @@ from itertools import chain
 from pathlib import PurePosixPath
 from typing import Any
 
-from valkeyctl.agent.config.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER, VOLUME
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
+from valkeyctl.agent.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER, VOLUME
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget
 from valkeyctl.dataplane.settings import directive, loadmodule_directive, paused_directives
 

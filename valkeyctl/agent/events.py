@@ -31,7 +31,7 @@ class PodEvents:
         """Record an Event."""
         from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
         from valkeyctl.kube.api.objects import path_of  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.records.events import WARNING, record_event  # noqa: PLC0415
+        from valkeyctl.kube.events import WARNING, record_event  # noqa: PLC0415
 
         path = path_of("v1", "pods", self._environment.namespace, self._environment.pod)
         try:

@@ -16,7 +16,11 @@ import threading
 from contextlib import suppress
 from pathlib import Path
 
-from valkeyctl.agent.config.files import read_shared, replace_file
+from valkeyctl.agent.files import read_shared, replace_file
+
+START_DIR = "start"
+"""The IPC directory of the startup gate."""
+
 
 _REVOKED = "-"
 

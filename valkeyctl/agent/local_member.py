@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
 from copy import copy
 from functools import cached_property
+from pathlib import Path
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.config.render import START_DIR
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.ipc import IpcChannel
+from valkeyctl.agent.files import replace_file
+from valkeyctl.agent.ipc import START_DIR, IpcChannel
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.recovery.reserve import ReservedConnection
 from valkeyctl.agent.server import client
+from valkeyctl.agent.server.client import BorrowedConnection, MalformedReplyError, ServerConnection
 from valkeyctl.agent.server.files import ServerFiles
 from valkeyctl.agent.server.monitor import PollQuery, ServerPoller
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.server.tls import tls_handshake
-from valkeyctl.agent.startup.failsafe import GUARANTEE_FILE, Failsafe
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.wait import Poll
 
@@ -27,6 +32,137 @@ if TYPE_CHECKING:
 SERVER_TIMEOUT_S = 2.0
 API_AFTER_S = 1.0
 """Maximum seconds by which the slow import of the API client is delayed to let the local server start first."""
+
+
+BORROW_TIMEOUT_S = 0.5
+"""Seconds to wait while another thread uses the reserved connection."""
+POLL_WAIT_S = 5.0
+"""Seconds to wait for the next poll. It exceeds the poll interval, so that each poll wakes the thread only once."""
+
+
+class ReservedConnection:
+    """The source of connections to the local server, which keeps one open in reserve. Thread-safe.
+
+    Valkey exempts no user or socket from that limit. Without a connection that is already open, the agent could neither
+    raise the limit nor change the server's role.
+    """
+
+    def __init__(self, monitor: ServerPoller, connect: Callable[[], ServerConnection]) -> None:
+        """Store the dependencies. `connect` opens an authenticated connection, as `client.connect_authenticated`."""
+        self._monitor, self._connect = monitor, connect
+        self._lock = threading.Lock()
+        self._link: ServerConnection | None = None
+
+    def connect(self) -> ServerConnection:
+        """Return a new connection, or the reserved one if the server rejects that. The caller must close it soon.
+
+        Raises OSError or MalformedReplyError.
+        """
+        try:
+            return self._connect()
+        # A full server writes an error and closes the connection, so the reset may arrive first.
+        except (PermissionError, ConnectionResetError):
+            if not self._lock.acquire(timeout=BORROW_TIMEOUT_S):
+                raise
+            if self._link is None or self._link.is_closed():
+                self._lock.release()
+                raise
+            return BorrowedConnection(self._link, self._lock.release)
+
+    def run(self, worker: Worker) -> None:
+        """Call `refresh` after each poll of a serving server, until the agent stops."""
+        state = self._monitor.state
+        while worker.keep_running():
+            state = self._monitor.wait(after=state.number, timeout_s=POLL_WAIT_S)
+            if state.serving:
+                self.refresh()
+
+    def refresh(self) -> None:
+        """Open the reserved connection, or send `PING` so that the server's `timeout` does not close it."""
+        with self._lock, suppress(OSError, MalformedReplyError):
+            if self._link is not None and not self._link.is_closed():
+                self._link.execute(("PING",))
+                return
+            if self._link is not None:
+                self._link.close()
+            self._link = self._connect()
+
+
+GUARANTEE_FILE = "failsafe-granted"
+"""The file that preserves the time of the last failsafe guarantee across agent restarts."""
+GUARANTEE_S = 1.0
+"""Seconds for which a guarantee blocks a start. It must exceed the time that a replica has to act on it."""
+
+
+class Failsafe:
+    """Mutual exclusion between a start of the local server and a takeover by a replica. Thread-safe.
+
+    A replica may take over on the strength of that guarantee even if this agent crashes. So the guarantee is written to
+    the shared volume before it is sent, and a restarted agent honors it.
+
+    No start is permitted while a peer may still act on a status with `held` set.
+    """
+
+    def __init__(self, file: Path, *, permitted: bool, now: Callable[[], float] = time.monotonic) -> None:
+        """Restore the time of the last guarantee.
+
+        Args:
+            file: Where that time is stored, on a volume that outlives the agent's process.
+            permitted: Whether a previous agent process had permitted a start.
+            now: A clock in seconds that all processes of the machine share. It resets on reboot.
+        """
+        self._file, self._now = file, now
+        self._lock = threading.Lock()
+        self._permitted, self._starting = permitted, False
+        self._granted_at = self._read_granted_at()
+
+    @property
+    def held(self) -> bool:
+        """Return whether no start is permitted or about to be permitted."""
+        return not self._permitted and not self._starting
+
+    def guarantee(self) -> bool:
+        """Guarantee that no server starts for `GUARANTEE_S`. Return False if a start is already permitted or intended.
+
+        Raises OSError if the guarantee cannot be stored, in which case none is given.
+        """
+        with self._lock:
+            if not self.held:
+                return False
+            now = self._now()
+            replace_file(self._file, f"{now!r}\n".encode())
+            self._granted_at = now
+            return True
+
+    def intend(self, *, start: bool) -> bool:
+        """Record whether the gate intends to start the server, and return whether it may do so now.
+
+        While a start is intended, no new guarantee is given. The result is False until earlier ones have expired.
+        """
+        with self._lock:
+            self._starting = start
+            return start and self._now() - self._granted_at > GUARANTEE_S
+
+    def permit(self) -> None:
+        """Record that a start is permitted. Call it only after `intend` returned True."""
+        with self._lock:
+            self._permitted, self._starting = True, False
+
+    def revoke(self) -> None:
+        """Revoke the permission, because the server exited or a new start was requested. Idempotent."""
+        with self._lock:
+            self._permitted = False
+
+    def _read_granted_at(self) -> float:
+        now = self._now()
+        try:
+            granted_at = float(self._file.read_text())
+        except FileNotFoundError:
+            return float("-inf")
+        except (OSError, ValueError):
+            return now
+        # A future time was written before a reboot. Its age is unknown, so treat it as new.
+        return granted_at if granted_at <= now else now
 
 
 class LocalMember:

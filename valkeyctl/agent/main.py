@@ -1,28 +1,37 @@
-"""The agent's entry point and threads, which are the same for all topologies.
+"""The agent's entry point, probes and threads, which are the same for all topologies.
 
 Each part runs in its own thread. The process exits on SIGTERM or when a thread fails. The server's start waits for the
 agent, so the parts that use the API server, which are slow to import, are loaded later (see `should_load_api_parts`).
 """
 
+# ruff: noqa: PLC0415 - the entry points of the parts that are imported late
 from __future__ import annotations
 
 import os
 import sys
 import threading
 import time
+from functools import cache
+from typing import TYPE_CHECKING
 
 from valkeyctl.agent import connectivity
 from valkeyctl.agent.config.users import initialize_users
 from valkeyctl.agent.env import Environment, read_environment
-from valkeyctl.agent.http import AgentHttpServer, probe
+from valkeyctl.agent.http import AgentHttpServer, Request, Response, probe
+from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.metrics.endpoint import StatusWatch, metrics_server
+from valkeyctl.agent.metrics.collector import StatusWatch
 from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
-from valkeyctl.agent.readiness import Readiness
+from valkeyctl.agent.peers.desired_state import has_source, read_mounted_state
 from valkeyctl.agent.recovery.empty_restart import EmptyRestartReporter
-from valkeyctl.agent.server.state import ServerPhase
+from valkeyctl.agent.server.state import ServerPhase, ServerState, is_unattached_primary
+from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.threads import API_HEARTBEAT_S, ShutdownSignal, Threads, Worker
-from valkeyctl.agent.topology.create import create_topology
+from valkeyctl.agent.topology.base import AgentTopology
+from valkeyctl.kube.labels import CLUSTER, FAILOVER
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.metrics.collector import AgentCollector
 
 LONG_HOLD_S = 1.0
 """Seconds after which a held start loads the Kubernetes client, because the gate may need new peer addresses."""
@@ -38,6 +47,52 @@ FAILURE_CHECK_S = 1.0
 """Seconds between checks for a failed thread, which ends the process."""
 LEASE_RELEASE_S = 2.0
 """Seconds for the reconcile loop to release its Lease at exit. Other threads are not joined, to keep rollouts fast."""
+
+
+class Readiness:
+    """The probes of the local server. They use the latest poll, and send no command."""
+
+    def __init__(self, local: LocalMember, gate: StartupGate) -> None:
+        self._local, self._gate = local, gate
+        self._disk_error = ""
+
+    def started(self) -> tuple[bool, str]:
+        """Return whether the server responds, even if it is still loading, and the reason."""
+        state = self._local.monitor.state
+        if state.phase in (ServerPhase.SERVING, ServerPhase.LOADING, ServerPhase.REJECTING):
+            return True, f"the server is {state.phase}"
+        return False, self._gate.hold_reason or f"the server is {state.phase}"
+
+    def ready(self) -> tuple[bool, str]:
+        """Return whether the server can serve clients and counts as a copy of the data, and the reason."""
+        state = self._local.monitor.state
+        # A drain may evict Pods that are not ready, so a replica stays ready while a failover may need its data.
+        is_needed = state.may_be_promoted or self._is_copy_of_source(state)
+        reason = ("" if is_needed else state.not_ready_reason) or self._write_refusal(state)
+        if (
+            not reason
+            and not state.is_replica
+            and is_unattached_primary(state.nodes, self._local.environment.member_name)
+        ):
+            reason = "is not yet a replica of its shard's primary"
+        return not reason, reason or "ready"
+
+    def _is_copy_of_source(self, state: ServerState) -> bool:
+        """Return whether the server has data of a source that it cannot reach, and that may be lost for good."""
+        if state.link_up or not state.has_keys or state.fields.get("master_sync_in_progress") != "0":
+            return False
+        return has_source(self._local.environment, read_mounted_state(self._local.environment))
+
+    def _write_refusal(self, state: ServerState) -> str:
+        """Return why the server refuses writes, or "". Changes are logged, since Kubernetes shows no reason."""
+        error = self._local.disk_error(state)
+        if error != self._disk_error:
+            self._disk_error = error
+            if error:
+                self._local.log.warning("disk", f"failing the readiness probe: the server refuses writes: {error}")
+            else:
+                self._local.log.info("disk", "disk error cleared: the server accepts writes again")
+        return f"refuses writes: {error}" if error else ""
 
 
 class Agent:
@@ -104,16 +159,16 @@ class Agent:
         """Run the memory guard from the time at which a server first listens."""
         while self._local.monitor.state.phase is ServerPhase.DOWN and not worker.stopping.wait(STARTUP_CHECK_S):
             worker.beat()
-        from valkeyctl.agent.memory.guard import MemoryGuard  # noqa: PLC0415 - slow import
+        from valkeyctl.agent.memory.guard import MemoryGuard
 
         MemoryGuard(self._topology).run(worker)
 
     def _start_metrics(self) -> None:
-        if (server := metrics_server(self._local, self._topology.gate, StatusWatch(self._local))) is not None:
+        if (server := metrics_server(self._local, self._topology.gate)) is not None:
             self._threads.start("metrics", HEARTBEAT_S, server.run)
 
     def _start_config_sync(self) -> None:
-        from valkeyctl.agent.config.sync import ConfigSync  # noqa: PLC0415 - slow import
+        from valkeyctl.agent.config.sync import ConfigSync
 
         self._threads.start("config", API_HEARTBEAT_S, ConfigSync(self._local.with_own_api(), self._topology.peers).run)
         if (file := self._environment.exporter_password_file) is not None:
@@ -136,6 +191,54 @@ class Agent:
         """
         aof_enabled = self._local.monitor.state.fields.get("aof_enabled")
         return aof_enabled is not None and self._local.files.appendonly_differs(aof_enabled=aof_enabled != "0")
+
+
+def create_topology(environment: Environment, log: Log) -> AgentTopology:
+    """Import and create the parts of only this topology and failover mode. Raises OSError for the shared volume."""
+    if environment.architecture == CLUSTER:
+        from valkeyctl.agent.topology.cluster import ClusterTopology
+
+        return ClusterTopology(environment, log)
+    from valkeyctl.agent.topology.replication import ReplicationTopology
+
+    if environment.architecture == FAILOVER:
+        from valkeyctl.agent.failover.sentinel.mode import SentinelMode
+
+        return ReplicationTopology(environment, log, SentinelMode)
+    if environment.automatic_failover_s is not None:
+        from valkeyctl.agent.failover.lease.mode import LeaseFailover
+
+        return ReplicationTopology(environment, log, LeaseFailover)
+    from valkeyctl.agent.failover.manual import ManualMode
+
+    return ReplicationTopology(environment, log, ManualMode)
+
+
+def metrics_server(local: LocalMember, gate: StartupGate) -> AgentHttpServer | None:
+    """Return a server for the metrics, or None if the port is taken, which must not stop the agent.
+
+    It has its own port and connection limit. The NetworkPolicy can therefore admit scrapers without exposing the peer
+    API, and scrapers cannot use up the connections of the kubelet's probes. The first scrape imports prometheus_client,
+    so that the server's start does not wait for it.
+    """
+    environment, log, lock = local.environment, local.log, threading.Lock()
+
+    @cache
+    def collector() -> AgentCollector:
+        from valkeyctl.agent.metrics.collector import AgentCollector
+
+        return AgentCollector(local, gate, StatusWatch(local))
+
+    def scrape(request: Request) -> Response:
+        with lock:  # Concurrent first scrapes must not start two watches.
+            shared = collector()
+        return shared.respond(request)
+
+    try:
+        return AgentHttpServer(environment.address, environment.metrics_port, {"/metrics": scrape}, log)
+    except OSError as error:
+        log.warning("metrics", f"cannot serve metrics on port {environment.metrics_port}: {error}")
+        return None
 
 
 def should_load_api_parts(*, serving: bool, held_s: float, has_desired_state: bool, uptime_s: float) -> bool:

@@ -38,7 +38,6 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import TERMINATING, PodState, read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
-from valkeyctl.kube.records.events import EventRecorder
 from valkeyctl.kube.records.status import (
     FailureDetails,
     InstanceStatus,

@@ -30,7 +30,7 @@ def env(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[LeaderEnv]:
     """Yield a cluster on six nodes in three zones, after a failover that has put two primaries into one zone."""
     monkeypatch.setattr(placement, "COOLDOWN_S", 0.3)
     monkeypatch.setattr(placement, "MAX_RETRY_S", 0.3)
-    monkeypatch.setattr("valkeyctl.agent.reconcile.switchover._SETTLE_TIMEOUT_S", 0.3)
+    monkeypatch.setattr("valkeyctl.agent.reconcile.cluster._SETTLE_TIMEOUT_S", 0.3)
     with PodFleet(SPEC, "9.1", {"user": f"{OPERATOR} on >{PASSWORD} ~* +@all"}, password=PASSWORD) as fleet:
         fleet.start()
         created = LeaderEnv(fake, fleet)

@@ -14,8 +14,8 @@ from typing import Any
 from tests.passwords import mount_secret
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.agent.server.state import ServerPhase, ServerState
-from valkeyctl.agent.status.member import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from dataclasses import replace
 
 from tests.unit.agent.failover.cluster.startup_cases import node_id, stream
-from valkeyctl.agent.status.member import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import equal_layout
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState

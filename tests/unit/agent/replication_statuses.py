@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from valkeyctl.agent.status.member import MemberStatus, ProcessState
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role

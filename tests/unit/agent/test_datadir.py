@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from valkeyctl.agent.member_status import MemberStatus, ShardReplica, SlotOwner
 from valkeyctl.agent.server.datadir import (
     NODE_TABLE,
     NodeTableError,
@@ -19,7 +20,6 @@ from valkeyctl.agent.server.datadir import (
     persistence,
     read_disk,
 )
-from valkeyctl.agent.status.member import MemberStatus, ShardReplica, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.ranking import DataKind, DataState

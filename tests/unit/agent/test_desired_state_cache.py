@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.records.desired_state import DesiredState, ReplicationSection, render_desired_state
 

@@ -12,7 +12,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from tests.budget import examples
 from valkeyctl.agent.failover.cluster.takeover import MAX_STATUS_AGE_S
-from valkeyctl.agent.startup.failsafe import GUARANTEE_S, Failsafe
+from valkeyctl.agent.local_member import GUARANTEE_S, Failsafe
 
 STEP_S = st.sampled_from([0.05, MAX_STATUS_AGE_S - 0.2, GUARANTEE_S - 0.01, GUARANTEE_S + 0.01])
 

@@ -8,8 +8,8 @@ import pytest
 
 from tests.unit.agent.failover.cluster.startup_cases import node_id
 from tests.unit.agent.member_statuses import P0, P1, P2, R0, by_member, live, primary, rdb, replica
-from valkeyctl.agent.startup.membership import MembershipState, classify_membership
-from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.failover.cluster.startup_rules import MembershipState, classify_membership
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, equal_layout
 from valkeyctl.dataplane.model import Member
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.agent.replication_statuses import AOF, ME, SECOND, down, primary, replica
-from valkeyctl.agent.status.member import MemberStatus
+from valkeyctl.agent.member_status import MemberStatus
 
 
 @pytest.mark.parametrize("status", [down(), down(data=AOF), replica(SECOND, linked=True), primary(ME)])

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from valkeyctl.agent.config.files import AppliedConfig
+from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.memory import fragmentation
 from valkeyctl.agent.memory.container import Usage

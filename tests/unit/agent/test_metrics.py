@@ -18,15 +18,16 @@ from prometheus_client import generate_latest
 from tests.certificates import Authority
 from tests.metrics import Scrape
 from tests.unit.agent.fakes import FakeMonitor, fake_local
-from valkeyctl.agent.config.files import AppliedConfig, Passwords
+from valkeyctl.agent.counters import counters
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.failover.base import link_silence_s
+from valkeyctl.agent.files import AppliedConfig, Passwords
 from valkeyctl.agent.http import AgentHttpServer, Request, Response
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.main import metrics_server
 from valkeyctl.agent.metrics import exporter
-from valkeyctl.agent.metrics.collector import AgentCollector
-from valkeyctl.agent.metrics.counters import counters
-from valkeyctl.agent.metrics.endpoint import metrics_server
-from valkeyctl.agent.metrics.promotions import PromotionCounter, Silence, bus_silence_s, link_silence_s
+from valkeyctl.agent.metrics.collector import AgentCollector, StatusWatch
+from valkeyctl.agent.metrics.promotions import PromotionCounter, Silence, bus_silence_s
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
@@ -187,13 +188,14 @@ def test_occupied_metrics_port_does_not_stop_the_agent() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         local = fake_local(environment=replace(ENVIRONMENT, metrics_port=port), log=Log(to=log))
-        assert metrics_server(local, Mock(), Mock()) is None
+        assert metrics_server(local, Mock()) is None
     assert str(port) in log.getvalue()
 
 
-def test_reference_lists_exactly_the_served_metrics(tmp_path: Path) -> None:
+def test_reference_lists_exactly_the_served_metrics(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     local = fake_local(environment=replace(ENVIRONMENT, metrics_port=0, tls=tmp_path))
-    server = metrics_server(local, Mock(held_since=None), Mock(current=lambda: InstanceStatus("")))
+    monkeypatch.setattr(StatusWatch, "current", lambda _self: InstanceStatus(""))
+    server = metrics_server(local, Mock(held_since=None))
     assert server is not None
     with server:
         text = server.dispatch(Request("GET", "/metrics")).body.decode()

@@ -10,10 +10,10 @@ import pytest
 
 from tests.unit.agent.fakes import FakeMonitor, eventually, fake_local
 from tests.unit.agent.servers import Scripted
+from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown, failover_disabled
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerPhase
-from valkeyctl.agent.shutdown.cluster import ClusterShutdown, failover_disabled
 
 YES = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$3\r\nyes\r\n"
 NO = b"*2\r\n$27\r\ncluster-replica-no-failover\r\n$2\r\nno\r\n"

@@ -13,10 +13,10 @@ from valkeyctl.agent import http
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.http import AgentHttpServer
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.peers import api as agent_peers
 from valkeyctl.agent.peers.api import InvalidMessageError, PeerApi
 from valkeyctl.agent.peers.client import Peers
-from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
 

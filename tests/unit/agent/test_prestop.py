@@ -8,9 +8,9 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.agent.fakes import fake_local
+from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown
+from valkeyctl.agent.failover.sentinel.switchover import SentinelSwitchover
 from valkeyctl.agent.server.state import ServerPhase, ServerState
-from valkeyctl.agent.shutdown.cluster import ClusterShutdown
-from valkeyctl.agent.shutdown.sentinel import SentinelSwitchover
 from valkeyctl.dataplane.model import Member
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.unit.agent.fakes import ONE, OTHER, primary_status, replica_status
-from valkeyctl.agent.peers.recent import STATUS_CACHE_S, RecentStatusCache, is_server_loading
-from valkeyctl.agent.status.member import MemberStatus, ProcessState
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.agent.peers.client import STATUS_CACHE_S, RecentStatusCache, is_server_loading
 
 
 def test_only_loading_status_is_cached_and_it_expires() -> None:

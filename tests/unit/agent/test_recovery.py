@@ -14,12 +14,12 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.agent.fakes import ONE, OTHER, FakeMonitor, fake_local, primary_status, promoted_status, replica_status
+from valkeyctl.agent.local_member import ReservedConnection
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.recovery import busy
 from valkeyctl.agent.recovery.busy import BUSY_LIMIT_S, ONLY_COPY_FILE, BusyServerGuard, cluster_copy, has_group_copy
-from valkeyctl.agent.recovery.reserve import ReservedConnection
 from valkeyctl.agent.server.client import Command, RawErrorReply, Reply, ServerConnection
 from valkeyctl.agent.server.state import ServerPhase, ServerState
-from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY
 from valkeyctl.dataplane.model import Member

@@ -8,11 +8,10 @@ from pathlib import Path
 import pytest
 
 from tests.unit.agent.fakes import ONE, ONE_ID, OTHER, OTHER_ID, FakeMonitor, fake_local, make_environment
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.agent.reporter import FROZEN_S, ClusterStatusReporter
 from valkeyctl.agent.server.datadir import NodeTableError
 from valkeyctl.agent.server.state import ServerPhase, ServerState
-from valkeyctl.agent.status.cluster import ClusterStatusReporter
-from valkeyctl.agent.status.member import MemberStatus, ProcessState
-from valkeyctl.agent.status.reporter import FROZEN_S
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState

@@ -9,9 +9,9 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.agent.fakes import FakeMonitor, fake_local, make_environment
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.reporter import ReplicationStatusReporter
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
-from valkeyctl.agent.status.member import MemberStatus
-from valkeyctl.agent.status.replication import ReplicationStatusReporter
 from valkeyctl.dataplane.ranking import DataKind, DataState
 
 INFO = (

@@ -11,13 +11,12 @@ from typing import Any
 import pytest
 
 from tests.timeouts import TIMEOUT_S
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.server.client import ServerConnection
-from valkeyctl.agent.source.designation import designated_replica
-from valkeyctl.agent.source.position import Position, SourceSample, divergence
+from valkeyctl.agent.source.follower import designated_replica
 from valkeyctl.agent.source.relay import Relay
 from valkeyctl.agent.source.report import capacity_problem, incompatibility, link_problem
-from valkeyctl.agent.source.session import MAX_FULL_SYNCS, RetryLimit
-from valkeyctl.agent.status.member import MemberStatus, ProcessState
+from valkeyctl.agent.source.session import MAX_FULL_SYNCS, Position, RetryLimit, SourceSample, divergence
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.replication.model import History

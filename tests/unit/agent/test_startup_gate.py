@@ -28,20 +28,19 @@ from tests.unit.agent.fakes import (
     promoted_status,
     replica_status,
 )
-from valkeyctl.agent.config.files import replace_file
 from valkeyctl.agent.env import SOCKET
-from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
-from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.files import replace_file
+from valkeyctl.agent.local_member import GUARANTEE_FILE, GUARANTEE_S, LocalMember
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.agent.recovery import failed_starts
 from valkeyctl.agent.recovery.failed_starts import RETRY, SET_ASIDE, SET_ASIDE_AFTER
 from valkeyctl.agent.server.datadir import AOF_DIRECTORY, NODE_TABLE, NodeTableError
 from valkeyctl.agent.server.monitor import CLUSTER_POLL
 from valkeyctl.agent.server.state import ServerPhase
 from valkeyctl.agent.startup.cluster import STATUS_MAX_AGE_S, ClusterStartPolicy
-from valkeyctl.agent.startup.failsafe import GUARANTEE_FILE, GUARANTEE_S
 from valkeyctl.agent.startup.gate import StartupGate
-from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.timeouts import Timeouts
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.kube.labels import MAX_FAILED_STARTS
@@ -188,7 +187,7 @@ def test_promotion_during_guarantee_is_detected(tmp_path: Path) -> None:
 
 
 def test_no_guarantee_unless_held_and_queried_by_own_replica(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.startup.failsafe.GUARANTEE_S", LONG_WAIT_S)
+    monkeypatch.setattr("valkeyctl.agent.local_member.GUARANTEE_S", LONG_WAIT_S)
     harness = Harness(tmp_path, primary_status(), {OTHER: replica_status(primary_id=OTHER_ID)})
     with harness.running():
         harness.status_for(primary_status(held=False), replica_status())
@@ -326,7 +325,7 @@ def test_confirmed_member_starts_immediately(tmp_path: Path) -> None:
 
 
 def test_no_guarantee_for_replica_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.startup.failsafe.GUARANTEE_S", LONG_WAIT_S)
+    monkeypatch.setattr("valkeyctl.agent.local_member.GUARANTEE_S", LONG_WAIT_S)
     harness = Harness(tmp_path, primary_status(), {OTHER: replica_status(primary_id=OTHER_ID)})
     with harness.running():
         harness.status_for(primary_status(), replica_status(server=ProcessState.DOWN, held=True))

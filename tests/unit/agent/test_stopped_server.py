@@ -8,9 +8,9 @@ import pytest
 
 from tests.passwords import mount_secret
 from tests.unit.agent.fakes import make_environment
-from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS
+from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.server.files import ServerFiles
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.ranking import DataKind
 

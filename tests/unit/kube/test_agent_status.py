@@ -13,8 +13,8 @@ from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError
+from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState, read_desired_state, write_desired_state
-from valkeyctl.kube.records.events import EventRecorder
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     delete_runtime_objects,

@@ -14,9 +14,9 @@ from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiError, OwnershipError, SecretMissingError
+from valkeyctl.kube.events import EventRecorder, record_event
 from valkeyctl.kube.ownership import ForeignObject, ObjectRef, check_ownership, delete_owned, foreign_objects, plural_of
 from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState
-from valkeyctl.kube.records.events import EventRecorder, record_event
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     delete_runtime_objects,
@@ -145,7 +145,7 @@ def test_step_events_go_to_given_shards(api: Api, fake: FakeApi) -> None:
 def test_step_events_are_capped_and_failures_do_not_raise(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("valkeyctl.kube.records.events.MAX_EVENTS", 3)
+    monkeypatch.setattr("valkeyctl.kube.events.MAX_EVENTS", 3)
     recorder = EventRecorder(api, "valkey", "sessions", [stateful_set(0)])
     for number in range(10):
         recorder.step(f"s0-0: step {number}")

@@ -8,12 +8,12 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import DEPLOYMENTS, PODS, SETS, Object, deployment, deployment_pod, store, workload
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.labels import ORDINAL_LABEL, WorkloadKind
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes
 from valkeyctl.kube.pods.discovery import MemberDiscovery, NamedMemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.pods.workloads import is_outdated, sync_paused
-from valkeyctl.kube.records.events import EventRecorder
 
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 WITHIN_GRACE, PAST_GRACE = "2999-01-01T00:00:00Z", "2020-01-01T00:00:00Z"

@@ -12,7 +12,7 @@ from valkey.connection import parse_url
 from tests.unit.agent.fakes import fake_local, make_environment
 from tests.unit.components.args.test_scheduling import program
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.config import connection_secrets as agent
+from valkeyctl.agent.config import credential_sync as agent
 from valkeyctl.dataplane.auth.acl import password_hash
 from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.model import Member

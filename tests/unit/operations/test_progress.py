@@ -15,8 +15,8 @@ from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, Valk
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.records.events import EventRecorder
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.providers.pulumi_compat import PulumiEngine

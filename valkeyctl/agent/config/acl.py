@@ -9,9 +9,9 @@ from __future__ import annotations
 import threading
 from typing import TypeVar
 
-from valkeyctl.agent.config.files import AppliedConfig, read_shared, read_system_secret, replace_file
 from valkeyctl.agent.config.users import with_application_users
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.files import AppliedConfig, read_shared, read_system_secret, replace_file
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.auth.acl import (
     DEFAULT,

@@ -16,8 +16,8 @@ from functools import partial
 from http import HTTPStatus
 
 from valkeyctl.agent.config import render
-from valkeyctl.agent.config.files import SERVER_USERS, AppliedConfig, Passwords
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.files import SERVER_USERS, AppliedConfig, Passwords
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.peers.client import Peers

@@ -6,28 +6,27 @@ argument or an environment variable (ADR 0020).
 
 from __future__ import annotations
 
+import json
+import re
 import threading
 from collections.abc import Mapping
 
 from valkeyctl.agent.config import acl
-from valkeyctl.agent.config.files import AppliedConfig, read_shared, replace_file
 from valkeyctl.agent.config.live import read_directives
-from valkeyctl.agent.config.zone import zone_settings
 from valkeyctl.agent.env import SOCKET, Environment
+from valkeyctl.agent.files import AppliedConfig, read_shared, replace_file
 from valkeyctl.agent.server.datadir import loads_aof, persistence
 from valkeyctl.dataplane.model import Address, ExternalAddress, client_announcement
 from valkeyctl.dataplane.replication.model import NO_PRIMARY
-from valkeyctl.dataplane.settings import changed_settings, directive
-from valkeyctl.kube.labels import CLUSTER, FAILOVER
+from valkeyctl.dataplane.settings import ZONE_DIRECTIVE, ZONE_MIN_VERSION, changed_settings, directive
+from valkeyctl.kube.labels import CLUSTER, FAILOVER, ZONES_KEY
 
 SERVER_FILE = "valkey.conf"
 REPLICAOF_FILE = "follow"
 """The file with the `replicaof` line for the next start in a replication group. It is empty for a primary."""
 ANNOUNCE_FILE = "announce"
 """The file with the directives that announce the server's external address at its next start, if it has one."""
-START_DIR = "start"
-"""The IPC directory of the startup gate."""
-
+_LABEL_VALUE = re.compile(r"[\w.-]{1,63}", re.ASCII)
 _lock = threading.Lock()
 
 
@@ -85,6 +84,24 @@ def set_external_address(environment: Environment, external: ExternalAddress | N
         replace_file(environment.run / ANNOUNCE_FILE, text.encode())
     except OSError as error:
         raise RenderError(str(error)) from error
+
+
+def read_mounted_zones(environment: Environment) -> dict[str, str]:
+    """Return the mounted `InstanceStatus.zones`, which may be a minute old, or {} if it is missing or invalid (ADR 17)."""
+    try:
+        zones = dict(json.loads(environment.desired_state_file.with_name(ZONES_KEY).read_text()))
+    except (OSError, ValueError, TypeError, RecursionError):
+        return {}
+    # Every agent can write the status, and must not be able to add directives to the valkey.conf of another member.
+    return {node: zone for node, zone in zones.items() if isinstance(zone, str) and _LABEL_VALUE.fullmatch(zone)}
+
+
+def zone_settings(environment: Environment) -> dict[str, str]:
+    """Return the directive with the local server's zone, or {} if the zone is unknown or the server is too old."""
+    if environment.server_version < ZONE_MIN_VERSION:
+        return {}
+    zone = environment.endpoint.with_zone(read_mounted_zones(environment)).zone
+    return {ZONE_DIRECTIVE: zone} if zone else {}
 
 
 def _external_lines(environment: Environment) -> list[str]:

@@ -11,13 +11,13 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 
 from valkeyctl.agent.config import acl
-from valkeyctl.agent.config.files import read_shared
 from valkeyctl.agent.config.render import RenderError
 from valkeyctl.agent.config.users import SOURCE, AppliedUsers, parse_users
+from valkeyctl.agent.counters import counters
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.events import PodEvents
+from valkeyctl.agent.files import read_shared
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, string_reply
 from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.auth.users import UserSpec, dry_run_commands, password_hashes

@@ -14,8 +14,8 @@ import re
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from valkeyctl.agent.config.files import USERS, AppliedConfig, read_consistent, read_shared, replace_file
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.files import USERS, AppliedConfig, read_consistent, read_shared, replace_file
 from valkeyctl.agent.log import Log
 from valkeyctl.dataplane.auth.acl import DEFAULT, User
 from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX, UserSpec

@@ -14,11 +14,10 @@ from dataclasses import dataclass
 
 from valkeyctl.agent import http
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.metrics.promotions import link_silence_s
+from valkeyctl.agent.member_status import PING_S, MemberStatus
 from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.state import ServerState
-from valkeyctl.agent.status.member import MemberStatus
-from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.agent.threads import Threads
 from valkeyctl.dataplane.model import Member
 
@@ -64,6 +63,12 @@ class DelayStart:
     def __str__(self) -> str:
         """Return a log message."""
         return f"delaying server start for up to {self.until_s:g}s: {self.reason}"
+
+
+def link_silence_s(state: ServerState, *, overdue_s: int = PING_S + 1) -> float:
+    """Return the idle time of the replication link if it exceeds `overdue_s`. See `promotions.Silence`."""
+    idle_s = int(state.fields.get("master_last_io_seconds_ago", "0"))
+    return idle_s if idle_s > overdue_s else 0.0
 
 
 class FailoverMode(ABC):

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs
-from valkeyctl.agent.shutdown.replication import ReplicationSwitchover
-from valkeyctl.agent.status.member import MemberStatus
+from valkeyctl.agent.failover.switchover import ReplicationSwitchover
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
 from valkeyctl.kube.records.desired_state import DesiredState

@@ -10,8 +10,8 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 
-from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.config.live import read_directives
+from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.memory.container import Usage
 from valkeyctl.agent.server.client import ServerConnection

@@ -13,12 +13,12 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.config.files import AppliedConfig
+from valkeyctl.agent.counters import counters
 from valkeyctl.agent.events import PodEvents
+from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.memory.container import ServerContainer, Usage
 from valkeyctl.agent.memory.fragmentation import FragmentationCap
 from valkeyctl.agent.memory.pause import WritePause
-from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.server.client import (
     KeptConnection,
     MalformedReplyError,

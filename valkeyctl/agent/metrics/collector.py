@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import math
+import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, REGISTRY, generate_latest
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
 from valkeyctl.agent.config.users import AppliedUsers
+from valkeyctl.agent.counters import counters
+from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.metrics.counters import counters
-from valkeyctl.agent.metrics.endpoint import StatusWatch
 from valkeyctl.agent.server.state import ServerState, is_unattached_primary
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.dataplane.view import Phase, Role, Status
+from valkeyctl.kube.labels import status_name
 
 if TYPE_CHECKING:
+    from valkeyctl.kube.api.objects import Object
     from valkeyctl.kube.records.status import InstanceStatus
 
+SOURCE = "metrics"
 FAILOVER_BUCKETS_S = (0.5, 1, 2.5, 5, 10, 15, 30, 60, 120, math.inf)
 STATUS_SHARDS = 8
 """The number of shards whose agents report the instance's status.
@@ -30,12 +35,57 @@ The status grows with the number of shards, so sending each change to every agen
 """
 
 
+class StatusWatch:
+    """The instance's status, from a watch that the first scrape starts. Unscraped agents send no request for it."""
+
+    def __init__(self, local: LocalMember) -> None:
+        self._local = local
+        self._running = threading.Lock()
+        self._status: InstanceStatus | None = None
+
+    def current(self) -> InstanceStatus | None:
+        """Return the latest status, or None if none was received. Never blocks. Starts the watch unless it runs."""
+        if self._running.acquire(blocking=False):
+            threading.Thread(target=self._run, name="status-watch", daemon=True).start()
+        return self._status
+
+    def _run(self) -> None:
+        from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
+        from valkeyctl.kube.api.objects import path_of  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.api.watch import ObjectWatch  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.records.status import parse_status  # noqa: PLC0415
+
+        def on_change(config_map: Object | None) -> None:
+            self._status = None if config_map is None else parse_status(config_map)
+
+        def on_error(error: KubeError) -> None:
+            self._local.log.warning(SOURCE, f"cannot watch the instance's status: {error.problem}")
+
+        env = self._local.environment
+        try:
+            collection = path_of("v1", "configmaps", env.namespace)
+            ObjectWatch(
+                self._local.api(), collection, status_name(env.instance), on_change=on_change, on_error=on_error
+            ).run()
+        except KubeError as error:
+            on_error(error)
+        finally:
+            self._running.release()
+
+
 class AgentCollector(Collector):
     """The collector of all metrics. It sends no request to the server, so a hung server cannot delay a scrape."""
 
     def __init__(self, local: LocalMember, gate: StartupGate, status: StatusWatch) -> None:
         self._environment, self._monitor = local.environment, local.monitor
         self._gate, self._status = gate, status
+
+    def respond(self, request: Request) -> Response:
+        """Respond to a scrape with the metrics of the process and of this collector."""
+        if request.method not in ("GET", "HEAD"):
+            return Response(405, b"method not allowed: use GET\n", {"Allow": "GET"})
+        body = generate_latest(REGISTRY) + generate_latest(self)
+        return Response(200, body, {"Content-Type": CONTENT_TYPE_PLAIN_0_0_4})
 
     def collect(self) -> Iterator[Metric]:
         """Yield the current values."""

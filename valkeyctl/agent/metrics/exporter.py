@@ -11,8 +11,8 @@ import json
 from http import HTTPStatus
 from pathlib import Path
 
-from valkeyctl.agent.config.files import AppliedConfig, replace_file
 from valkeyctl.agent.env import EXPORTER_PORT, Environment
+from valkeyctl.agent.files import AppliedConfig, replace_file
 from valkeyctl.agent.http import Request, send_all
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.threads import Worker

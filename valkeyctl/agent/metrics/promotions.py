@@ -9,9 +9,8 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from valkeyctl.agent.metrics.counters import counters
+from valkeyctl.agent.counters import counters
 from valkeyctl.agent.server.state import ServerState
-from valkeyctl.agent.status.member import PING_S
 
 Silence = Callable[[ServerState], float]
 """Returns for how many seconds a replica's primary has been silent, or 0 if the silence is within normal bounds.
@@ -21,8 +20,6 @@ When the primary's machine is lost, the replication link counts as up for a minu
 
 PONG_OVERDUE_S = 1.0
 """Seconds after which an unanswered PING on the cluster bus indicates a failure."""
-HELLO_OVERDUE_S = 3
-"""Seconds of silence that indicate a failure under Sentinel, whose hello messages are replicated every two seconds."""
 
 
 def bus_silence_s(state: ServerState) -> float:
@@ -31,12 +28,6 @@ def bus_silence_s(state: ServerState) -> float:
     sent_ms = next((int(words[4]) for words in lines if words[0] == state.primary_id and len(words) == 6), 0)
     age_s = time.time() - sent_ms / 1000
     return age_s if sent_ms and age_s > PONG_OVERDUE_S else 0.0
-
-
-def link_silence_s(state: ServerState, *, overdue_s: int = PING_S + 1) -> float:
-    """Return the idle time of the replication link if it exceeds `overdue_s`. See `Silence`."""
-    idle_s = int(state.fields.get("master_last_io_seconds_ago", "0"))
-    return idle_s if idle_s > overdue_s else 0.0
 
 
 class PromotionCounter:

@@ -18,8 +18,8 @@ from dataclasses import dataclass
 
 from valkeyctl.agent import http
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.server.datadir import NodeTableError
-from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Member
 
 _PURPOSE = b"valkeyctl agents 1"

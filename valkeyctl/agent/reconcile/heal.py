@@ -25,12 +25,12 @@ from valkeyctl.dataplane.placement.tolerance import tolerance_in
 from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.events import EventRecorder
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status, write_observed_status
 
 DESIRED_STATE_CHECK_S = 2.0
@@ -222,7 +222,7 @@ def heal(context: ReconcileContext, policy: ReconcilePolicy) -> ReconcileResult:
     reporter = ReconcileReporter(context, discovery, state, status)
     dialer = DirectDialer(Credentials(OPERATOR, context.local.password().decode(), mounted_certificates(env)))
     if context.placement is not None:
-        from valkeyctl.agent.reconcile.switchover import MajorityGuard  # noqa: PLC0415 - only for a cluster
+        from valkeyctl.agent.reconcile.cluster import MajorityGuard  # noqa: PLC0415 - only for a cluster
 
         return MajorityGuard(reporter, dialer, context.placement).run()
     return _run(policy.create_healer(reporter, dialer), reporter)

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import time
 
+from valkeyctl.agent.counters import counters
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.reconcile.health import HealthDebouncer, HealthResult
 from valkeyctl.agent.reconcile.lock import (

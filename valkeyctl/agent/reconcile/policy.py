@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster, check_replication
 from valkeyctl.agent.reconcile.lock import ReconcilePolicy
+from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.state import ServerState
-from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import DesiredState

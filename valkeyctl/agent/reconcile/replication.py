@@ -12,11 +12,11 @@ from contextlib import suppress
 from dataclasses import replace
 
 from valkeyctl.agent.failover.base import FailoverMode
+from valkeyctl.agent.failover.sentinel.reconcile import SentinelReconciler
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.heal import ReconcileReporter
 from valkeyctl.agent.reconcile.lock import SOURCE, ReconcileContext
-from valkeyctl.agent.reconcile.sentinels import SentinelReconciler
-from valkeyctl.agent.status.reporter import StatusReporter
+from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.errors import ValkeyctlError

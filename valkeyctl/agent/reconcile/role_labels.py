@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from valkeyctl.agent.desired_state import DesiredStateCache
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.reconcile.health import HealthResult
 from valkeyctl.dataplane.model import pod_name
 from valkeyctl.dataplane.view import Role

@@ -9,12 +9,12 @@ from __future__ import annotations
 import time
 from dataclasses import replace
 
-from valkeyctl.agent.config.files import replace_file
-from valkeyctl.agent.config.render import START_DIR
 from valkeyctl.agent.env import SOCKET, Environment
+from valkeyctl.agent.files import replace_file
+from valkeyctl.agent.ipc import START_DIR
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.server.datadir import AOF_DIRECTORY, RDB_FILE
-from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.kube.labels import MAX_FAILED_STARTS
 

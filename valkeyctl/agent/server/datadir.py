@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from valkeyctl.agent.config.files import read_shared
-from valkeyctl.agent.status.member import MemberStatus, ShardReplica, SlotOwner
+from valkeyctl.agent.files import read_shared
+from valkeyctl.agent.member_status import MemberStatus, ShardReplica, SlotOwner
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from valkeyctl.agent.config.files import BASE, LIVE, AppliedConfig, read_consistent
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS, Timeouts
+from valkeyctl.agent.files import BASE, LIVE, AppliedConfig, read_consistent
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.server.datadir import (
     NODE_TABLE,
     loads_aof,
@@ -15,7 +15,7 @@ from valkeyctl.agent.server.datadir import (
     read_disk,
     saves_rdb,
 )
-from valkeyctl.agent.status.member import MemberStatus
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, Timeouts
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.settings import directive

@@ -5,8 +5,8 @@ from __future__ import annotations
 import socket
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.config.files import read_consistent
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.files import read_consistent
 from valkeyctl.agent.server.client import TlsHandshake
 
 if TYPE_CHECKING:

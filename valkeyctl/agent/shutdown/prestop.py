@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import time
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
-from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S
+from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, THROTTLE_PAUSE_MS
+from valkeyctl.agent.failover.switchover import SOURCE
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.server.client import MalformedReplyError
+from valkeyctl.agent.reporter import StatusReporter
+from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.shutdown.last_copy import QUERY_S, LastCopyGuard
-from valkeyctl.agent.shutdown.switchover import SOURCE
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.failover.base import FailoverMode
+    from valkeyctl.agent.reconcile.routing import ClientRouter
 
 TEARDOWN_OUTCOME = "switchover skipped: the instance is being destroyed"
 
@@ -27,6 +32,48 @@ class Shutdown(Protocol):
     def prepare_teardown(self) -> None:
         """Make the local server stop without a switchover. Raises OSError or MalformedReplyError."""
         ...
+
+
+class ReplicationShutdown:
+    """The `Shutdown` of a replication group's member.
+
+    Attributes:
+        router: The routing loop, once the agent has loaded it.
+    """
+
+    def __init__(self, local: LocalMember, status: StatusReporter, mode: FailoverMode) -> None:
+        self._local, self._status, self._mode = local, status, mode
+        self.router: ClientRouter | None = None
+
+    def switch_over(self, deadline: float) -> str:
+        """Switch over through the failover mode, and route the clients to the new primary."""
+        self._status.stopping = True
+        if _writes_paused(self._local):
+            self._mode.prepare_shutdown()
+            outcome = "switchover skipped: CLIENT PAUSE is in effect because all members are about to stop"
+        else:
+            outcome = self._mode.switch_over(deadline)
+        if self.router is not None:
+            self.router.route_to_new_primary()
+        return outcome
+
+    def prepare_teardown(self) -> None:
+        """Report the server as stopping, and keep fencing from interrupting its shutdown."""
+        self._status.stopping = True
+        self._mode.prepare_shutdown()
+
+
+def _writes_paused(local: LocalMember) -> bool:
+    """Return whether `CLIENT PAUSE` is in effect, as before an instance is paused. False on a connection error.
+
+    The shorter pause of the memory guard does not count.
+    """
+    try:
+        with local.connect() as link:
+            info = info_fields(link.execute(("INFO", "clients"))[0])
+    except (OSError, MalformedReplyError):
+        return False
+    return info.get("paused_reason") == "client_pause" and int(info["paused_timeout_milliseconds"]) > THROTTLE_PAUSE_MS
 
 
 class PreStop:

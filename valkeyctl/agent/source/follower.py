@@ -7,18 +7,18 @@ from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import replace
 
+from valkeyctl.agent.counters import counters
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.metrics.counters import counters
+from valkeyctl.agent.member_status import PING_S, MemberStatus
 from valkeyctl.agent.peers.group import ReplicationGroup
+from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.server.state import ReplicationServerState, replication_state
-from valkeyctl.agent.source.designation import designated_replica
 from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.agent.source.session import SourceSession, may_replicate
-from valkeyctl.agent.status.member import PING_S, MemberStatus
-from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.ranking import DataKind
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.records.desired_state import SourceConfig, read_desired_state
 
@@ -27,6 +27,35 @@ SILENCE_S = PING_S + 2
 """Seconds without data after which a link that counts as up may lead to a lost Kubernetes node."""
 PEER_DISCOVERY_S = 10.0
 """Seconds for which a server without data waits for the peers, one of which may already be attached to the source."""
+
+
+def designated_replica(me: MemberStatus, peers: Mapping[Member, MemberStatus], *, all_known: bool) -> Member | None:
+    """Return the member that the local server, whose link is down or silent, must replicate.
+
+    Each agent decides for itself, without a Lease. Two designated replicas are harmless: both are read-only copies of
+    the same stream, and a reconcile attaches one to the other.
+
+    That is the local member if it must attach to the source, and None if it must wait for another one to do so.
+    `all_known` is whether all peers have responded, or have had the time to.
+    """
+    running = [status for status in peers.values() if status.running and not status.stopping]
+    if any(status.is_primary for status in (me, *peers.values())):
+        return None
+    # An agent of release 0.1 does not report `is_designated`.
+    attached = [one for one in (me, *running) if one.is_designated or (one.linked and one.upstream is None)]
+    if attached:
+        return max(
+            attached, key=lambda one: (one.linked, one.data.kind is not DataKind.NONE, -one.member.ordinal)
+        ).member
+    if me.stopping or (me.data.kind is DataKind.NONE and not all_known):
+        return None
+    # The member with the most data has the best chance of a partial resynchronization, and serves the reads meanwhile.
+    rivals = (one for one in running if not (one.linked and one.upstream == me.member))
+    return me.member if all(_rank(me) > _rank(one) for one in rivals) else None
+
+
+def _rank(status: MemberStatus) -> tuple[bool, int, int]:
+    return status.data.kind is not DataKind.NONE, status.data.offset or 0, -status.member.ordinal
 
 
 class SourceFollower:

@@ -8,19 +8,25 @@ from dataclasses import replace
 from functools import partial
 
 from valkeyctl.agent.config import render
-from valkeyctl.agent.config.files import replace_file
-from valkeyctl.agent.desired_state import read_mounted_state
-from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide, is_replica_of
+from valkeyctl.agent.failover.cluster.startup_rules import (
+    Hold,
+    MembershipState,
+    Start,
+    classify_membership,
+    decide,
+    is_replica_of,
+    knows_other_shards,
+)
 from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
+from valkeyctl.agent.files import replace_file
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
-from valkeyctl.agent.peers.recent import RecentStatusCache
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers, RecentStatusCache
+from valkeyctl.agent.peers.desired_state import read_mounted_state
 from valkeyctl.agent.recovery.failed_starts import FailedStarts
+from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.datadir import NODE_TABLE, NodeTableError, node_table_as_replica, read_text
 from valkeyctl.agent.startup.gate import RETRY_S, StartDecision, StartPolicy, announce_external_address
-from valkeyctl.agent.startup.membership import MembershipState, classify_membership, knows_other_shards
-from valkeyctl.agent.status.member import MemberStatus, ProcessState
-from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import AOF_KINDS
 from valkeyctl.dataplane.view import Role

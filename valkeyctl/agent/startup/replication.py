@@ -8,13 +8,13 @@ from functools import partial
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.failover.base import DelayStart, FailoverMode, StartAs
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.peers.client import RecentStatusCache
 from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.peers.recent import RecentStatusCache
 from valkeyctl.agent.recovery.failed_starts import FailedStarts
+from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.datadir import NodeTableError
 from valkeyctl.agent.startup.gate import StartDecision, StartPolicy, announce_external_address
-from valkeyctl.agent.status.member import MemberStatus
-from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
 

@@ -8,23 +8,23 @@ from collections.abc import Mapping
 
 from valkeyctl.agent import http
 from valkeyctl.agent.env import Environment
+from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown
 from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
 from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.metrics.promotions import PromotionCounter, bus_silence_s
 from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.recovery.busy import ClusterBusyGuard
+from valkeyctl.agent.reporter import ClusterStatusReporter
 from valkeyctl.agent.server import client
 from valkeyctl.agent.server.monitor import CLUSTER_POLL
 from valkeyctl.agent.server.state import ServerState
-from valkeyctl.agent.shutdown.cluster import ClusterShutdown
 from valkeyctl.agent.shutdown.prestop import PreStop
 from valkeyctl.agent.startup.cluster import ClusterStartPolicy
 from valkeyctl.agent.startup.gate import StartupGate
-from valkeyctl.agent.status.cluster import ClusterStatusReporter
-from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads
 
 

@@ -4,30 +4,70 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 from valkeyctl.agent import http
 from valkeyctl.agent.dns import write_hosts
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import FailoverMode
+from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.metrics.promotions import PromotionCounter
 from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.recovery.busy import ReplicationBusyGuard
+from valkeyctl.agent.reporter import ReplicationStatusReporter, StatusReporter
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.monitor import REPLICATION_POLL
-from valkeyctl.agent.shutdown.prestop import PreStop
-from valkeyctl.agent.shutdown.replication import ReplicationShutdown
+from valkeyctl.agent.shutdown.prestop import PreStop, ReplicationShutdown
 from valkeyctl.agent.source import report as source_report
-from valkeyctl.agent.source.loop import SourceLoop
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.startup.replication import ReplicationStartPolicy
-from valkeyctl.agent.status.member import MemberStatus
-from valkeyctl.agent.status.replication import ReplicationStatusReporter
 from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads, Worker
+from valkeyctl.kube.records.serialization import encode
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.source.follower import SourceFollower
+
+
+SOURCE_INTERVAL_S = 1.0
+"""Seconds between passes of the `SourceLoop`."""
+
+
+class SourceLoop:
+    """The runner of the `SourceFollower`, which it creates on first use.
+
+    Its thread and its HTTP route are idle in an instance without a source, which never imports the follower.
+    """
+
+    def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
+        self._local, self._reporter, self._group = local, reporter, group
+        self._follower: SourceFollower | None = None
+        self._requested = False
+
+    def run(self, worker: Worker) -> None:
+        """Run a pass every `SOURCE_INTERVAL_S` seconds while the instance may have a source, until the agent stops."""
+        while worker.keep_running(SOURCE_INTERVAL_S):
+            if self._requested or self._group.desired.has_source or (self._follower and self._follower.is_active):
+                from valkeyctl.agent.source.follower import SourceFollower
+
+                requested, self._requested = self._requested, False
+                self._follower = self._follower or SourceFollower(self._local, self._reporter, self._group)
+                self._follower.run_pass(refresh=requested)
+
+    def handle_request(self, _request: Request) -> Response:
+        """Respond with the latest `SourceReport`, or with `null`. The report has no secret, so it needs no signature.
+
+        A request also makes the next pass read the desired state, whose mounted copy can be a minute old.
+        """
+        self._requested = True
+        report = None if self._follower is None else self._follower.report()
+        return Response(200, f"{json.dumps(encode(report))}\n".encode(), {"Content-Type": "application/json"})
 
 
 class ReplicationTopology:

@@ -44,7 +44,6 @@ from valkeyctl.kube.labels import (
     instance_labels,
     pod_host,
 )
-from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 
 if TYPE_CHECKING:
@@ -58,6 +57,29 @@ SecretReference = Mapping[str, str | None]
 COMPUTED: Mapping[str, bool] = {"computed": True}
 #: The fewest primaries of which a majority remains after the loss of one.
 _MIN_VOTERS = 3
+
+
+@dataclass(frozen=True, kw_only=True)
+class ConnectionSecretSpec:
+    """A Secret with everything that an application needs to connect as `user`.
+
+    The record names Secrets only, so it may appear in Pulumi's state and in a ConfigMap.
+
+    Attributes:
+        namespaces: The namespaces that get a copy, in addition to the instance's.
+        password_secret: The Secret with the user's passwords, or None if the user has none.
+        password_keys: The keys in `password_secret`. The first one that has a password applies.
+    """
+
+    name: str
+    user: str
+    namespaces: tuple[str, ...] = ()
+    password_secret: str | None = None
+    password_keys: tuple[str, ...] = ()
+
+    def locations(self, namespace: str) -> tuple[str, ...]:
+        """Return all namespaces that have the Secret, starting with the instance's `namespace`."""
+        return tuple(dict.fromkeys((namespace, *self.namespaces)))
 
 
 @dataclass(frozen=True, kw_only=True)

@@ -19,12 +19,11 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError, KubeError, OwnershipError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of
-from valkeyctl.kube.connection_secrets import Acl, CredentialWriter, encode_data, first_value, with_uri
+from valkeyctl.kube.credential_writer import Acl, CredentialWriter, encode_data, first_value, with_uri
 from valkeyctl.kube.labels import OWNER_ANNOTATION, agent_name, connection_secret_name, instance_labels
 from valkeyctl.kube.ownership import PLURALS
 from valkeyctl.kube.pods.discovery import is_ready
-from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, DesiredState
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.kube.sentinels import sentinel_access_of
 from valkeyctl.operations.auth.pods import list_hashes, servers_using

@@ -24,11 +24,11 @@ from valkeyctl.dataplane.sentinel import steps as sentinel
 from valkeyctl.dataplane.view import Condition, Phase, View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError, LeaseHeldError
+from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.leases.reconcile import Lease
 from valkeyctl.kube.pods.diagnosis import as_remedy, describe_pod_problems, suggest_fixes
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.events import EventRecorder
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, write_status
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import InstanceRef

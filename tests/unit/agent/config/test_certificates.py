@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from valkeyctl.agent.config.certificates import CertificateReloader
-from valkeyctl.agent.config.files import MountChangedError, read_consistent
 from valkeyctl.agent.config.live import ConfigSetError
+from valkeyctl.agent.config.sync import CertificateReloader
+from valkeyctl.agent.files import MountChangedError, read_consistent
 from valkeyctl.agent.server.client import ServerConnection
 
 

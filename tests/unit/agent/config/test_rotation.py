@@ -8,8 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from valkeyctl.agent.config.files import Passwords
 from valkeyctl.agent.config.passwords import Rotation, RotationTimeouts
+from valkeyctl.agent.files import Passwords
 
 OLD, NEW, NEWER = b"old", b"new", b"newer"
 

@@ -13,10 +13,10 @@ import pytest
 from tests.passwords import mount_secret
 from tests.unit.agent.fakes import fake_local, make_environment
 from valkeyctl.agent.config import acl, render
-from valkeyctl.agent.config.files import AppliedConfig
-from valkeyctl.agent.config.sentinel_user import SentinelUserSync
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
+from valkeyctl.agent.failover.sentinel.user import SentinelUserSync
+from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from unittest.mock import Mock
 
 from tests.unit.agent.fakes import fake_local
-from valkeyctl.agent.reconcile.disconnect import ROUNDS_S, ClientDisconnector, external_client_ids
+from valkeyctl.agent.reconcile.routing import ROUNDS_S, ClientDisconnector, external_client_ids
 from valkeyctl.agent.server.client import Command, Reply
 
 POD = "10.0.0.1"

@@ -10,8 +10,8 @@ import pytest
 
 from tests.unit.agent.fakes import FakeReporter
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, gone, name, promote_manually
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.reconcile.replication import ReplicationHealer
-from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Plan, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView

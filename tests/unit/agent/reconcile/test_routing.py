@@ -19,10 +19,10 @@ from valkeyctl.agent.failover.manual import ManualMode
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
+from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S, MAX_REPLICA_LAG_S, ClientRouter
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
-from valkeyctl.agent.status.member import MemberStatus
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, pods_in, slice_path, write_endpoints

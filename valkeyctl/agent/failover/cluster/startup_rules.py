@@ -16,8 +16,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
+from enum import Enum
 
-from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, Timeouts
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, CandidateRanking, DataKind
@@ -25,52 +27,6 @@ from valkeyctl.dataplane.view import Role
 
 PeerStatuses = Mapping[Member, MemberStatus]
 """The latest status of each peer that answered. Statuses older than a second may be outdated and must be left out."""
-
-
-@dataclass(frozen=True)
-class Timeouts:
-    """Timeouts of the startup and takeover rules, in seconds. Every wait is bounded.
-
-    Attributes:
-        absent_s: Wait for a member whose agent does not answer. It is longer than a native election, so that the
-            cluster can still promote a replica whose agent is down.
-        stuck_s: Wait for a member whose server is down and that has newer data, or knows of a node that does.
-        alive_s: Wait for such a member whose server is serving and is about to be promoted.
-        loading_s: Wait for such a member whose server is loading, which takes longer the more data there is. It is
-            shorter than the startup probe allows, because a restart by the kubelet would reset every wait.
-        with_aof_s: Replaces `absent_s` for a primary that has its AOF and was not failed over. Others have little more.
-        without_aof_s: Replaces `absent_s` for a primary without an AOF, whose replica may have the only copy.
-        silent_s: Replaces `absent_s` for an in-sync replica that is about to take over.
-        force_s: Time after which a forced election counts as failed.
-        retry_s: Time after which a failed election is retried.
-        membership_s: Wait for running nodes to confirm that this node has not been removed from the cluster.
-        disk_s: Wait for an unreadable data directory.
-    """
-
-    absent_s: float = 15.0
-    stuck_s: float = 60.0
-    alive_s: float = 600.0
-    loading_s: float = 3000.0
-    with_aof_s: float = 3.0
-    without_aof_s: float = 600.0
-    silent_s: float = 1.0
-    force_s: float = 2.0
-    retry_s: float = 10.0
-    membership_s: float = 5.0
-    disk_s: float = 5.0
-
-    @classmethod
-    def for_node_timeout(cls, node_timeout_s: float) -> Timeouts:
-        """Return the timeouts for servers whose `cluster-node-timeout` is `node_timeout_s` seconds."""
-        return cls(absent_s=max(cls.absent_s, 2 * node_timeout_s + 5.0))
-
-    def wait_s(self, status: MemberStatus) -> float:
-        """Return the seconds to wait for a member that has newer data or knows of a node that does."""
-        waits_s = {ProcessState.DOWN: self.stuck_s, ProcessState.LOADING: self.loading_s, ProcessState.UP: self.alive_s}
-        return waits_s[status.server]
-
-
-DEFAULT_TIMEOUTS = Timeouts()
 
 
 @dataclass(frozen=True)
@@ -281,3 +237,45 @@ def _describe(status: MemberStatus) -> str:
 
 def _names(owners: Collection[SlotOwner]) -> str:
     return ", ".join(sorted({str(owner.member or f"node {owner.node_id[:8]}") for owner in owners}))
+
+
+class MembershipState(Enum):
+    """Whether a stopped member still belongs to the cluster, according to its peers."""
+
+    MEMBER = "a peer knows the node, or all nodes are restarting together"
+    FORMER = "other shards serve all slots, and no peer knows the node"
+    UNKNOWN = "too few peers responded"
+
+
+def knows_other_shards(me: MemberStatus) -> bool:
+    """Return whether the node table lists another shard, which could have continued without this member's shard."""
+    return bool(me.node_id) and any(
+        node.member is not None and node.member.shard != me.member.shard for node in me.owners
+    )
+
+
+def classify_membership(me: MemberStatus, statuses: Mapping[Member, MemberStatus]) -> MembershipState:
+    """Classify the stopped member `me` by the peer statuses in `statuses`.
+
+    A member that is unreachable while its shard is removed keeps an outdated `nodes.conf`. If its PVC is retained and
+    the shard is added again, the server would return as a stale node with stale data. So the files are set aside, and
+    the member starts as a new node (ADR 0012).
+
+    Only running servers can show that the node was forgotten, since a node table on disk may be as stale as its own.
+    One peer that knows the node proves membership, whereas a server that could not be polled proves nothing. If the
+    member's shard serves any slot, the member has a primary to replicate and need not start as a new node.
+    """
+    if not knows_other_shards(me):
+        return MembershipState.MEMBER
+    running = [status for status in statuses.values() if status.server is ProcessState.UP]
+    if any(status.knows_requester for status in running):
+        return MembershipState.MEMBER
+    serving = [status for status in running if status.role is Role.PRIMARY and status.slots]
+    if any(status.member.shard == me.member.shard for status in serving):
+        return MembershipState.MEMBER
+    forgotten = all(status.knows_requester is False for status in running)
+    if forgotten and union(status.slots for status in serving) == SlotSet.all():
+        return MembershipState.FORMER
+    if not running and any(status.member.shard != me.member.shard for status in statuses.values()):
+        return MembershipState.MEMBER
+    return MembershipState.UNKNOWN

@@ -6,15 +6,14 @@ import threading
 import time
 from collections.abc import Mapping
 
+from valkeyctl.agent.failover.cluster.switchover import failover_disabled
 from valkeyctl.agent.failover.cluster.takeover_rules import FailoverOption, PromoteNow, Stay, decide_takeover
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.peers.client import Peers
-from valkeyctl.agent.peers.recent import RecentStatusCache, is_server_loading
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.peers.client import Peers, RecentStatusCache, is_server_loading
+from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply
 from valkeyctl.agent.server.state import ServerState
-from valkeyctl.agent.shutdown.cluster import failover_disabled
-from valkeyctl.agent.status.member import MemberStatus
-from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
 

@@ -13,7 +13,7 @@ can still resume with a partial sync or be elected.
 
 from __future__ import annotations
 
-from valkeyctl.agent.config.files import AppliedConfig
+from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.datadir import node_table

@@ -6,8 +6,15 @@ from collections.abc import Mapping
 from dataclasses import replace
 
 from valkeyctl.agent.failover.lease import rules
-from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE, Clock, Fence, FencedServer, PersistentState
-from valkeyctl.agent.failover.lease.fencing_deadlines import DEMOTE_MARGIN_S, KILL_MARGIN_S
+from valkeyctl.agent.failover.lease.fencing import (
+    DEMOTE_MARGIN_S,
+    KILL_MARGIN_S,
+    NO_DEADLINE,
+    Clock,
+    Fence,
+    FencedServer,
+    PersistentState,
+)
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseWrite
 from valkeyctl.agent.failover.lease.peers import LeasePeers
 from valkeyctl.agent.failover.lease.state import (
@@ -28,12 +35,12 @@ from valkeyctl.agent.failover.lease.state import (
     shared_info,
 )
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.member_status import LeaseSection
+from valkeyctl.agent.peers.client import RecentStatusCache
 from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.peers.recent import RecentStatusCache
+from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.server.state import ReplicaOffsets, ServerPhase, ServerState, replication_state
-from valkeyctl.agent.status.member import LeaseSection
-from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState

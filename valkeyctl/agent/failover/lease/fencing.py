@@ -1,4 +1,4 @@
-"""Fencing of the local server: the watchdog file, persistent state, promotion and demotion."""
+"""Fencing of the local server: deadlines, the watchdog file, persistent state, promotion and demotion (ADR 0015)."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ import threading
 import time
 from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from valkeyctl.agent.config.files import replace_file
-from valkeyctl.agent.failover.lease.fencing_deadlines import DEMOTE_MARGIN_S, MIN_REMAINING_S
+from valkeyctl.agent.files import replace_file
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
@@ -25,6 +25,46 @@ FENCE_FILE = "writable-until"
 NO_DEADLINE = math.inf
 """The deadline of a member that is the only candidate: it never expires, because no other member may take over."""
 _REPLICA, _ALONE, _PRIMARY = "replica", "alone", "primary"
+
+
+KILL_MARGIN_S = 0.5
+"""Seconds before the end of the Lease duration at which watchdog.sh kills a server that may still accept writes."""
+DEMOTE_MARGIN_S = 1.0
+"""Seconds before the hard deadline at which the agent demotes its server, which keeps the data in memory."""
+CLOCK_DRIFT_S = 0.5
+"""Seconds that other members wait beyond the Lease duration, because clocks run at slightly different speeds."""
+MIN_REMAINING_S = 0.75
+"""Minimum seconds that must remain before the soft deadline for a server to be promoted."""
+
+
+@dataclass(frozen=True)
+class Timing:
+    """The intervals that follow from the Lease duration, in seconds.
+
+    Deadlines count from just before the request that renewed the Lease was sent.
+    """
+
+    duration_s: int = 10
+
+    @property
+    def renew_s(self) -> float:
+        """Return the interval between renewals."""
+        return self.duration_s / 5
+
+    @property
+    def soft_s(self) -> float:
+        """Return the soft deadline, at which the agent demotes its server."""
+        return self.hard_s - DEMOTE_MARGIN_S
+
+    @property
+    def hard_s(self) -> float:
+        """Return the hard deadline, at which watchdog.sh kills the server."""
+        return self.duration_s - KILL_MARGIN_S
+
+    @property
+    def failsafe_s(self) -> float:
+        """Return how long a peer's promise not to take over lasts."""
+        return float(self.duration_s)
 
 
 def boot_time() -> float:

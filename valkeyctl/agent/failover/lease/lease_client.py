@@ -10,11 +10,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.failover.lease.fencing import Clock
-from valkeyctl.agent.failover.lease.fencing_deadlines import Timing
+from valkeyctl.agent.counters import counters
+from valkeyctl.agent.failover.lease.fencing import Clock, Timing
 from valkeyctl.agent.failover.lease.state import ObservedLease
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.metrics.counters import counters
 from valkeyctl.kube.labels import primary_lease_name
 from valkeyctl.kube.leases.primary import (
     HolderIdentity,

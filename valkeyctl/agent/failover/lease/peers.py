@@ -6,12 +6,12 @@ import threading
 from collections.abc import Collection, Mapping
 
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
 from valkeyctl.agent.server.tls import tls_handshake
-from valkeyctl.agent.status.member import LeaseSection, MemberStatus
 from valkeyctl.dataplane.model import Member
 
 #: The prefix in the signatures of the messages to `PATH`.

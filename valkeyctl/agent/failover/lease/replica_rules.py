@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE
-from valkeyctl.agent.failover.lease.fencing_deadlines import MIN_REMAINING_S
+from valkeyctl.agent.failover.lease.fencing import MIN_REMAINING_S, NO_DEADLINE
 from valkeyctl.agent.failover.lease.state import (
     RETRY_S,
     Action,
@@ -24,8 +23,8 @@ from valkeyctl.agent.failover.lease.state import (
     elect_primary,
     upstream_address,
 )
+from valkeyctl.agent.member_status import PING_S, LeaseSection
 from valkeyctl.agent.server.state import ServerPhase
-from valkeyctl.agent.status.member import PING_S, LeaseSection
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease

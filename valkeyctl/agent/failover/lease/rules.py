@@ -1,23 +1,56 @@
 """The decisions of Lease failover, as pure functions from a `LeaseState` to one `Action`.
 
-The entry point is `decide`. The package docstring and ADR 0015 give the safety argument.
+The entry point is `decide`. This module has the rules of a primary: renew the Lease, switch over, or demote. Those of
+other members are in `replica_rules`. The package docstring and ADR 0015 give the safety argument.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from valkeyctl.agent.failover.lease.fencing import NO_DEADLINE
-from valkeyctl.agent.failover.lease.primary_rules import as_primary, renew
 from valkeyctl.agent.failover.lease.replica_rules import as_follower, as_holder
 from valkeyctl.agent.failover.lease.state import (
+    RETRY_S,
     Action,
     AllowWritesUntil,
     DemoteSelf,
+    HoldLease,
     Idle,
     LeaseState,
     QueryPeers,
+    RequestFailsafe,
+    SwitchToHolder,
     TransferLease,
+    upstream_address,
 )
-from valkeyctl.kube.leases.primary import PrimaryLease
+from valkeyctl.agent.member_status import LeaseSection
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.ranking import Candidate, best_first
+from valkeyctl.dataplane.replication.model import ReplicationSpec
+from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease
+
+FAILSAFE_AT, FAILSAFE_INTERVAL_S = 0.6, 1.0
+"""When a holder that cannot renew requests failsafe grants.
+
+It starts when less than the fraction `FAILSAFE_AT` of `Timing.soft_s` remains, and repeats every `FAILSAFE_INTERVAL_S`
+seconds.
+"""
+TARGET_READY_S = 3.0
+"""Seconds that a switchover target has to arm its fence before the primary takes the Lease back."""
+ACK_TOLERANCE_S = 3.0
+"""Seconds of tolerance for treating replicas as disconnected together.
+
+A replica whose last acknowledgment is more than this before the primary had too few replicas may lack later writes.
+"""
+UNLEASED_WRITES_S = 3.0
+"""Seconds that a server promoted by the holder's `FAILOVER` may accept writes before the Lease names it."""
+DISK_SWITCHOVER_INTERVAL_S = 300.0
+"""Minimum seconds between two switchovers that one member starts because of a disk failure.
+
+A restarted server reports a healthy disk until its first write. Without this limit, the primary role would rotate
+endlessly when all volumes are full.
+"""
 
 
 def without_automatic_failover(state: LeaseState) -> Action:
@@ -85,3 +118,167 @@ def _upstream_may_have_retired(state: LeaseState, lease: PrimaryLease) -> bool:
     """
     primary = lease.previous_holder or lease.holder
     return state.own.just_lost_link and primary is not None and primary.member == state.upstream
+
+
+def as_primary(state: LeaseState) -> Action:
+    """Return the next action for a member whose server is a primary."""
+    lease = state.lease
+    if lease is None:
+        # A restarted agent that cannot read the Lease continues as the holder for as long as failsafe mode allows.
+        return renew(state)
+    if state.holds:
+        return renew(state)
+    if lease.holder is None:
+        return _adopt(state)
+    return (
+        _continue_switchover(state, lease.holder)
+        if lease.previous_holder == state.me
+        else _demote_non_holder(state, lease.holder)
+    )
+
+
+def renew(state: LeaseState) -> Action:
+    """Renew the Lease on time or start a switchover. If renewal fails, fall back to failsafe mode."""
+    failing = state.tried_at > state.renewed_at
+    # `replacement` counts as holding: a restarted agent may never have read the Lease before it was deleted.
+    if (state.holds or state.replacement is not None) and not state.lease_write_in_flight:
+        if state.writable_until is None and failing:
+            return DemoteSelf(None, "primary Lease was not renewed in time")
+        transfer = None if state.failover_disabled else _start_switchover(state) or transfer_on_partition(state)
+        if transfer is not None:
+            return transfer
+        # Renew early until `last_primary` names this member: it is the only record that this server accepted writes.
+        unrecorded = state.lease is not None and state.lease.last_primary != state.me.member
+        if state.writable_until is None or state.is_due(RETRY_S if failing or unrecorded else state.timing.renew_s):
+            return HoldLease()
+    if (
+        0 < state.remaining_s < FAILSAFE_AT * state.timing.soft_s
+        and state.now - state.failsafe_requested_at >= FAILSAFE_INTERVAL_S
+    ):
+        return RequestFailsafe()
+    return Idle()
+
+
+def _start_switchover(state: LeaseState) -> Action | None:
+    """Start a switchover if one is requested or the local disk fails, and a replica is ready. Otherwise return None."""
+    if (
+        state.lease is None
+        or state.spec is None
+        or state.writable_until is None
+        or state.now < state.retry_switchover_at
+    ):
+        return None
+    # Follow only the request in the Lease. The cached spec can be stale and would undo a switchover by `pulumi up`.
+    requested = None if state.lease.switchover_target == state.me.member else state.lease.switchover_target
+    any_target = state.switchover_on_stop or state.lease.switchover_to_any or state.me.member not in state.spec.members
+    disk_fails = _needs_disk_switchover(state)
+    if not any_target and not disk_fails and requested not in state.in_sync:
+        return None
+    if state.remaining_s < state.timing.soft_s / 2:
+        # Renew first: this member cannot extend its deadline while the Lease names the switchover target.
+        return HoldLease() if state.is_due(RETRY_S) else None
+    if state.peers is None:
+        return QueryPeers()
+    best = next(iter(_switchover_targets(state, state.spec, state.peers, requested)), None)
+    # Ignore a request that would move the role from a working disk to a failing one.
+    is_requested = best is not None and best.member == requested and (best.disk_ok or not state.own.disk_ok)
+    if best is None or not (any_target or is_requested or (disk_fails and best.disk_ok)):
+        return None
+    why = "the local server rejects writes because of a disk error" if disk_fails else "switchover requested"
+    return TransferLease(best.identity, stay_primary=True, why=why)
+
+
+def _needs_disk_switchover(state: LeaseState) -> bool:
+    """Return whether the local server rejects writes because of its disk and should switch over to a replica."""
+    return (
+        not state.own.disk_ok
+        and bool(state.in_sync)
+        and state.now - state.disk_switchover_at >= DISK_SWITCHOVER_INTERVAL_S
+    )
+
+
+def _switchover_targets(
+    state: LeaseState, spec: ReplicationSpec, peers: Mapping[Member, LeaseSection], wanted: Member | None
+) -> list[LeaseSection]:
+    """Return the possible switchover targets, best first. `wanted` is the requested member."""
+    ready = [
+        status
+        for member, status in peers.items()
+        if member in state.in_sync and member in spec.members and status.api_reachable and status.is_settled_replica
+    ]
+    return best_first(
+        ready, lambda status: Candidate(status.member, disk_ok=status.disk_ok, requested=status.member == wanted)
+    )
+
+
+def _continue_switchover(state: LeaseState, target: HolderIdentity) -> Action:
+    """Continue a switchover whose target already holds the Lease.
+
+    Run `FAILOVER TO` once the target has armed its fence. Take the Lease back if the target is not ready in time or the
+    switchover failed.
+    """
+    if state.lease_write_in_flight or state.own.fields.get("master_failover_state", "no-failover") != "no-failover":
+        return Idle()
+    if state.writable_until is None:
+        return DemoteSelf(target.member, "the write deadline passed during the switchover")
+    if state.peers is None:
+        return QueryPeers()
+    failed = state.now < state.retry_switchover_at
+    peer = state.peers.get(target.member)
+    if peer is not None and peer.identity == target and peer.writable_s > 0 and not failed:
+        return SwitchToHolder(target.member)
+    if (failed or state.age_s > TARGET_READY_S) and state.is_due(RETRY_S):
+        return HoldLease("the switchover did not complete")
+    return Idle("delaying switchover: the target is not ready yet")
+
+
+def _adopt(state: LeaseState) -> Action:
+    """Acquire a Lease without a holder for the existing primary, unless another member also reports being a primary."""
+    if state.spec is None or state.lease_write_in_flight or state.me.member not in state.spec.all_members:
+        return Idle()
+    if state.peers is None:
+        return QueryPeers()
+    if any(status.is_primary for status in state.peers.values()):
+        return Idle("not acquiring the Lease: another member is also a primary")
+    return HoldLease("it has no holder, and the local server is the primary") if state.is_due(RETRY_S) else Idle()
+
+
+def _demote_non_holder(state: LeaseState, holder: HolderIdentity) -> Action:
+    """Demote a primary whose Lease another member holds, unless the holder's server just switched over to it."""
+    if state.peers is None:
+        return QueryPeers()
+    peer = state.peers.get(holder.member)
+    follows = (
+        peer is not None and peer.is_settled_replica and state.member_at(upstream_address(peer)) == state.me.member
+    )
+    if peer is not None and peer.identity == holder and follows:
+        return (
+            Idle("waiting for the Lease: its holder switched over to this member")
+            if state.writable_until is not None
+            else AllowWritesUntil(state.now + UNLEASED_WRITES_S)
+        )
+    return DemoteSelf(holder.member, f"{holder.member} holds the Lease")
+
+
+def transfer_on_partition(state: LeaseState) -> Action | None:
+    """Decide whether the holder transfers the Lease to the replica that reported a partition; None if it does not.
+
+    The local server must have had too few replicas for a full Lease duration. The reporting replica must not have
+    disconnected earlier than the others (`ACK_TOLERANCE_S`).
+    """
+    target, required = state.lease.unreachable_from if state.lease is not None else None, state.min_replicas
+    if target is None or not state.holds or state.replacement is not None or target.member not in state.acked_at:
+        return None
+    if int(state.own.fields.get("min_slaves_good_slaves", "0")) >= required or len(state.acked_at) < required:
+        return None
+    enough_until = sorted(state.acked_at.values(), reverse=True)[required - 1]
+    if (
+        state.now - enough_until < state.timing.duration_s
+        or state.acked_at[target.member] < enough_until - ACK_TOLERANCE_S
+    ):
+        return None
+    return TransferLease(
+        target,
+        stay_primary=False,
+        why="the local server has too few replicas to accept writes, and the target reaches enough",
+    )

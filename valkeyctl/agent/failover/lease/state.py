@@ -7,12 +7,12 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from typing import TypeAlias
 
-from valkeyctl.agent.failover.lease.fencing_deadlines import (
+from valkeyctl.agent.failover.lease.fencing import (
     CLOCK_DRIFT_S,
     DEMOTE_MARGIN_S,
     Timing,
 )
-from valkeyctl.agent.status.member import LeaseSection
+from valkeyctl.agent.member_status import LeaseSection
 from valkeyctl.dataplane.info import StillLoadingError, is_database, is_replica_entry
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication.election import decide_primary

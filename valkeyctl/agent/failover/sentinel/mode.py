@@ -15,25 +15,23 @@ from contextlib import suppress
 from dataclasses import replace
 
 from valkeyctl.agent.config.acl import with_previous_passwords
-from valkeyctl.agent.config.files import read_system_secret
-from valkeyctl.agent.config.sentinel_user import SentinelUserSync
-from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs
+from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs, link_silence_s
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses, SentinelQuorum, StuckFailovers
 from valkeyctl.agent.failover.sentinel.forced import ForcedFailover
 from valkeyctl.agent.failover.sentinel.rules import StartupState, is_failover_stuck, may_replace, start_as
+from valkeyctl.agent.failover.sentinel.switchover import SentinelSwitchover
+from valkeyctl.agent.failover.sentinel.user import SentinelUserSync
+from valkeyctl.agent.failover.switchover import ReplicationSwitchover
+from valkeyctl.agent.files import read_system_secret
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.metrics.promotions import HELLO_OVERDUE_S, link_silence_s
-from valkeyctl.agent.peers.client import PEER_TIMEOUT_S
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, RecentStatusCache, is_server_loading
 from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.peers.recent import RecentStatusCache, is_server_loading
+from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply, ServerConnection
 from valkeyctl.agent.server.state import ReplicationServerState, ServerState, in_sync_replicas, replication_state
 from valkeyctl.agent.server.tls import tls_handshake
-from valkeyctl.agent.shutdown.replication import ReplicationSwitchover
-from valkeyctl.agent.shutdown.sentinel import SentinelSwitchover
-from valkeyctl.agent.status.member import MemberStatus
-from valkeyctl.agent.status.reporter import StatusReporter
 from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.model import Address, Member, pluralize
@@ -47,6 +45,8 @@ FAST_POLL_S, SLOW_POLL_S = 0.1, 2.0
 BACKOFF_AFTER_S = 20.0
 STEADY_POLL_S = 10.0
 """Seconds between queries by the primary's agent in the steady state."""
+HELLO_OVERDUE_S = 3
+"""Seconds of silence that indicate a failure under Sentinel, whose hello messages are replicated every two seconds."""
 REPLY_FRESH_S = 1.0
 """Seconds for which the Sentinels' replies count as fresh."""
 PRIORITY_RESET_S = 30.0

@@ -16,9 +16,9 @@ from collections.abc import Collection
 from dataclasses import dataclass
 
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
-from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum
-from valkeyctl.agent.status.member import MemberStatus
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.timeouts import Timeouts
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, CandidateRanking, DataKind
 from valkeyctl.dataplane.sentinel.model import majority

@@ -7,7 +7,7 @@ from dataclasses import replace
 from enum import Enum
 
 from tests.unit.agent.failover.cluster.startup_world import Copy, Pod, World
-from valkeyctl.agent.status.member import ProcessState
+from valkeyctl.agent.member_status import ProcessState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 

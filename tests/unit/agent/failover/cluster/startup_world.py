@@ -13,8 +13,8 @@ from dataclasses import dataclass, field, replace
 
 from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide, is_replica_of
 from valkeyctl.agent.failover.cluster.takeover_rules import FailoverOption, PromoteNow, decide_takeover
-from valkeyctl.agent.startup.failsafe import GUARANTEE_S
-from valkeyctl.agent.status.member import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.agent.local_member import GUARANTEE_S
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, equal_layout
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState

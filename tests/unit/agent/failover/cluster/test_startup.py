@@ -23,8 +23,9 @@ from tests.unit.agent.member_statuses import (
     rdb,
     replica,
 )
-from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS, Hold, Start, Timeouts, decide
-from valkeyctl.agent.status.member import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, Timeouts
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.ranking import DataState
 

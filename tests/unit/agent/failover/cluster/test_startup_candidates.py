@@ -26,8 +26,9 @@ from tests.unit.agent.member_statuses import (
     rdb,
     replica,
 )
-from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS, Hold, Start, decide
-from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 

@@ -10,8 +10,8 @@ import pytest
 from tests.budget import examples
 from tests.unit.agent.failover.cluster.startup_cases import BASE_STATES, State, copies, record_failover, world_of
 from tests.unit.agent.failover.cluster.startup_world import World
-from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS
-from valkeyctl.agent.status.member import ProcessState
+from valkeyctl.agent.member_status import ProcessState
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
 from valkeyctl.dataplane.model import Member
 
 Pair = tuple[State, State]  # a shard's primary and its replica

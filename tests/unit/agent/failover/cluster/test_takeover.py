@@ -23,12 +23,12 @@ from tests.unit.agent.fakes import (
     replica_status,
 )
 from tests.unit.agent.servers import Scripted
-from valkeyctl.agent.failover.cluster.startup_rules import Timeouts
 from valkeyctl.agent.failover.cluster.takeover import TakeoverLoop
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerPhase
-from valkeyctl.agent.status.member import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.timeouts import Timeouts
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
 

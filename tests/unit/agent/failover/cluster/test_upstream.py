@@ -9,8 +9,8 @@ import pytest
 
 from tests.passwords import SYSTEM_PASSWORDS
 from tests.unit.agent.fakes import FakeMonitor, fake_local, make_environment
-from valkeyctl.agent.config.files import AppliedConfig
 from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
+from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.auth.acl import REPLICATION
 

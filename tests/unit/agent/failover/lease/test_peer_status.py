@@ -7,7 +7,7 @@ import pytest
 from tests.unit.agent.failover.lease.servers import Server
 from tests.unit.agent.failover.lease.world import endpoint_of, over_the_wire
 from valkeyctl.agent.failover.lease.state import elect_primary, shared_info, view_of
-from valkeyctl.agent.status.member import LeaseSection, MemberStatus
+from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 

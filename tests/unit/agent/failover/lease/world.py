@@ -23,13 +23,12 @@ from tests.desired_states import group_state
 from tests.unit.agent.failover.lease.servers import PORT, Server, host_of
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.lease.controller import LeaseController
-from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, PersistentState
-from valkeyctl.agent.failover.lease.fencing_deadlines import Timing
+from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, PersistentState, Timing
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.agent.server.client import Command, Reply
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
-from valkeyctl.agent.status.member import LeaseSection, MemberStatus
 from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.ranking import DataKind, DataState

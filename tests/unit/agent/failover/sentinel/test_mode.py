@@ -12,8 +12,8 @@ from tests.unit.agent.replication_statuses import ME, SECOND, THIRD
 from valkeyctl.agent.failover.sentinel import mode as sentinel
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
-from valkeyctl.agent.status.member import MemberStatus, ProcessState
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role

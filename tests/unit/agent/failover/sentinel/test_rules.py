@@ -26,11 +26,11 @@ from tests.unit.agent.replication_statuses import (
     replica,
 )
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
-from valkeyctl.agent.failover.cluster.startup_rules import DEFAULT_TIMEOUTS
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel.rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.startup.replication import ReplicationStartPolicy
-from valkeyctl.agent.status.member import MemberStatus, ProcessState
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role

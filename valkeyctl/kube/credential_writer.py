@@ -20,8 +20,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CA_KEY, PASSWORD_KEY, SENTINEL_PASSWORD_KEY, URI_KEY
-from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
-from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, DesiredState
 
 Data = Mapping[str, bytes]
 Acl = frozenset[tuple[str, str]]

@@ -11,11 +11,11 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
-from valkeyctl.agent.config.files import read_system_secret
 from valkeyctl.agent.config.passwords import CONFIRM_TIMEOUT_S, list_hashes
 from valkeyctl.agent.config.user_sync import SecretWatches
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.events import PodEvents
+from valkeyctl.agent.files import read_system_secret
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import MalformedReplyError, connect_authenticated
 from valkeyctl.agent.server.tls import tls_handshake
@@ -24,11 +24,10 @@ from valkeyctl.dataplane.model import Address
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, DesiredStateError, KubeError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of
-from valkeyctl.kube.connection_secrets import Acl, CredentialWriter, sources_of
+from valkeyctl.kube.credential_writer import Acl, CredentialWriter, sources_of
 from valkeyctl.kube.labels import STALE_SECRET_REASON
 from valkeyctl.kube.pods.discovery import is_ready
-from valkeyctl.kube.records.connection_secret import ConnectionSecretSpec
-from valkeyctl.kube.records.desired_state import DesiredState, parse_desired_state
+from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, DesiredState, parse_desired_state
 
 SOURCE = "connection"
 WRITERS = 3

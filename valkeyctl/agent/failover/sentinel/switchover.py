@@ -5,10 +5,9 @@ from __future__ import annotations
 import time
 from typing import TYPE_CHECKING
 
+from valkeyctl.agent.failover.switchover import SOURCE, GroupSwitchover
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.shutdown.last_copy import QUERY_S
-from valkeyctl.agent.shutdown.switchover import SOURCE, GroupSwitchover
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Member
@@ -22,7 +21,7 @@ if TYPE_CHECKING:
 class SentinelSwitchover(GroupSwitchover, Operation):
     """A switchover through the Sentinels, with the same planner that `pulumi up` uses."""
 
-    _MIN_ATTEMPT_S = 1.0
+    _MIN_ATTEMPT_S = _API_TIMEOUT_S = 1.0
 
     def __init__(self, local: LocalMember, group: ReplicationGroup, mode: SentinelMode) -> None:
         super().__init__(local, group)
@@ -41,13 +40,15 @@ class SentinelSwitchover(GroupSwitchover, Operation):
             self._log.warning(SOURCE, f"switchover to {member} through the Sentinels failed: {_problem(error)}")
 
     def _reconcile(self, target: Member, timeout_s: float) -> None:
-        from valkeyctl.agent.reconcile.sentinels import SentinelReconciler  # noqa: PLC0415 - slow import
+        from valkeyctl.agent.failover.sentinel.reconcile import SentinelReconciler  # noqa: PLC0415 - slow import
 
         self._target = target
         env, desired = self._local.environment, self._group.desired
         if desired.current is None:
             # The mount lags by a minute after a first `pulumi up`.
-            desired.store(read_desired_state(self._local.api().with_timeout(QUERY_S), env.namespace, env.instance))
+            desired.store(
+                read_desired_state(self._local.api().with_timeout(self._API_TIMEOUT_S), env.namespace, env.instance)
+            )
         if (state := desired.current) is not None:
             SentinelReconciler(self._local, self._mode, self._group.dns).reconcile(
                 state, self._group.endpoints, wanted=target, deadline_s=timeout_s, operation=self

@@ -5,8 +5,8 @@ from __future__ import annotations
 import time
 from contextlib import suppress
 
+from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S, SOURCE, ShutdownSwitchover
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
-from valkeyctl.agent.shutdown.switchover import POLL_TIMEOUT_S, SOURCE, ShutdownSwitchover
 from valkeyctl.dataplane.cluster.election import retry_election
 from valkeyctl.dataplane.info import ListedReplica, redirect_count
 from valkeyctl.dataplane.wait import Poll

@@ -1,1 +1,0 @@
-"""`MemberStatus`, and how each topology builds it for the local member."""
