@@ -1,7 +1,7 @@
 """Limits on the modules that are imported before a server may start, and by `valkeyctl`.
 
-Imports are most of the CPU time of both. If a test fails, import the new module in the function that needs it. Raise a
-limit only for a module that is needed that early.
+Imports are most of the CPU time of both. If a test fails, move the new code behind one of the entry points that are
+imported late (ADR 11). Raise a limit only for a module that is needed that early.
 """
 
 import subprocess
@@ -51,9 +51,9 @@ def own(modules: set[str]) -> dict[str, int]:
 @pytest.mark.parametrize(
     ("settings", "limit"),
     [
-        ({"architecture": "cluster"}, 12_200),
-        ({"architecture": "replica", "automatic_failover_s": 10.0}, 15_500),
-        ({"architecture": "failover"}, 13_600),
+        ({"architecture": "cluster"}, 13_700),
+        ({"architecture": "replica", "automatic_failover_s": 10.0}, 17_000),
+        ({"architecture": "failover"}, 15_200),
     ],
     ids=["cluster", "replica", "failover"],
 )

@@ -21,10 +21,10 @@ from valkeyctl.dataplane.model import (
     service_of_host,
 )
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, MEMORY_LIMIT_VARIABLE, REPLICA, WorkloadKind, bus_port
+from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 
 if TYPE_CHECKING:
     from valkeyctl.kube.api.client import Api
-    from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 
 
 AGENT_PORT = 9379
@@ -166,8 +166,6 @@ class Environment:
 
     def discovery(self, api: Api, members: Sequence[Member], *, skip_forbidden: bool = False) -> NamedMemberDiscovery:
         """Return a discovery of these members that sends only the requests that the agent's Role allows."""
-        from valkeyctl.kube.pods.discovery import NamedMemberDiscovery  # noqa: PLC0415 - slow import
-
         scope = self.namespace, self.instance
         return NamedMemberDiscovery(
             api, *scope, members, self.client_port, kind=self.workload_kind, skip_forbidden=skip_forbidden

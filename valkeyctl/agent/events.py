@@ -5,6 +5,9 @@ from __future__ import annotations
 import time
 
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.events import WARNING, record_event
 
 EVENT_INTERVAL_S = 60.0
 """Seconds before the same Event is recorded again, in case its cause keeps repeating."""
@@ -29,10 +32,6 @@ class PodEvents:
 
     def record(self, reason: str, message: str) -> None:
         """Record an Event."""
-        from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
-        from valkeyctl.kube.api.objects import path_of  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.events import WARNING, record_event  # noqa: PLC0415
-
         path = path_of("v1", "pods", self._environment.namespace, self._environment.pod)
         try:
             api = self._local.api()

@@ -20,7 +20,6 @@ from valkeyctl.agent.env import Environment, read_environment
 from valkeyctl.agent.http import AgentHttpServer, Request, Response, probe
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.metrics.collector import StatusWatch
 from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
 from valkeyctl.agent.peers.desired_state import has_source, read_mounted_state
 from valkeyctl.agent.recovery.empty_restart import EmptyRestartReporter
@@ -225,7 +224,7 @@ def metrics_server(local: LocalMember, gate: StartupGate) -> AgentHttpServer | N
 
     @cache
     def collector() -> AgentCollector:
-        from valkeyctl.agent.metrics.collector import AgentCollector
+        from valkeyctl.agent.metrics.collector import AgentCollector, StatusWatch
 
         return AgentCollector(local, gate, StatusWatch(local))
 

@@ -1,4 +1,4 @@
-"""Construction of the local `MemberStatus` from the running server or from its data directory."""
+"""Construction of the local `MemberStatus` of each topology, from the running server or from its data directory."""
 
 from __future__ import annotations
 

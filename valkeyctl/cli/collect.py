@@ -71,7 +71,13 @@ from valkeyctl.kube.pods.placement import ToleranceCheck, read_nodes, zones_of
 from valkeyctl.kube.pods.state import PodState, mark_lost_nodes, read_pod_states
 from valkeyctl.kube.pods.workloads import list_workloads, requested_members
 from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers, published_release, read_desired_state
-from valkeyctl.kube.records.status import InstanceStatus, PrimaryChange, parse_status, recorded_primary
+from valkeyctl.kube.records.status import (
+    InstanceStatus,
+    PrimaryChange,
+    parse_status,
+    recorded_primary,
+    replication_spec,
+)
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
 from valkeyctl.kube.sentinels import sentinel_access_of, trusted_sentinel_config
@@ -411,7 +417,7 @@ def _observe_cluster(discovery: MemberDiscovery, found: FoundInstance, transport
 def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
     api, namespace, instance = discovery.api, found.namespace, found.instance
     desired, status, credentials = found.desired, found.status, credentials_of(api, found)
-    spec = desired.replication_spec(instance, status)
+    spec = replication_spec(desired, instance, status)
     watch = trusted_sentinel_config(desired.monitored_by, namespace, instance)
     members = GroupMembers(
         namespace, instance, desired.replicas, desired.port, desired.cluster_domain, desired.announced

@@ -20,7 +20,7 @@ from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, requested_members, shard_of
 from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers
-from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_primary
+from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_primary, replication_spec
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import SentinelAccess, previous_sentinel_access_of
@@ -137,7 +137,7 @@ def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, ret
     resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
     status = read_status(api, ref.namespace, ref.instance)
     recorded = status.desired if status and status.desired else DesiredState(replicas=size - 1)
-    spec = recorded.replication_spec(ref.instance, status)
+    spec = replication_spec(recorded, ref.instance, status)
     members = GroupMembers(ref.namespace, ref.instance, size - 1, port, recorded.cluster_domain, recorded.announced)
     return LiveGroup(
         api=api,

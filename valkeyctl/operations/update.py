@@ -21,6 +21,7 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.labels import (
     agent_name,
     backup_name,

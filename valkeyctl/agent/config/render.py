@@ -87,7 +87,7 @@ def set_external_address(environment: Environment, external: ExternalAddress | N
 
 
 def read_mounted_zones(environment: Environment) -> dict[str, str]:
-    """Return the mounted `InstanceStatus.zones`, which may be a minute old, or {} if it is missing or invalid (ADR 17)."""
+    """Return the mounted `InstanceStatus.zones` (ADR 17), which may be a minute old; {} if missing or invalid."""
     try:
         zones = dict(json.loads(environment.desired_state_file.with_name(ZONES_KEY).read_text()))
     except (OSError, ValueError, TypeError, RecursionError):

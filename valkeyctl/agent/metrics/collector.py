@@ -6,7 +6,6 @@ import math
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING
 
 from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, REGISTRY, generate_latest
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
@@ -19,12 +18,13 @@ from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.state import ServerState, is_unattached_primary
 from valkeyctl.agent.startup.gate import StartupGate
+from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, validity_periods
 from valkeyctl.dataplane.view import Phase, Role, Status
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import status_name
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.objects import Object
-    from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.kube.records.status import InstanceStatus, parse_status
 
 SOURCE = "metrics"
 FAILOVER_BUCKETS_S = (0.5, 1, 2.5, 5, 10, 15, 30, 60, 120, math.inf)
@@ -50,11 +50,6 @@ class StatusWatch:
         return self._status
 
     def _run(self) -> None:
-        from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
-        from valkeyctl.kube.api.objects import path_of  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.api.watch import ObjectWatch  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.records.status import parse_status  # noqa: PLC0415
-
         def on_change(config_map: Object | None) -> None:
             self._status = None if config_map is None else parse_status(config_map)
 
@@ -125,7 +120,6 @@ class AgentCollector(Collector):
         directory = self._environment.tls
         if directory is None:
             return
-        from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, validity_periods  # noqa: PLC0415 - only with TLS
 
         starts: dict[tuple[str, ...], float] = {}
         ends: dict[tuple[str, ...], float] = {}

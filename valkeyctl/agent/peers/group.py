@@ -15,6 +15,7 @@ from valkeyctl.agent.server.state import ServerState, replication_state
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.labels import REPLICA
+from valkeyctl.kube.records.status import replication_spec
 
 
 class ReplicationGroup:
@@ -45,7 +46,7 @@ class ReplicationGroup:
         state = self.desired.current
         if state is None:
             return None
-        spec = state.replication_spec(self._local.environment.instance, None, formed=state.formed)
+        spec = replication_spec(state, self._local.environment.instance, None, formed=state.formed)
         # An election compares the members' data, even if this copy of the desired state still names a source.
         return replace(spec, primary=state.primary, empty=self.desired.empty, has_source=False)
 

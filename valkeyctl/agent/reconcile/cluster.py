@@ -18,7 +18,6 @@ from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.slots.layout import coverage_problem, describe_layout
 from valkeyctl.dataplane.cluster.steps import Announce, ClusterSwitchover
-from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.placement.primaries import majority_switchovers, settled_roles
@@ -39,8 +38,8 @@ class ClusterHealer:
 
     _view: View
 
-    def __init__(self, reporter: ReconcileReporter, dialer: Dialer) -> None:
-        self._reporter, self._dialer = reporter, dialer
+    def __init__(self, reporter: ReconcileReporter) -> None:
+        self._reporter, self._dialer = reporter, reporter.dialer
         state = reporter.state
         # No operator has previewed an agent's plan, so an agent only finishes slot migrations that have already begun.
         self._spec = replace(state.spec, formed=state.spec.formed or reporter.status.formed, allow_migration=False)
@@ -110,8 +109,8 @@ _SETTLE_TIMEOUT_S, _POLL_S = 3.0, 0.3
 class MajorityGuard:
     """One placement check under the reconcile Lease. It repairs nothing else, and makes at most one switchover."""
 
-    def __init__(self, reporter: ReconcileReporter, dialer: Dialer, check: PlacementCheck) -> None:
-        self._reporter, self._dialer, self._check = reporter, dialer, check
+    def __init__(self, reporter: ReconcileReporter, check: PlacementCheck) -> None:
+        self._reporter, self._dialer, self._check = reporter, reporter.dialer, check
         self._spec = reporter.state.spec
 
     def run(self) -> ReconcileResult:

@@ -10,10 +10,10 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Protocol
 
-from valkeyctl.agent.env import Environment
-from valkeyctl.agent.reconcile.lock import SOURCE, Outcome, ReconcileContext, ReconcilePolicy, ReconcileResult, skipped
+from valkeyctl.agent.reconcile.lock import SOURCE, Outcome, ReconcileContext, ReconcileResult
 from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.cluster.steps import TakeOver
@@ -31,7 +31,7 @@ from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status, write_observed_status
+from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, write_observed_status
 
 DESIRED_STATE_CHECK_S = 2.0
 """Seconds between checks that the desired state is unchanged. It disappears when the instance is destroyed."""
@@ -56,6 +56,18 @@ class ReconcileReporter(Operation):
     completed_types: set[type | None] = field(default_factory=set[type | None])
     _recorder: EventRecorder | None = None
     _checked_at: float = field(default_factory=time.monotonic)
+
+    @classmethod
+    def begin(cls, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileReporter:
+        """Return the reporter of a reconcile toward `state`."""
+        discovery = context.local.environment.discovery(context.api, state.members, skip_forbidden=True)
+        return cls(context, discovery, state, status)
+
+    @cached_property
+    def dialer(self) -> DirectDialer:
+        """Return the dialer for the instance's servers. Raises OSError."""
+        local = self.context.local
+        return DirectDialer(Credentials(OPERATOR, local.password().decode(), mounted_certificates(local.environment)))
 
     def endpoints(self) -> Mapping[Member, Endpoint]:
         """Return the members' current endpoints, and pass their addresses to the peer API client.
@@ -201,40 +213,14 @@ class Healer(Protocol):
         ...
 
 
-def heal(context: ReconcileContext, policy: ReconcilePolicy) -> ReconcileResult:
+def heal(reconciler: Healer, reporter: ReconcileReporter) -> ReconcileResult:
     """Reconcile the instance and report the result, while the Lease is held.
 
     Raises:
         ReconcileInterruptedError: The reconcile was canceled.
         KubeError: The API server failed before the reconcile could begin.
     """
-    env = context.local.environment
-    # `pulumi up` may have changed the desired state before this agent acquired the Lease.
-    state = context.lock.read_desired_state()
-    status = read_status(context.api, env.namespace, env.instance) or InstanceStatus("")
-    if state is not None and status.destroying:
-        return ReconcileResult(Outcome.DESTROYING)
-    if state is None or not state.may_heal:
-        return skipped(state)
-    if not _has_desired_mode(env, state):
-        return ReconcileResult(Outcome.OUTDATED)
-    discovery = env.discovery(context.api, state.members, skip_forbidden=True)
-    reporter = ReconcileReporter(context, discovery, state, status)
-    dialer = DirectDialer(Credentials(OPERATOR, context.local.password().decode(), mounted_certificates(env)))
-    if context.placement is not None:
-        from valkeyctl.agent.reconcile.cluster import MajorityGuard  # noqa: PLC0415 - only for a cluster
 
-        return MajorityGuard(reporter, dialer, context.placement).run()
-    return _run(policy.create_healer(reporter, dialer), reporter)
-
-
-def _has_desired_mode(environment: Environment, state: DesiredState) -> bool:
-    """Return whether this Pod has the failover mode of the spec. While the mode changes, old Pods must not act."""
-    pod_mode = (environment.architecture, environment.automatic_failover_s is not None)
-    return pod_mode == (state.architecture, state.automatic_failover_s is not None)
-
-
-def _run(reconciler: Healer, reporter: ReconcileReporter) -> ReconcileResult:
     def write_status(failure: str = "", *, in_progress: bool = False) -> None:
         reporter.write_status(*reconciler.status(failed=bool(failure)), failure, in_progress=in_progress)
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING, Protocol
+from typing import Protocol
 
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.reconcile.health import HealthResult
@@ -19,10 +20,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError
 from valkeyctl.kube.leases.reconcile import AgentLock, Lease, ensure_lease
 from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.reconcile.heal import Healer, ReconcileReporter
-    from valkeyctl.dataplane.connection.client import Dialer
+from valkeyctl.kube.records.status import InstanceStatus, read_status
 
 SOURCE = "leader"
 
@@ -109,8 +107,8 @@ class ReconcilePolicy(Protocol):
         """Check a poll of the local server, given the members in the spec (empty if not known yet)."""
         ...
 
-    def create_healer(self, reporter: ReconcileReporter, dialer: Dialer) -> Healer:
-        """Import and create the `Healer` of one reconcile. Raises KubeError."""
+    def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
+        """Import the planners, and reconcile the instance toward `state`. Raises as `heal.heal`."""
         ...
 
     def on_desired_state(self, api: Api, state: DesiredState | None) -> None:
@@ -155,16 +153,26 @@ class ReconcileLock:
         if lease is None:
             return ReconcileResult(Outcome.LEASE_HELD if self._lease.held_by_others else Outcome.ALREADY_HANDLED)
         try:
-            from valkeyctl.agent.reconcile.heal import heal  # noqa: PLC0415 - slow import
-
-            context = ReconcileContext(
-                self._local, self._peers, worker, self._api, self, lease, missing_since, placement
+            return self._reconcile(
+                ReconcileContext(self._local, self._peers, worker, self._api, self, lease, missing_since, placement)
             )
-            return heal(context, self._policy)
         except ReconcileInterruptedError as error:
             return ReconcileResult(Outcome.INTERRUPTED, error.problem)
         finally:
             lease.release()
+
+    def _reconcile(self, context: ReconcileContext) -> ReconcileResult:
+        env = self._local.environment
+        # `pulumi up` may have changed the desired state before this agent acquired the Lease.
+        state = self.read_desired_state()
+        status = read_status(self._api, env.namespace, env.instance) or InstanceStatus("")
+        if state is not None and status.destroying:
+            return ReconcileResult(Outcome.DESTROYING)
+        if state is None or not state.may_heal:
+            return skipped(state)
+        if not _has_desired_mode(env, state):
+            return ReconcileResult(Outcome.OUTDATED)
+        return self._policy.reconcile(context, state, status)
 
     def _acquire(self, owner: str, *, after_others: bool) -> Lease | None:
         """Call `AgentLock.try_acquire`, and recreate the Lease if it was deleted."""
@@ -181,3 +189,9 @@ class ReconcileLock:
         self.desired_state = read_desired_state(self._api, env.namespace, env.instance)
         self._policy.on_desired_state(self._api, self.desired_state)
         return self.desired_state
+
+
+def _has_desired_mode(environment: Environment, state: DesiredState) -> bool:
+    """Return whether this Pod has the failover mode of the spec. While the mode changes, old Pods must not act."""
+    pod_mode = (environment.architecture, environment.automatic_failover_s is not None)
+    return pod_mode == (state.architecture, state.automatic_failover_s is not None)

@@ -8,8 +8,12 @@ from dataclasses import dataclass, field
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.reconcile.health import HealthResult
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.placement.tolerance import fault_tolerance, tolerance_in
 from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.pods.placement import placement_of
+from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.status import read_status
 
 COOLDOWN_S = 30.0
 """Seconds of health with the same primaries before a check. A drain evicts its next Pod sooner."""
@@ -52,11 +56,6 @@ class PlacementCheck:
 
     def needs_lease(self, api: Api, env: Environment, state: DesiredState) -> bool:
         """Return whether the majority is at risk, or `FaultTolerant` is outdated. Read-only. Raises KubeError."""
-        from valkeyctl.dataplane.placement.tolerance import fault_tolerance, tolerance_in  # noqa: PLC0415
-        from valkeyctl.kube.pods.placement import placement_of  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.pods.state import read_pod_states  # noqa: PLC0415
-        from valkeyctl.kube.records.status import read_status  # noqa: PLC0415
-
         if not state.is_redundant or (status := read_status(api, env.namespace, env.instance)) is None:
             return False
         pods = read_pod_states(env.discovery(api, state.members, skip_forbidden=True), state.members)

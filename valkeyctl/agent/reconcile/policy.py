@@ -8,19 +8,18 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster, check_replication
-from valkeyctl.agent.reconcile.lock import ReconcilePolicy
+from valkeyctl.agent.reconcile.lock import ReconcileContext, ReconcilePolicy, ReconcileResult
+from valkeyctl.agent.reconcile.routing import ClientRouter
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.status import InstanceStatus, read_status
 
 if TYPE_CHECKING:
     from valkeyctl.agent.failover.base import FailoverMode
     from valkeyctl.agent.peers.group import ReplicationGroup
-    from valkeyctl.agent.reconcile.heal import Healer, ReconcileReporter
-    from valkeyctl.agent.reconcile.routing import ClientRouter
-    from valkeyctl.dataplane.connection.client import Dialer
 
 
 class ClusterReconcilePolicy(ReconcilePolicy):
@@ -35,11 +34,14 @@ class ClusterReconcilePolicy(ReconcilePolicy):
         """Check the local node's view of the cluster."""
         return self._check_cluster(state, members)
 
-    def create_healer(self, reporter: ReconcileReporter, dialer: Dialer) -> Healer:
-        """Create a `ClusterHealer`."""
-        from valkeyctl.agent.reconcile.cluster import ClusterHealer  # noqa: PLC0415 - slow import
+    def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
+        """Repair the cluster, or check its placement."""
+        from valkeyctl.agent.reconcile import cluster, heal  # noqa: PLC0415 - valkey-py and the planners
 
-        return ClusterHealer(reporter, dialer)
+        reporter = heal.ReconcileReporter.begin(context, state, status)
+        if context.placement is not None:
+            return cluster.MajorityGuard(reporter, context.placement).run()
+        return heal.heal(cluster.ClusterHealer(reporter), reporter)
 
 
 @dataclass
@@ -67,17 +69,16 @@ class ReplicationReconcilePolicy(ReconcilePolicy):
             has_source=desired.has_source,
         )
 
-    def create_healer(self, reporter: ReconcileReporter, dialer: Dialer) -> Healer:
-        """Recreate deleted EndpointSlices, and create a `ReplicationHealer`."""
-        from valkeyctl.agent.reconcile import replication  # noqa: PLC0415 - slow import
+    def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
+        """Recreate deleted EndpointSlices, and repair the group."""
+        from valkeyctl.agent.reconcile import heal, replication  # noqa: PLC0415 - valkey-py and the planners
 
-        replication.recreate_endpoints(reporter.context, reporter.state)
-        return replication.ReplicationHealer(reporter, dialer, self.status, self.group, self.mode)
+        replication.recreate_endpoints(context, state)
+        reporter = heal.ReconcileReporter.begin(context, state, status)
+        return heal.heal(replication.ReplicationHealer(reporter, self.status, self.group, self.mode), reporter)
 
     def on_desired_state(self, api: Api, state: DesiredState | None) -> None:
         """Cache the desired state, and whether the instance's status reports an empty dataset."""
-        from valkeyctl.kube.records.status import read_status  # noqa: PLC0415 - slow import
-
         self.group.desired.store(state)
         status = read_status(api, self.environment.namespace, self.environment.instance)
         self.group.desired.empty = status is not None and status.empty

@@ -18,7 +18,6 @@ from valkeyctl.agent.reconcile.heal import ReconcileReporter
 from valkeyctl.agent.reconcile.lock import SOURCE, ReconcileContext
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import AOF_KINDS
@@ -38,7 +37,7 @@ from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints
 from valkeyctl.kube.labels import FAILOVER
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.kube.records.status import InstanceStatus, replication_spec
 from valkeyctl.kube.replication import EndpointUpdater, desired_endpoints_of, endpoints_condition
 
 
@@ -119,17 +118,12 @@ class ReplicationHealer:
     _view: ReplicationView
 
     def __init__(
-        self,
-        reporter: ReconcileReporter,
-        dialer: Dialer,
-        local_status: StatusReporter,
-        group: ReplicationGroup,
-        mode: FailoverMode,
+        self, reporter: ReconcileReporter, local_status: StatusReporter, group: ReplicationGroup, mode: FailoverMode
     ) -> None:
-        self._reporter, self._dialer = reporter, dialer
+        self._reporter, self._dialer = reporter, reporter.dialer
         self._local_status, self._group, self._mode = local_status, group, mode
         state, status, context = reporter.state, reporter.status, reporter.context
-        spec = state.replication_spec(state.instance, status, formed=state.formed)
+        spec = replication_spec(state, state.instance, status, formed=state.formed)
         self._spec = replace(spec, last_primary=_last_primary(status, state), member_timeout_s=MEMBER_TIMEOUT_S)
         env = context.local.environment
         self._endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter, status.zones)

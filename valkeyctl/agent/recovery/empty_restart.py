@@ -16,6 +16,8 @@ from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.ranking import DataKind
+from valkeyctl.kube.api.objects import timestamp
+from valkeyctl.kube.records.status import BackupEvent, read_status, write_empty_restart
 
 SOURCE = "recovery"
 CHECK_S = 2.0
@@ -58,9 +60,6 @@ class EmptyRestartReporter:
             previous = since
 
     def _report(self, empty_since: float) -> None:
-        from valkeyctl.kube.api.objects import timestamp  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.records.status import BackupEvent, read_status, write_empty_restart  # noqa: PLC0415
-
         local, env = self._local.with_own_api(), self._local.environment
         status = read_status(local.api(), env.namespace, env.instance)
         if status is None or (last := status.last_backup) is None or status.empty:

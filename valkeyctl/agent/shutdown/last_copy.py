@@ -27,13 +27,14 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member, pod_name
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import FAILOVER, STILL_SERVING_ANNOTATION
+from valkeyctl.kube.pods.workloads import requested_members
 from valkeyctl.kube.records.desired_state import read_desired_state
 from valkeyctl.kube.records.storage import has_claim
 
 if TYPE_CHECKING:
     from valkeyctl.kube.api.client import Api
-    from valkeyctl.kube.api.objects import Object
 
 
 RESERVE_S = 20.0
@@ -142,8 +143,6 @@ class LastCopyGuard:
 
         Without the annotation, no replica would be attached to a terminating Pod of a StatefulSet.
         """
-        from valkeyctl.kube.api.objects import path_of  # noqa: PLC0415 - slow import
-
         env = self._environment
         if not env.may_patch_pods:
             return False
@@ -161,8 +160,6 @@ class LastCopyGuard:
 
     def _query_shard(self, known: ShardPods) -> ShardPods:
         """Query the API server for the state of the shard's Pods. Return `known` if the API server is unavailable."""
-        from valkeyctl.kube.api.objects import path_of, terminating  # noqa: PLC0415 - slow import, rarely needed
-
         env = self._environment
         try:
             api = self._local.api().with_timeout(QUERY_S)
@@ -194,9 +191,6 @@ class LastCopyGuard:
 
     def _other_members(self, api: Api) -> dict[Member, Object | None]:
         """Return the other members that the shard's workloads request, each with its Pod if any. Raises KubeError."""
-        from valkeyctl.kube.api.objects import terminating  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.pods.workloads import requested_members  # noqa: PLC0415 - slow import
-
         env = self._environment
         possible = [Member(env.member.shard, ordinal) for ordinal in range(1 + MAX_REPLICAS)]
         workloads = env.discovery(api, possible, skip_forbidden=True).workloads()

@@ -14,6 +14,8 @@ from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.shutdown.last_copy import QUERY_S, LastCopyGuard
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.kube.api.objects import terminating
+from valkeyctl.kube.records.status import read_status
 
 if TYPE_CHECKING:
     from valkeyctl.agent.failover.base import FailoverMode
@@ -120,9 +122,6 @@ class PreStop:
 
         The mark alone is not enough: an interrupted or targeted destroy leaves it on an instance that keeps serving.
         """
-        from valkeyctl.kube.api.objects import terminating  # noqa: PLC0415 - slow import
-        from valkeyctl.kube.records.status import read_status  # noqa: PLC0415 - slow import
-
         env, api = self._local.environment, self._local.api().with_timeout(QUERY_S)
         status = read_status(api, env.namespace, env.instance)
         if status is None or not status.destroying:

@@ -30,7 +30,6 @@ from valkeyctl.dataplane.model import (
     Spec,
     pod_name,
 )
-from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
 from valkeyctl.dataplane.view import CONFIGURATION_WARNING, Condition, Status
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, DesiredStateError
@@ -48,7 +47,6 @@ from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 
 if TYPE_CHECKING:
     from valkeyctl.kube.api.client import Api
-    from valkeyctl.kube.records.status import InstanceStatus
 
 #: A reference to credentials in a Secret: `{"user", "secretName", "key"}`, and "tls" with the name of the certificate
 #: Secret if TLS is enabled.
@@ -369,24 +367,6 @@ class DesiredState:
             persistent=self.persistent,
             takeover_after_s=self.cluster.takeover_after_s,
             external=self.external_members,
-        )
-
-    def replication_spec(
-        self, instance: str, status: InstanceStatus | None, *, formed: bool = False
-    ) -> ReplicationSpec:
-        """Return the input of the replication planner, without a preferred primary or consent to data loss.
-
-        The caller names the instance, because the copy of this record in the status is untrusted.
-        """
-        return ReplicationSpec(
-            instance,
-            self.replicas,
-            formed=formed or bool(status and status.formed),
-            persistent=self.persistent,
-            empty=bool(status and status.empty),
-            external=self.announced,
-            has_source=self.source is not None,
-            awaits_promotion=bool(self.source and status and status.promotion_token),
         )
 
     @property

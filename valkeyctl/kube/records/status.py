@@ -11,11 +11,11 @@ import json
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from valkeyctl.dataplane.model import member_of_host
+from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Condition
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, timestamp
 from valkeyctl.kube.labels import (
@@ -40,6 +40,9 @@ from valkeyctl.kube.records.desired_state import (
 )
 from valkeyctl.kube.records.serialization import JSON_KEY, decode, encode
 from valkeyctl.kube.records.source import SourceRecord
+
+if TYPE_CHECKING:
+    from valkeyctl.kube.api.client import Api
 
 _MAX_STEPS_KEPT = 100
 #: The initial data of a status that is created while the instance has neither Pods nor volumes.
@@ -434,6 +437,25 @@ def parse_status(config_map: Object) -> InstanceStatus:
 def parse_layout(data: Mapping[str, str]) -> Mapping[str, str]:
     """Return the slot ranges by shard in a status ConfigMap's data, such as `{"s0": "0-5460"}`, or {} if absent."""
     return _load(data, "layout", Mapping[str, str]) or {}
+
+
+def replication_spec(
+    desired: DesiredState, instance: str, status: InstanceStatus | None, *, formed: bool = False
+) -> ReplicationSpec:
+    """Return the input of the replication planner, without a preferred primary or consent to data loss.
+
+    The caller names the instance, because the copy of `desired` in the status is untrusted.
+    """
+    return ReplicationSpec(
+        instance,
+        desired.replicas,
+        formed=formed or bool(status and status.formed),
+        persistent=desired.persistent,
+        empty=bool(status and status.empty),
+        external=desired.announced,
+        has_source=desired.source is not None,
+        awaits_promotion=bool(desired.source and status and status.promotion_token),
+    )
 
 
 def recorded_primary(status: InstanceStatus | None) -> int | None:

@@ -28,7 +28,7 @@ from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_leas
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.records.status import InstanceStatus, recorded_primary
+from valkeyctl.kube.records.status import InstanceStatus, recorded_primary, replication_spec
 from valkeyctl.kube.replication import (
     EndpointUpdater,
     ReplicationObservation,
@@ -80,7 +80,7 @@ def connect_group(
 
     The spec does not yet include the failover mode's choice of primary; `SwitchoverStrategy` adds it.
     """
-    spec = desired.replication_spec(desired.instance, status, formed=formed)
+    spec = replication_spec(desired, desired.instance, status, formed=formed)
     # The agents do not get this field: they never accept data loss.
     spec = replace(spec, accept_data_loss=desired.allow_data_loss)
 

@@ -29,5 +29,5 @@ def test_instance_is_ready_only_after_its_bootstrap(
     status = InstanceStatus(before, bootstrap=BootstrapRecord(state, "a backup"))
     reporter = heal.ReconcileReporter(Mock(), Mock(), Mock(conditions=()), status, _recorder=Mock())
     healthy = Mock(find_problems=lambda: None, status=Mock(return_value=(replace(status, phase="Ready"), "")))
-    heal._run(healthy, reporter)  # pyright: ignore[reportPrivateUsage]
+    heal.heal(healthy, reporter)  # pyright: ignore[reportPrivateUsage]
     assert reporter.status.phase == after

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from types import SimpleNamespace
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -23,8 +23,9 @@ from valkeyctl.kube.records.status import InstanceStatus
 def plan_for(failover: Any, view: ReplicationView, *forbidden: Member) -> Plan[Action]:
     """Return the plan of an agent that RBAC forbids to read the Pods of `forbidden`."""
     discovery = SimpleNamespace(forbidden_members=forbidden, terminating_members=frozenset)
-    reporter = Mock(discovery=discovery, status=InstanceStatus(""), state=Mock(replication_spec=lambda *_, **__: SPEC))
-    healer = ReplicationHealer(reporter, Mock(), FakeReporter(MemberStatus(A)), Mock(peer_statuses=dict), failover)
+    reporter = Mock(discovery=discovery, status=InstanceStatus(""))
+    with patch("valkeyctl.agent.reconcile.replication.replication_spec", return_value=SPEC):
+        healer = ReplicationHealer(reporter, FakeReporter(MemberStatus(A)), Mock(peer_statuses=dict), failover)
     healer._endpoint_updater = Mock()
     return healer._plan(SPEC, view)
 

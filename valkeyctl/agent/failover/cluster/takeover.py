@@ -22,7 +22,7 @@ PEER_TIMEOUT_S = 0.3
 MAX_STATUS_AGE_S = 0.8
 """Maximum age, in seconds, of a status that is acted on.
 
-It is shorter than `failsafe.GUARANTEE_S`, the time for which the primary's agent keeps its server down after
+It is shorter than `local_member.GUARANTEE_S`, the time for which the primary's agent keeps its server down after
 answering.
 """
 RETRY_INTERVAL_S = 0.1

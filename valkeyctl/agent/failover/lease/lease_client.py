@@ -14,6 +14,8 @@ from valkeyctl.agent.counters import counters
 from valkeyctl.agent.failover.lease.fencing import Clock, Timing
 from valkeyctl.agent.failover.lease.state import ObservedLease
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.kube.api.errors import ApiConflictError, ApiInvalidError, KubeError
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import primary_lease_name
 from valkeyctl.kube.leases.primary import (
     HolderIdentity,
@@ -22,11 +24,10 @@ from valkeyctl.kube.leases.primary import (
     parse_primary_lease,
     primary_lease_path,
 )
+from valkeyctl.kube.records.desired_state import read_desired_state
 
 if TYPE_CHECKING:
     from valkeyctl.kube.api.client import Api
-    from valkeyctl.kube.api.errors import KubeError
-    from valkeyctl.kube.api.objects import Object
 
 
 API_TIMEOUT_S = 2.0
@@ -97,7 +98,7 @@ class LeaseClient:
 
     @property
     def _path(self) -> str:
-        return primary_lease_path(self._env.namespace, self._env.instance)  # Imports the API client.
+        return primary_lease_path(self._env.namespace, self._env.instance)
 
     @property
     def _max_gap_s(self) -> float:
@@ -142,7 +143,7 @@ class LeaseClient:
 
     def follow(self, stopping: threading.Event) -> None:
         """Watch the Lease until `stopping` is set. Raises RuntimeError if the watch thread dies."""
-        from valkeyctl.kube.api.watch import ObjectWatch  # noqa: PLC0415 - deferred so that the server starts first
+        from valkeyctl.kube.api.watch import ObjectWatch  # noqa: PLC0415 - urllib3, after the server has started
 
         while (api := self._connected()) is None:
             if stopping.wait(POLL_S):
@@ -173,8 +174,6 @@ class LeaseClient:
         return max(self._polled_at + pause_s, quiet_until)
 
     def _poll(self) -> None:
-        from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
-
         api, before = self._connected(), self.observed
         self._polled_at = self._now()
         if api is None:
@@ -192,8 +191,6 @@ class LeaseClient:
 
     def _handle_missing(self, api: Api) -> None:
         """Handle a missing Lease: prepare a replacement, unless automatic failover is no longer configured."""
-        from valkeyctl.kube.records.desired_state import read_desired_state  # noqa: PLC0415
-
         self._record_response()
         env = self._env
         state = read_desired_state(api, env.namespace, env.instance)
@@ -206,8 +203,6 @@ class LeaseClient:
         self.changed.set()
 
     def _write(self, write: LeaseWrite) -> None:
-        from valkeyctl.kube.api.errors import ApiConflictError, ApiInvalidError, KubeError  # noqa: PLC0415
-
         api = self._connected()
         if api is None:
             return
@@ -255,8 +250,6 @@ class LeaseClient:
         self.changed.set()
 
     def _connected(self) -> Api | None:
-        from valkeyctl.kube.api.errors import KubeError  # noqa: PLC0415
-
         if self._api is None:
             try:
                 self._api = self._local.api().with_timeout(API_TIMEOUT_S)
