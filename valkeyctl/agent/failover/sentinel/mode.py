@@ -65,8 +65,8 @@ class SentinelMode(FailoverMode):
         self._addresses = SentinelAddresses(lambda host: tls_handshake(local.environment, host), group.dns)
         self._quorum = SentinelQuorum()
         self._failovers = StuckFailovers(self.connect, local.log)
-        self._queried_at = self._query_started_at = float("-inf")
-        """When the last query to the Sentinels finished, and when it started."""
+        self._queried_at = self._query_started_at = self._polled_at = float("-inf")
+        """When the last query to the Sentinels finished and started, and when that of the failover thread finished."""
         self._unsettled_since: float | None = None
         self._leaderless_since: float | None = None
         self._deprioritized_since: float | None = None
@@ -274,9 +274,11 @@ class SentinelMode(FailoverMode):
         return 0.0 if self._unsettled_since is None else time.monotonic() - self._unsettled_since
 
     def _query_if_due(self, pause_s: float) -> SentinelQuorum | None:
-        """Query the Sentinels if the last query is `pause_s` old (`SLOW_POLL_S` in a long change); else return None."""
-        due_s = pause_s if self._waited_s < BACKOFF_AFTER_S else SLOW_POLL_S
-        return self.query() if time.monotonic() - self._queried_at >= due_s else None
+        """Query the Sentinels if this thread last did `pause_s` ago (`SLOW_POLL_S` in a long change); else None."""
+        if time.monotonic() - self._polled_at < (pause_s if self._waited_s < BACKOFF_AFTER_S else SLOW_POLL_S):
+            return None
+        quorum, self._polled_at = self.query(), time.monotonic()
+        return quorum
 
     def _is_settled(self, server: ReplicationServerState) -> bool:
         """Return whether the local server's role matches the Sentinels' last replies."""

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum
-from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.timeouts import Timeouts
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, CandidateRanking, DataKind
@@ -138,7 +138,9 @@ def _comes_first(state: StartupState, ranking: CandidateRanking, member: Member,
     if status.stopping and has_synced:
         return False
     if member == state.reported_primary:
-        return status.running or (status.data.kind is not DataKind.NONE and not ranking.is_ahead(state.me, status))
+        # One that serves as a replica is waiting for the member that is ahead of it.
+        has_claim = status.running or status.data.kind is not DataKind.NONE
+        return status.server is ProcessState.LOADING or (has_claim and not ranking.is_ahead(state.me, status))
     return not has_synced and ranking.replica(status) > ranking.replica(state.me)
 
 

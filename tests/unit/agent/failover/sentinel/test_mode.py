@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -67,3 +67,18 @@ def test_former_primary_has_priority_zero_until_synced(monkeypatch: pytest.Monke
     assert priorities == [0], "the priority is lowered only once, so a later promotion is possible"
     step("up", 0)
     assert priorities == [0, 100]
+
+
+def test_queries_of_other_threads_do_not_starve_the_failover_loop(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a split vote, the reconcile loop polls the Sentinels more often than this loop, which must end the wait."""
+    now = 1000.0
+    monkeypatch.setattr(sentinel, "time", SimpleNamespace(monotonic=lambda: now))
+    monkeypatch.setattr(sentinel.sentinel_client, "query_all", Mock(return_value=SentinelQuorum()))
+    mode = SentinelMode(Mock(), Mock(), MagicMock())
+    monkeypatch.setattr(mode, "_passwords", tuple)
+    assert mode._query_if_due(2.0) is not None
+    now += 1.5
+    mode.query()
+    assert mode._query_if_due(2.0) is None
+    now += 1.0
+    assert mode._query_if_due(2.0) is not None

@@ -283,10 +283,13 @@ def test_replica_requests_failover_only_if_primary_has_no_newer_data(
     assert may_replace(StartupState(me, peers, quorum, reported, ALL)) is allowed
 
 
-def test_in_sync_replica_may_request_failover() -> None:
+@pytest.mark.parametrize("server", ProcessState)
+def test_in_sync_replica_may_request_failover(server: ProcessState) -> None:
+    """A former primary that runs as a replica waits for this promotion. One that is loading may become writable."""
     quorum, reported = QUORUMS["all report another"]
-    me = replica(ME, upstream=SECOND)
-    assert may_replace(StartupState(me, {SECOND: down(SECOND, AOF)}, quorum, reported, ALL))
+    peers = {SECOND: MemberStatus(SECOND, server, data=AOF, role=Role.REPLICA)}
+    state = StartupState(replica(ME, upstream=SECOND), peers, quorum, reported, ALL)
+    assert may_replace(state) is (server is not ProcessState.LOADING)
 
 
 def from_disk(member: Member, data: DataState) -> MemberStatus:
