@@ -71,7 +71,7 @@ class ConfiguredInstance:
             raise ValkeyctlError(
                 f"{self.file} has no instance {self.name} with `backup.destination.s3`",
                 remedy="For a PVC, mount its volume and pass the directory as `--destination`, or follow "
-                "docs/how-to/recover-a-namespace.md.",
+                "docs/how-to/restore.md#recover-a-lost-namespace.",
             )
         path, secret, ca = self._s3("path"), self._s3("credentialsSecret", "name"), self._s3("caSecret", "name")
         url = storage_url(f"{S3_SCHEME}{bucket}", path, self.namespace, self.name)

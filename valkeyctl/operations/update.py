@@ -453,7 +453,7 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
         where=desired.instance,
         cause=cause,
         remedy=f"To restore it, set {restore} and run `pulumi up`. To let it {outcome}, set `allowDataLoss: true` for "
-        "one run. See docs/how-to/recover-a-namespace.md.",
+        "one run. See docs/how-to/restore.md#recover-a-lost-namespace.",
     )
 
 

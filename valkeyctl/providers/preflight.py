@@ -51,7 +51,7 @@ _UPDATE_KEYS = (
 )
 #: Output of an instance with servers: whether a refresh has found it lost, and so removed its objects from the state.
 _LOST = "lost"
-_RECREATE_LOST = "recreate the instance, whose data is gone. To restore it, see docs/how-to/recover-a-namespace.md"
+_RECREATE_LOST = "recreate the instance, whose data is gone. To restore it, see docs/how-to/restore.md"
 
 
 class PreflightProvider(Provider):
@@ -189,7 +189,7 @@ class PreflightProvider(Provider):
                 "cannot recreate the lost instance",
                 where=news["instance"],
                 cause="its objects are gone, but Pulumi's state still has them",
-                remedy="Run `pulumi up --refresh`. See docs/how-to/recover-a-namespace.md.",
+                remedy="Run `pulumi up --refresh`. See docs/how-to/restore.md#recover-a-lost-namespace.",
             )
         found = checks.refuse_foreign_objects(news)
         users.check_user_secrets(news, engine())

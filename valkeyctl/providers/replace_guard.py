@@ -239,7 +239,7 @@ def refuse_kubernetes_cluster_change(olds: Props, news: Props) -> None:
         where=" and ".join(f"kubernetes.{key}" for key in keys),
         remedy="Revert the change. To move the instance, create a new stack for the other Kubernetes cluster and copy "
         "the data. If the previous cluster no longer exists, see "
-        "docs/how-to/recover-a-kubernetes-cluster.md.",
+        "docs/how-to/restore.md#recover-a-lost-kubernetes-cluster.",
     )
 
 

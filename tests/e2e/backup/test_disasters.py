@@ -1,4 +1,4 @@
-"""The pages docs/how-to/recover-*.md, step by step. Each disaster hits another topology."""
+"""The recoveries in docs/how-to/restore.md, step by step. Each disaster hits another topology."""
 
 import json
 import os
@@ -72,7 +72,7 @@ class Production:
         assert_refused(result, self.backup["name"], "bootstrap", "allowDataLoss")
 
     def restore(self) -> None:
-        """Follow recover-a-namespace.md from step 2."""
+        """Follow restore.md#recover-a-lost-namespace from step 2."""
         assert [backup["name"] for backup in self.run_locally("list")["backups"]] == [self.backup["name"]]
         assert self.run_locally("verify")["keys"] == len(self.data)
         self.stack.merge(INSTANCE, bootstrap={"backup": {"name": "latest"}})

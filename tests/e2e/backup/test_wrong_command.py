@@ -1,4 +1,4 @@
-"""The steps of docs/how-to/undo-a-wrong-command.md on each topology, while clients keep writing."""
+"""The steps of docs/how-to/restore.md#restore-in-place on each topology, while clients keep writing."""
 
 import base64
 import json

@@ -212,7 +212,7 @@ class InstanceStatus:
         return (
             f"DATA LOSS: a primary restarted empty at {restart.time}. Backup {last.name} is the last one before that, "
             "and `valkeyctl backup list` shows all. To restore one, set `bootstrap.backup.name` and "
-            "`bootstrap.inPlace`; see docs/how-to/undo-a-wrong-command.md."
+            "`bootstrap.inPlace`; see docs/how-to/restore.md#restore-in-place."
         )
 
 
