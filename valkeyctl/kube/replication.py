@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field, replace
+from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.model import Endpoint, Member
@@ -38,7 +39,9 @@ from valkeyctl.kube.endpointslices import (
 from valkeyctl.kube.labels import primary_service_name, replicas_service_name
 from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.sentinels import SentinelAccess
+
+if TYPE_CHECKING:  # It imports the port-forward, which agents cannot load.
+    from valkeyctl.kube.sentinels import SentinelAccess
 
 
 @dataclass(frozen=True)

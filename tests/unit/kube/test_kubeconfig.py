@@ -10,6 +10,8 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.certificates import Authority
+from tests.unit.kube.test_portforward import serving
 from valkeyctl.kube.api import kubeconfig
 from valkeyctl.kube.api.credentials import CredentialCache, credentials_of
 from valkeyctl.kube.api.errors import KubeconfigError
@@ -133,7 +135,8 @@ def test_yaml_error_does_not_quote_file(tmp_path: Path) -> None:
 
 def test_repr_hides_credentials() -> None:
     secrets = {"token": "tok-secret", "password": "pw-secret", "client-key-data": "a2V5LXNlY3JldA=="}
-    target = resolve(json.dumps(config(user={"username": "u", **secrets})), None)
+    cluster = {"proxy-url": "http://me:pw-secret@proxy"}
+    target = resolve(json.dumps(config(user={"username": "u", **secrets}, cluster=cluster)), None)
     shown = f"{target!r}{target}{credentials_of(target).current()!r}"
     for secret in ("tok-secret", "pw-secret", "key-secret", "a2V5LXNlY3JldA"):
         assert secret not in shown
@@ -219,14 +222,31 @@ def test_missing_exec_plugin_shows_install_hint() -> None:
         credentials_of(target).current()
 
 
-def test_legacy_auth_provider_is_supported() -> None:
-    payload = base64.urlsafe_b64encode(json.dumps({"exp": 4102444800}).encode()).rstrip(b"=").decode()
-    while len(payload) % 4 == 1:
-        payload += "A"
+def oidc(expires_at: int, issuer: str = "https://issuer", **user: str) -> tuple[str, CredentialCache]:
+    """Return an ID token, and the credentials of a user entry that has it in an `auth-provider`."""
+    payload = base64.urlsafe_b64encode(json.dumps({"exp": expires_at}).encode()).rstrip(b"=").decode()
     token = f"header.{payload}.signature"
-    provider = {"name": "oidc", "config": {"id-token": token, "idp-issuer-url": "https://issuer"}}
-    target = resolve(json.dumps(config(user={"auth-provider": provider})), None)
-    assert credentials_of(target).current().authorization == f"Bearer {token}"
+    provider = {"name": "oidc", "config": {"id-token": token, "idp-issuer-url": issuer}}
+    return token, credentials_of(resolve(json.dumps(config(user={"auth-provider": provider, **user})), None))
+
+
+def test_legacy_auth_provider_is_supported_and_writes_no_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    token, credentials = oidc(4102444800, **{"client-key-data": base64.b64encode(b"KEY").decode()})
+    assert (credentials.current().authorization, credentials.current().key_pem) == (f"Bearer {token}", "KEY")
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_legacy_auth_provider_verifies_the_issuer(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The issuer's response says where the refresh token is sent."""
+    monkeypatch.setenv("no_proxy", "*")
+    authority = Authority(tmp_path / "issuer")
+    monkeypatch.setenv("SSL_CERT_FILE", str(Authority(tmp_path / "system").ca))
+    with serving(None, status="404 Not Found", tls=authority.server("127.0.0.1")) as issuer:
+        with pytest.raises(KubeconfigError, match="certificate verify failed"):
+            oidc(1, issuer.url)[1].current()
+        monkeypatch.setenv("SSL_CERT_FILE", str(authority.ca))
+        assert oidc(1, issuer.url)[1].current().authorization
 
 
 @pytest.mark.parametrize("timestamp", ["'tomorrow'", "1700000000", "'2999-01-01T00:00:00'"])
@@ -234,3 +254,9 @@ def test_invalid_expiration_timestamp_raises(tmp_path: Path, timestamp: str) -> 
     with pytest.raises(KubeconfigError, match="expirationTimestamp") as raised:
         plugin(tmp_path, _PRINT_CREDENTIAL % f"'token': 'secret', 'expirationTimestamp': {timestamp}").current()
     assert "secret" not in str(raised.value)
+
+
+def test_hung_exec_plugin_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("valkeyctl.kube.api.credentials.EXEC_TIMEOUT_S", 0.1)
+    with pytest.raises(KubeconfigError, match=r"timed out.*kubectl"):
+        plugin(tmp_path, "import time; time.sleep(60)").current()

@@ -1,7 +1,9 @@
 """Each kubeconfig field is honored for API requests and port-forwards, or refused by name."""
 
 import json
-from contextlib import closing
+import threading
+import time
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -9,10 +11,12 @@ from urllib.parse import urlsplit
 import pytest
 
 from tests.certificates import Authority
+from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.proxy_server import HOST, ProxyServer
 from tests.unit.kube.test_portforward import echo, read_exactly, serving
 from valkeyctl.kube.api.client import Api, connect
+from valkeyctl.kube.api.connection import proxy_of
 from valkeyctl.kube.api.errors import ApiUnreachableError, KubeconfigError
 from valkeyctl.kube.api.portforward import TunnelError, open_tunnel
 
@@ -71,6 +75,12 @@ def test_proxy_applies_to_port_forwards(scheme: str, tmp_path: Path, monkeypatch
             tunnel.settimeout(0.05)
             with pytest.raises(TimeoutError):
                 tunnel.recv(1)
+            tunnel.settimeout(LONG_WAIT_S)
+            threading.Timer(0.05, tunnel.close).start()
+            began = time.monotonic()
+            with suppress(OSError):
+                assert tunnel.recv(1) == b""
+            assert time.monotonic() - began < TIMEOUT_S
         with pytest.raises(TunnelError, match=r"through the proxy: .*(407|authentication failed)"):
             open_tunnel(api_behind(proxy.url.replace("me:", "you:")), "valkey", "p", 6379, 5)
 
@@ -86,7 +96,7 @@ def test_port_forward_to_loopback_bypasses_the_proxy_variable(monkeypatch: pytes
 def test_proxy_variable_may_omit_the_scheme(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("no_proxy", "other.example")
     monkeypatch.setenv("https_proxy", "proxy.example:3128")
-    assert api_for(f"https://{HOST}").proxy() == "http://proxy.example:3128"
+    assert proxy_of(api_for(f"https://{HOST}").target) == "http://proxy.example:3128"
 
 
 @pytest.mark.parametrize("scheme", ["socks5", "http"])

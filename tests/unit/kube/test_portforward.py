@@ -305,6 +305,8 @@ def test_tls_inside_tunnel_is_verified_against_pod_host(tmp_path: Path) -> None:
         for _ in range(20):  # each spans several frames, and the total exceeds every buffer
             stream.sendall(data)
             assert read_exactly(stream, len(data)) == data.upper()
+        server.sessions[0].connection.shutdown(socket.SHUT_WR)  # As for a killed server, there is no close_notify.
+        assert stream.recv(10) == b""
         stream.close()
         with pytest.raises(ssl.SSLCertVerificationError):
             TlsStream(open_tunnel(api, "valkey", "p", 6379, 5), trusting, "another.pod.svc")

@@ -1,6 +1,6 @@
 """The REST client of the Kubernetes API server: JSON requests with timeouts and typed errors.
 
-The client is deliberately minimal: importing the official one takes 0.6 s, for about a dozen requests (ADR 0001).
+The agents use it too, and do not have the `kubernetes` package (ADR 0001).
 """
 
 from __future__ import annotations
@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import json
 import re
-import ssl
 from collections.abc import Generator, Iterator, Mapping
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
@@ -90,16 +89,16 @@ class Api:
     ) -> None:
         self.target = target
         self.retry_s = retry_s
-        self._link = connection or ApiConnection(target)
+        self.connection = connection or ApiConnection(target)
         self._request_timeout_s = timeout_s
 
     def with_retries(self, retry_s: float) -> Api:
         """Return a client that shares these connections and retries reads for `retry_s` seconds."""
-        return Api(self.target, retry_s=retry_s, connection=self._link, timeout_s=self._request_timeout_s)
+        return Api(self.target, retry_s=retry_s, connection=self.connection, timeout_s=self._request_timeout_s)
 
     def with_timeout(self, timeout_s: float) -> Api:
         """Return a client that shares these connections, never fails fast, and times out after `timeout_s` seconds."""
-        return Api(self.target, retry_s=_NO_RETRY_S, connection=self._link, timeout_s=timeout_s)
+        return Api(self.target, retry_s=_NO_RETRY_S, connection=self.connection, timeout_s=timeout_s)
 
     def __repr__(self) -> str:
         return f"Api({self.target.server}, {self.target.origin})"
@@ -167,7 +166,7 @@ class Api:
         response = self._exchange("GET", url, None, {"Accept": "application/json"}, streamed=timeout)
         try:
             if response.status == 401:
-                self._link.credentials.renew()
+                self.connection.credentials.renew()
             if response.status >= 400:
                 raise self._response_error("GET", path, response)
             yield ResponseStream(response)
@@ -175,18 +174,6 @@ class Api:
             raise _unreachable(self.target, error, timeout) from error
         finally:
             response.close()
-
-    def authorization(self) -> str | None:
-        """Return the current value of the Authorization header, if any."""
-        return self._link.credentials.current().authorization
-
-    def tls(self) -> ssl.SSLContext | None:
-        """Return the TLS context for connections to the API server, or None for plain HTTP."""
-        return self._link.tls()
-
-    def proxy(self) -> str | None:
-        """Return the proxy URL from the kubeconfig or the environment, if any."""
-        return proxy_of(self.target)
 
     def _pages(self, path: str, query: Mapping[str, Any] | None, accept: str) -> Iterator[Object]:
         parameters: dict[str, Any] = {"limit": PAGE_SIZE, **(query or {})}
@@ -213,7 +200,7 @@ class Api:
 
     def _request(self, method: str, path: str, body: Object | None, headers: dict[str, str]) -> Object:
         response = self._exchange(method, path, body, headers)
-        if response.status == 401 and self._link.credentials.renew():
+        if response.status == 401 and self.connection.credentials.renew():
             response = self._exchange(method, path, body, headers)
         if response.status >= 400:
             raise self._response_error(method, path, response)
@@ -235,15 +222,15 @@ class Api:
         streamed: urllib3.Timeout | None = None,
     ) -> urllib3.BaseHTTPResponse:
         if self.retry_s <= 0:
-            self._link.fail_fast()
-        credential = self._link.credentials.current()
+            self.connection.fail_fast()
+        credential = self.connection.credentials.current()
         request_headers = urllib3.HTTPHeaderDict({"User-Agent": "valkeyctl", **headers})
         request_headers.extend(self.target.impersonation_headers)
         if credential.authorization:
             request_headers["Authorization"] = credential.authorization
         timeout = streamed or self._timeout()
         try:
-            return self._link.connections(credential).request(
+            return self.connection.connections(credential).request(
                 method,
                 self.target.server + path,
                 body=None if body is None else json.dumps(body).encode(),
@@ -256,7 +243,7 @@ class Api:
         except urllib3.exceptions.HTTPError as error:
             unreachable = _unreachable(self.target, error, timeout)
             if self._request_timeout_s is None:  # A short timeout does not prove that other requests would fail.
-                self._link.mark_unreachable(unreachable)
+                self.connection.mark_unreachable(unreachable)
             raise unreachable from error
 
     def _timeout(self) -> urllib3.Timeout:
@@ -294,6 +281,11 @@ class Api:
         return kind(f"{request} {outcome}", cause=message, remedy=remedies.get(code, ""), status=code)
 
 
+def cause_of(error: Exception) -> str:
+    """Return the innermost part of a transport error's message, such as "Connection refused"."""
+    return re.sub(r"^\[Errno -?\d+\] ", "", str(error).rpartition(": ")[2] or str(error))
+
+
 def _unreachable(
     target: ApiTarget, error: urllib3.exceptions.HTTPError, timeout: urllib3.Timeout
 ) -> ApiUnreachableError:
@@ -316,6 +308,6 @@ def _unreachable(
         )
     return ApiUnreachableError(
         f"{server} cannot be reached",
-        cause=re.sub(r"^\[Errno -?\d+\] ", "", str(error).rpartition(": ")[2] or str(error)),
+        cause=cause_of(error),
         remedy="Check that the cluster is running and that the kubeconfig context is correct.",
     )

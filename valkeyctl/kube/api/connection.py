@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
+import socket
 import ssl
 import threading
 import time
 from collections.abc import Iterable, Iterator
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
-from typing import Any
+from typing import Any, cast
 from urllib.parse import unquote, urlsplit
 
 import urllib3
+from urllib3.connection import HTTPConnection, port_by_scheme
+from urllib3.util import parse_url
 from urllib3.util.ssl_ import ALPN_PROTOCOLS
 
 from valkeyctl.dataplane.connection.tls import load_pair
@@ -22,7 +24,7 @@ from valkeyctl.kube.api.errors import ApiUnreachableError, KubeconfigError
 from valkeyctl.kube.api.kubeconfig import ApiTarget
 
 FAIL_FAST_S = 3.0
-SOCKS_SCHEMES = ("socks5", "socks5h")
+_SOCKS_SCHEMES = ("socks5", "socks5h")
 
 
 class ApiConnection:
@@ -33,7 +35,6 @@ class ApiConnection:
         self._target = target
         self._lock = threading.Lock()
         self._pool: urllib3.PoolManager | None = None
-        self._tls: ssl.SSLContext | None = None
         self._certificate: str | None = None
         self._unreachable_until = float("-inf")
         self._last_error: ApiUnreachableError | None = None
@@ -42,15 +43,30 @@ class ApiConnection:
         """Return the connection pool. Creates a new one if the client certificate has changed."""
         with self._lock:
             if self._pool is None or self._certificate != credential.cert_pem:
-                self._tls = _tls_context(self._target, credential)
-                self._certificate = credential.cert_pem
-                self._pool = _pool(self._target, self._tls, proxy_of(self._target))
+                self._pool, self._certificate = _pool(self._target, credential), credential.cert_pem
             return self._pool
 
-    def tls(self) -> ssl.SSLContext | None:
-        """Return the pool's TLS context, or None for plain HTTP."""
-        self.connections(self.credentials.current())
-        return self._tls
+    def open_socket(self, credential: Credential, timeout_s: float, options: Iterable[object]) -> socket.socket:
+        """Connect with the pool's proxy and TLS settings and the socket `options`. The caller owns the socket.
+
+        Through an `https://` proxy, the result is urllib3's `SSLTransport`. Raises OSError, or an error of urllib3 or
+        `http.client`.
+        """
+        server = parse_url(self._target.server)
+        pool = self.connections(credential).connection_from_url(server.url)
+        first_hop = pool.proxy or pool
+        settings: dict[str, Any] = {**pool.conn_kw, "timeout": timeout_s, "socket_options": options}
+        connection = cast(
+            "HTTPConnection", pool.ConnectionCls(host=first_hop.host or "", port=first_hop.port, **settings)
+        )
+        if pool.proxy:
+            port = server.port or port_by_scheme[server.scheme or ""]
+            connection.set_tunnel(server.host or "", port, pool.proxy_headers, pool.proxy.scheme or "")
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(connection.close)
+            connection.connect()
+            on_failure.pop_all()
+        return cast("socket.socket", connection.sock)
 
     def mark_unreachable(self, error: ApiUnreachableError) -> None:
         """Record that the server is unreachable, so that `fail_fast` repeats `error` for `FAIL_FAST_S` seconds."""
@@ -69,7 +85,7 @@ def proxy_of(target: ApiTarget) -> str | None:
     Raises KubeconfigError if its scheme is not supported.
     """
     proxy = target.proxy_url or _proxy_from_environment(target.server)
-    if proxy and (scheme := urlsplit(proxy).scheme) not in ("http", "https", *SOCKS_SCHEMES):
+    if proxy and (scheme := urlsplit(proxy).scheme) not in ("http", "https", *_SOCKS_SCHEMES):
         raise KubeconfigError(
             f"{target.origin}: the proxy scheme '{scheme}' is not supported",
             remedy="Start `proxy-url`, or the proxy variable, with http://, https:// or socks5://.",
@@ -80,7 +96,7 @@ def proxy_of(target: ApiTarget) -> str | None:
 def _proxy_from_environment(server: str) -> str | None:
     if not any(name.lower().endswith("_proxy") for name in os.environ):
         return None
-    from urllib.request import getproxies, proxy_bypass  # noqa: PLC0415 - slow import
+    from urllib.request import getproxies, proxy_bypass  # noqa: PLC0415 - slow, and agents rarely have a proxy
 
     parts = urlsplit(server)
     host, proxies = parts.hostname or "", getproxies()
@@ -125,9 +141,7 @@ class ThreadSafeSslContext(ssl.SSLContext):
             self._protocols = wanted
 
 
-def _tls_context(target: ApiTarget, credential: Credential) -> ssl.SSLContext | None:
-    if urlsplit(target.server).scheme != "https":
-        return None
+def _tls_context(target: ApiTarget, credential: Credential) -> ssl.SSLContext:
     context = ThreadSafeSslContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_alpn_protocols(ALPN_PROTOCOLS)
     if target.insecure:
@@ -149,39 +163,27 @@ def _tls_context(target: ApiTarget, credential: Credential) -> ssl.SSLContext | 
     return context
 
 
-@functools.cache
-def proxy_tls_context(ca_pem: str | None, *, insecure: bool) -> ssl.SSLContext:
-    """Return the TLS context for an `https://` proxy. It trusts the system's CAs and the cluster's."""
-    context = ThreadSafeSslContext(ssl.PROTOCOL_TLS_CLIENT)
-    context.set_alpn_protocols(ALPN_PROTOCOLS)
-    context.load_default_certs()
-    if insecure:
-        context.check_hostname = False
-        context.verify_mode = ssl.CERT_NONE
-    elif ca_pem:
-        context.load_verify_locations(cadata=ca_pem)
-    return context
-
-
-def _pool(target: ApiTarget, tls: ssl.SSLContext | None, proxy: str | None) -> urllib3.PoolManager:
+def _pool(target: ApiTarget, credential: Credential) -> urllib3.PoolManager:
     settings: dict[str, Any] = {"maxsize": 16, "num_pools": 2}
-    if tls is not None:
-        settings["ssl_context"] = tls
+    if urlsplit(target.server).scheme == "https":
+        settings["ssl_context"] = _tls_context(target, credential)
         if target.tls_server_name:
             settings["server_hostname"] = target.tls_server_name
         if target.insecure:
             settings["cert_reqs"] = "CERT_NONE"
             settings["assert_hostname"] = False
-    if not proxy:
+    if not (proxy := proxy_of(target)):
         return urllib3.PoolManager(**settings)
     url = urlsplit(proxy)
     username, password = unquote(url.username or ""), unquote(url.password or "")
-    if url.scheme in SOCKS_SCHEMES:
+    if url.scheme in _SOCKS_SCHEMES:
         from urllib3.contrib.socks import SOCKSProxyManager  # noqa: PLC0415 - agents do not have PySocks
 
         # As for kubectl, the proxy resolves the server's name.
         return SOCKSProxyManager(url._replace(scheme="socks5h").geturl(), username, password, **settings)
     if url.scheme == "https":
-        settings["proxy_ssl_context"] = proxy_tls_context(target.ca_pem, insecure=target.insecure)
+        # The proxy gets no client certificate, and may have its own from the cluster's CA or one of the system's.
+        settings["proxy_ssl_context"] = context = _tls_context(target, Credential())
+        context.load_default_certs()
     headers = urllib3.make_headers(proxy_basic_auth=f"{username}:{password}") if username else None
     return urllib3.ProxyManager(proxy, proxy_headers=headers, **settings)

@@ -1,7 +1,6 @@
 """Authentication with a token, a token file, a client certificate, a password or an exec plugin.
 
-An exec plugin (as used by EKS, GKE and AKS) runs with a timeout, and its failure is raised rather than just logged.
-The legacy `auth-provider` is delegated to the official client, which is imported only in that case.
+The `kubernetes` package handles the legacy `auth-provider`. ADR 0001 says why it does not also run exec plugins.
 """
 
 from __future__ import annotations
@@ -10,6 +9,7 @@ import base64
 import datetime
 import json
 import os
+import ssl
 import threading
 import time
 from collections.abc import Callable, Mapping
@@ -100,7 +100,7 @@ def _from_token_file(user: Mapping[str, Any], where: str) -> Credential:
 
 
 def _from_plugin(target: ApiTarget, spec: Mapping[str, Any]) -> Credential:
-    import subprocess  # noqa: PLC0415 - slow import, and agents run no plugin
+    import subprocess  # noqa: PLC0415 - agents run no plugin, and must not pay for the import
 
     command = str(spec.get("command") or "")
     # As in kubectl, a bare name is looked up in PATH, and any other relative path starts at the kubeconfig's directory.
@@ -120,9 +120,12 @@ def _from_plugin(target: ApiTarget, spec: Mapping[str, Any]) -> Credential:
     except FileNotFoundError as error:
         hint = str(spec.get("installHint") or "").strip()
         raise KubeconfigError(f"{where} is not installed", remedy=hint) from error
-    except (OSError, subprocess.TimeoutExpired) as error:
-        cause = f"timed out after {EXEC_TIMEOUT_S:.0f} s" if isinstance(error, subprocess.TimeoutExpired) else error
-        raise KubeconfigError(f"{where} failed", cause=str(cause)) from error
+    except subprocess.TimeoutExpired:
+        raise KubeconfigError(
+            f"{where} timed out after {EXEC_TIMEOUT_S:g} s", remedy="If it waits for a login, run kubectl first."
+        ) from None
+    except OSError as error:
+        raise KubeconfigError(f"{where} failed", cause=str(error)) from error
     if result.returncode != 0:
         # Show only stderr, because stdout may contain the token.
         raise KubeconfigError(f"{where} exited with {result.returncode}", cause=result.stderr.strip()[-500:])
@@ -174,20 +177,27 @@ def _seconds_until(timestamp: object, plugin: str) -> float | None:
 
 
 def _from_auth_provider(target: ApiTarget) -> Credential:
-    from kubernetes import client, config  # noqa: PLC0415 - takes 0.5 s, and only `auth-provider` needs it
+    from kubernetes import client, config  # noqa: PLC0415 - agents do not have the package
 
-    settings = client.Configuration()
+    provider, system = target.user["auth-provider"], ssl.get_default_verify_paths()
+    # The package gets nothing but the provider, because it would copy a client key to a temporary file.
+    document = {
+        "contexts": [{"name": "only", "context": {"cluster": "only", "user": "only"}}],
+        "clusters": [{"name": "only", "cluster": {}}],
+        "users": [{"name": "only", "user": {"auth-provider": provider}}],
+    }
+    settings, remedy = client.Configuration(), "Log in again with kubectl, or use an exec credential plugin instead."
     try:
-        config.load_kube_config_from_dict(
-            dict(target.raw), context=target.context, client_configuration=settings, persist_config=False
+        # Without a CA, the package would not verify the OIDC issuer, which says where to send the refresh token.
+        provider.setdefault("config", {}).setdefault(
+            "idp-certificate-authority", system.cafile or system.openssl_cafile
         )
-    except config.ConfigException as error:
-        raise KubeconfigError(f"{target.origin}: the auth-provider failed", cause=str(error)) from error
-    # The name of the key depends on the version of the official client.
+        config.load_kube_config_from_dict(document, "only", settings, persist_config=False)
+    except Exception as error:  # The package passes on the errors of its HTTP and OAuth libraries.
+        raise KubeconfigError(f"{target.origin}: the auth-provider failed", cause=str(error), remedy=remedy) from error
+    # The name of the key depends on the version of the package.
     token = settings.api_key.get("BearerToken") or settings.api_key.get("authorization")
     if not token:
-        raise KubeconfigError(
-            f"{target.origin}: the auth-provider returned no token", remedy="Use an exec credential plugin instead."
-        )
+        raise KubeconfigError(f"{target.origin}: the auth-provider returned no token", remedy=remedy)
     credential = _with_certificate(target.user, target.origin, str(token))
     return replace(credential, expires_in_s=TOKEN_FILE_TTL_S + EXPIRY_MARGIN_S)

@@ -1,8 +1,7 @@
 """The API server and user, from a kubeconfig or a Pod's ServiceAccount.
 
-Kubeconfigs are parsed here because importing the official client takes 0.6 s of CPU time on the critical path of every
-`pulumi up` (ADR 0001). The rules are kubectl's: the files in $KUBECONFIG are merged, the first definition of a name
-wins, and a relative path is relative to the file that contains it.
+The rules are kubectl's, from which the `kubernetes` package deviates (ADR 0001): the files in $KUBECONFIG are merged,
+the first definition of a name wins, and a relative path is relative to the file that contains it.
 """
 
 from __future__ import annotations
@@ -10,7 +9,7 @@ from __future__ import annotations
 import base64
 import binascii
 import os
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
@@ -49,7 +48,6 @@ class ApiTarget:
         ca_pem: The only CA certificates to trust, or None to use the system's.
         cluster: The kubeconfig's cluster entry.
         user: The kubeconfig's user entry. See `credentials_of`.
-        raw: The whole merged kubeconfig.
     """
 
     server: str
@@ -57,12 +55,10 @@ class ApiTarget:
     ca_pem: str | None = None
     insecure: bool = False
     tls_server_name: str | None = None
-    proxy_url: str | None = None
+    proxy_url: str | None = field(default=None, repr=False)
     default_namespace: str = "default"
     cluster: Mapping[str, Any] = field(default_factory=dict[str, Any], repr=False)
     user: Mapping[str, Any] = field(default_factory=dict[str, Any], repr=False)
-    raw: Mapping[str, Any] = field(default_factory=dict[str, Any], repr=False)
-    context: str | None = None
 
     @property
     def impersonation_headers(self) -> list[tuple[str, str]]:
@@ -87,7 +83,7 @@ def resolve(kubeconfig: str | None, context: str | None) -> ApiTarget:
     entry is missing or invalid.
     """
     if kubeconfig is not None and is_contents(kubeconfig):
-        return _from_document(_parse(kubeconfig, "the given kubeconfig", Path.cwd()), context, "the given kubeconfig")
+        return _select([_parse(kubeconfig, "the given kubeconfig", Path.cwd())], context, "the given kubeconfig")
     paths, origin = _paths(kubeconfig)
     found = [path for path in paths if path.is_file()]
     if not found:
@@ -99,7 +95,7 @@ def resolve(kubeconfig: str | None, context: str | None) -> ApiTarget:
             "ServiceAccount.",
         )
     documents = [_parse(_read(path), str(path), path.resolve().parent) for path in found]
-    return _from_document(_merge(documents), context, ", ".join(_display_path(path) for path in found))
+    return _select(documents, context, ", ".join(_display_path(path) for path in found))
 
 
 def in_cluster() -> ApiTarget:
@@ -177,35 +173,26 @@ def _parse(text: str, where: str, base: Path) -> dict[str, Any]:
     if not isinstance(document, dict):
         raise KubeconfigError(f"{where} is not a kubeconfig", cause="the document is not a YAML map")
     parsed = cast("dict[str, Any]", document)
-    for kind, inner in (("clusters", "cluster"), ("users", "user")):
-        for entry in _entries(parsed, kind):
-            if isinstance(entry.get(inner), dict):
-                entry[inner][_BASE] = str(base)
+    for kind in ("cluster", "user"):
+        for entry in _entries([parsed], kind).values():
+            entry[_BASE] = str(base)
     return parsed
 
 
-def _entries(document: Mapping[str, Any], kind: str) -> list[dict[str, Any]]:
-    raw: object = document.get(kind) or []
-    return [cast("dict[str, Any]", entry) for entry in cast("list[object]", raw) if isinstance(entry, dict)]
+def _entries(documents: Sequence[Mapping[str, Any]], kind: str) -> dict[str, dict[str, Any]]:
+    """Return the first definition of each cluster, user or context by name."""
+    entries: dict[str, dict[str, Any]] = {}
+    for item in (item for document in documents for item in document.get(f"{kind}s") or []):
+        if isinstance(item, dict):
+            entries.setdefault(str(item.get("name")), item[kind] if isinstance(item.get(kind), dict) else {})
+    return entries
 
 
-def _merge(documents: Iterable[dict[str, Any]]) -> dict[str, Any]:
-    merged: dict[str, Any] = {"clusters": [], "users": [], "contexts": []}
-    for document in documents:
-        for kind in ("clusters", "users", "contexts"):
-            names = {entry.get("name") for entry in merged[kind]}
-            merged[kind] += [entry for entry in _entries(document, kind) if entry.get("name") not in names]
-        if document.get("current-context"):
-            merged.setdefault("current-context", document["current-context"])
-    return merged
-
-
-def _find_entry(document: Mapping[str, Any], kind: str, name: object, inner: str, where: str) -> dict[str, Any]:
-    for entry in _entries(document, kind):
-        if entry.get("name") == name:
-            return cast("dict[str, Any]", entry.get(inner) or {})
-    names = sorted(str(entry.get("name")) for entry in _entries(document, kind))
-    raise KubeconfigError(f"{where} has no {inner} '{name}'; available: {', '.join(names) or 'none'}")
+def _find_entry(documents: Sequence[Mapping[str, Any]], kind: str, name: object, where: str) -> dict[str, Any]:
+    entries = _entries(documents, kind)
+    if str(name) not in entries:
+        raise KubeconfigError(f"{where} has no {kind} '{name}'; available: {', '.join(sorted(entries)) or 'none'}")
+    return entries[str(name)]
 
 
 def _check_fields(origin: str, **entries: Mapping[str, Any]) -> None:
@@ -226,16 +213,14 @@ def _check_fields(origin: str, **entries: Mapping[str, Any]) -> None:
         )
 
 
-def _from_document(document: Mapping[str, Any], context: str | None, where: str) -> ApiTarget:
-    name = context or document.get("current-context")
+def _select(documents: Sequence[Mapping[str, Any]], context: str | None, where: str) -> ApiTarget:
+    name = context or next(filter(None, (document.get("current-context") for document in documents)), None)
     if not name:
-        names = sorted(str(entry.get("name")) for entry in _entries(document, "contexts"))
-        raise KubeconfigError(
-            f"{where} has no current context", remedy=f"Select a context; available: {', '.join(names) or 'none'}."
-        )
-    context_entry = _find_entry(document, "contexts", name, "context", where)
-    cluster = _find_entry(document, "clusters", context_entry.get("cluster"), "cluster", where)
-    user = _find_entry(document, "users", context_entry["user"], "user", where) if context_entry.get("user") else {}
+        names = ", ".join(sorted(_entries(documents, "context"))) or "none"
+        raise KubeconfigError(f"{where} has no current context", remedy=f"Select a context; available: {names}.")
+    context_entry = _find_entry(documents, "context", name, where)
+    cluster = _find_entry(documents, "cluster", context_entry.get("cluster"), where)
+    user = _find_entry(documents, "user", context_entry["user"], where) if context_entry.get("user") else {}
     origin = f"context '{name}' of {where}"
     _check_fields(origin, cluster=cluster, user=user, context=context_entry)
     server = str(cluster.get("server") or "").rstrip("/")
@@ -254,6 +239,4 @@ def _from_document(document: Mapping[str, Any], context: str | None, where: str)
         default_namespace=str(context_entry.get("namespace") or "default"),
         cluster=cluster,
         user=user,
-        raw=document,
-        context=str(name),
     )

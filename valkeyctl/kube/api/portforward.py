@@ -2,7 +2,8 @@
 
 The stream uses the `v4.channel.k8s.io` WebSocket subprotocol. Each frame starts with a channel byte: 0 for data, 1 for
 the kubelet's error text. The first frame on each channel repeats the port. To valkey-py the stream looks like a socket.
-There is no background thread or socket pair, so errors are raised directly in the reader.
+There is no background thread or socket pair, so errors are raised directly in the reader. Agents cannot import
+this module, because they do not have websocket-client.
 """
 
 from __future__ import annotations
@@ -12,28 +13,27 @@ import re
 import socket
 import ssl
 from collections.abc import Callable
-from contextlib import ExitStack, closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass
-from http import HTTPStatus
-from http.client import HTTPException, HTTPResponse
+from http.client import HTTPException
 from typing import Any, Protocol, cast
-from urllib.parse import SplitResult, unquote, urlsplit
+from urllib.parse import urlsplit
 
 import valkey
-from urllib3 import make_headers
+import websocket
+from urllib3.exceptions import ConnectTimeoutError, HTTPError, NewConnectionError
+from urllib3.util.ssltransport import SSLTransport
 
 from valkeyctl.dataplane.connection.client import Credentials, Dialer, DirectDialer, client_over
-from valkeyctl.dataplane.model import Address, Endpoint
-from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.connection import SOCKS_SCHEMES, proxy_tls_context
+from valkeyctl.dataplane.model import Endpoint
+from valkeyctl.kube.api.client import Api, cause_of
+from valkeyctl.kube.api.connection import proxy_of
 from valkeyctl.kube.api.errors import KubeconfigError, KubeError
-from valkeyctl.kube.api.kubeconfig import ApiTarget
 from valkeyctl.kube.api.objects import path_of
 
 PROTOCOL = "v4.channel.k8s.io"
 _DATA, _ERROR = 0, 1
 _CHUNK = 128 * 1024
-_DEFAULT_PORTS = {"http": 80, "https": 443, **dict.fromkeys(SOCKS_SCHEMES, 1080)}
 #: The prefix of error messages. It omits the Pod and the port, because the data plane's errors already name them.
 _ERROR_PREFIX = "port-forward"
 #: The kubelet's prefix to the cause of an error. It has only internal IDs, which mean nothing to a user.
@@ -70,8 +70,10 @@ class SocketLike(Protocol):
 class Tunnel:
     """One port-forward with a socket-like interface. Only `close` is thread-safe."""
 
-    def __init__(self, websocket: Any) -> None:
-        self._websocket = websocket
+    def __init__(self, connection: websocket.WebSocket, stream: socket.socket) -> None:
+        self._websocket = connection
+        # An SSLTransport has no `shutdown`, but the socket below it has.
+        self._socket = stream.socket if isinstance(stream, SSLTransport) else stream
         self._buffer = bytearray()
         self._opened_channels: set[int] = set()
         self._ended = False
@@ -111,19 +113,19 @@ class Tunnel:
 
         No close frame is sent: OpenSSL corrupts its memory if two threads use one connection at the same time.
         """
-        self._websocket.abort()
+        with suppress(OSError):
+            self._socket.shutdown(socket.SHUT_RDWR)
         self._websocket.shutdown()
+        self._socket.close()
 
     def _next_frame(self) -> bool:
-        from websocket import ABNF  # noqa: PLC0415 - already loaded by open_tunnel
-
         try:
             opcode, frame = self._translate_errors(self._websocket.recv_data_frame, True)  # noqa: FBT003 - third-party signature
         except TunnelClosedError:
             return False
-        if opcode == ABNF.OPCODE_CLOSE:
+        if opcode == websocket.ABNF.OPCODE_CLOSE:
             return False
-        if opcode not in (ABNF.OPCODE_BINARY, ABNF.OPCODE_TEXT):
+        if opcode not in (websocket.ABNF.OPCODE_BINARY, websocket.ABNF.OPCODE_TEXT):
             return True
         payload: bytes = frame.data
         if not payload:
@@ -138,8 +140,6 @@ class Tunnel:
         return True
 
     def _translate_errors(self, operation: Callable[..., Any], *arguments: Any) -> Any:
-        import websocket  # noqa: PLC0415
-
         try:
             return operation(*arguments)
         except websocket.WebSocketTimeoutException as error:
@@ -150,70 +150,15 @@ class Tunnel:
             raise TunnelError(f"{_ERROR_PREFIX}: {error}") from error
 
 
-class TlsStream:
-    """TLS over any `SocketLike`, because `ssl` can wrap only operating system sockets. Not thread-safe."""
+class TlsStream(SSLTransport):
+    """TLS over a `Tunnel`, because `ssl` can wrap only operating system sockets. Not thread-safe."""
 
-    def __init__(self, stream: SocketLike, context: ssl.SSLContext, server_hostname: str) -> None:
-        """Perform the TLS handshake. Raises ssl.SSLError, or the errors of the underlying stream."""
-        self._stream = stream
-        self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._incoming, self._outgoing, server_hostname=server_hostname)
-        self._drive(self._tls.do_handshake)
-
-    def recv(self, size: int) -> bytes:
-        """Receive up to `size` decrypted bytes, or b"" at the end of the stream."""
-        try:
-            data: bytes = self._drive(lambda: self._tls.read(size))
-        except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
-            return b""
-        return data
-
-    def sendall(self, data: bytes) -> None:
-        """Encrypt and send all of `data`."""
-        view = memoryview(data)
-        while view:
-            sent: int = self._drive(lambda: self._tls.write(view))  # noqa: B023 - called immediately
-            view = view[sent:]
-
-    def send(self, data: bytes) -> int:
-        """Send all of `data`, and return its length. The WebSocket client calls this instead of `sendall`."""
-        self.sendall(data)
-        return len(data)
-
-    def settimeout(self, timeout_s: float | None) -> None:
-        """Set the timeout of each network operation, in seconds."""
-        self._stream.settimeout(timeout_s)
-
-    def gettimeout(self) -> float | None:
-        """Return the current timeout in seconds."""
-        return self._stream.gettimeout()
+    def recv(self, buflen: int = 1024, flags: int = 0) -> bytes:
+        """Receive up to `buflen` decrypted bytes, or b"" at the end of the stream, where the base class returns 0."""
+        return cast("bytes", super().recv(buflen, flags) or b"")
 
     def shutdown(self, how: int) -> None:
-        """Shut down the underlying stream."""
-        self._stream.shutdown(how)
-
-    def close(self) -> None:
-        """Close the underlying stream."""
-        self._stream.close()
-
-    def _drive(self, operation: Callable[[], Any]) -> Any:
-        while True:
-            try:
-                result = operation()
-            except ssl.SSLWantReadError:
-                self._flush()
-                received = self._stream.recv(64 * 1024)
-                if received:
-                    self._incoming.write(received)
-                else:
-                    self._incoming.write_eof()
-            else:
-                self._flush()
-                return result
-
-    def _flush(self) -> None:
-        if self._outgoing.pending:
-            self._stream.sendall(self._outgoing.read())
+        """Do nothing, like `Tunnel.shutdown`."""
 
 
 def open_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float) -> Tunnel:
@@ -223,101 +168,45 @@ def open_tunnel(api: Api, namespace: str, pod: str, port: int, timeout_s: float)
         TimeoutError: The API server did not respond within `timeout_s` seconds.
         TunnelError: The API server is unreachable or rejected the request.
     """
-    import websocket  # noqa: PLC0415 - the import takes 50 ms, and only port-forwards need it
-
-    server = urlsplit(api.target.server)
-    path = f"{server.path}{path_of('v1', 'pods', namespace, pod)}/portforward?ports={port}"
-    try:
-        context, authorization, proxy = api.tls(), api.authorization(), api.proxy()
-    except KubeError as error:
-        raise TunnelError(str(error)) from error
-    options: dict[str, Any] = {"suppress_origin": True, "subprotocols": [PROTOCOL], "timeout": timeout_s}
+    stream, authorization = _connect_to_api_server(api, timeout_s)
     headers = [*([("Authorization", authorization)] if authorization else []), *api.target.impersonation_headers]
+    options: dict[str, Any] = {"suppress_origin": True, "subprotocols": [PROTOCOL], "timeout": timeout_s}
     options["header"] = [f"{name}: {value}" for name, value in headers]
+    server = urlsplit(api.target.server)
+    url = f"{'wss' if server.scheme == 'https' else 'ws'}://{server.netloc}{server.path}"
+    url += f"{path_of('v1', 'pods', namespace, pod)}/portforward?ports={port}"
     connection = websocket.WebSocket(enable_multithread=False, skip_utf8_validation=True)
-    scheme = "wss" if context is not None else "ws"
-    # The WebSocket client would apply its own rules to the proxy variables, which differ from kubectl's.
-    stream = _connect_to_api_server(api.target, proxy, context, timeout_s)
     try:
-        connection.connect(f"{scheme}://{server.netloc}{path}", **options, socket=stream)
+        connection.connect(url, **options, socket=stream)
     except websocket.WebSocketTimeoutException as error:
         raise TimeoutError(f"{_ERROR_PREFIX}: timed out after {timeout_s:.1f} s") from error
     except websocket.WebSocketBadStatusException as error:
         raise TunnelError(f"{_ERROR_PREFIX}: {_describe_rejection(error)}") from error
     except websocket.WebSocketException as error:
         raise TunnelError(f"{_ERROR_PREFIX}: {error}") from error
-    return Tunnel(connection)
+    return Tunnel(connection, stream)
 
 
-def _connect_to_api_server(
-    target: ApiTarget, proxy: str | None, context: ssl.SSLContext | None, timeout_s: float
-) -> SocketLike:
-    """Connect directly or through `proxy`, with TLS if there is a `context`.
+def _connect_to_api_server(api: Api, timeout_s: float) -> tuple[socket.socket, str | None]:
+    """Return a connection by the same route as requests, and the value of the Authorization header.
 
-    Raises TimeoutError, ssl.SSLError, or TunnelError.
+    The WebSocket client would apply its own rules for proxies. Raises TimeoutError, ssl.SSLError, or TunnelError.
     """
-    from websocket import DEFAULT_SOCKET_OPTION  # noqa: PLC0415 - already loaded by open_tunnel
-
-    server = urlsplit(target.server)
-    host, port = server.hostname or "", server.port or _DEFAULT_PORTS[server.scheme]
     try:
-        if proxy:
-            stream = _connect_through(urlsplit(proxy), target, (host, port), timeout_s)
-        else:
-            stream = socket.create_connection((host, port), timeout_s)
-    except TimeoutError as error:
-        raise TimeoutError(f"{_ERROR_PREFIX}: timed out after {timeout_s:.1f} s") from error
-    except OSError as error:
+        credential = api.connection.credentials.current()
+        stream = api.connection.open_socket(credential, timeout_s, websocket.DEFAULT_SOCKET_OPTION)
+    except KubeError as error:
+        raise TunnelError(str(error)) from error
+    except ssl.SSLError:
+        raise
+    except (OSError, HTTPError, HTTPException) as error:
+        # In urllib3, NewConnectionError is a subclass of ConnectTimeoutError.
+        if isinstance(error, TimeoutError | ConnectTimeoutError) and not isinstance(error, NewConnectionError):
+            raise TimeoutError(f"{_ERROR_PREFIX}: timed out after {timeout_s:.1f} s") from error
         # Callers would take a ConnectionRefusedError to mean that the Valkey server is not listening.
-        route = " through the proxy" if proxy else ""
-        cause = error.strerror or error
-        raise TunnelError(f"{_ERROR_PREFIX}: the API server cannot be reached{route}: {cause}") from error
-    for option in DEFAULT_SOCKET_OPTION:  # TCP_NODELAY and keepalives.
-        stream.setsockopt(*option)
-    if context is None:
-        return stream
-    name = target.tls_server_name or host
-    if isinstance(stream, ssl.SSLSocket):
-        return TlsStream(stream, context, name)
-    return context.wrap_socket(stream, server_hostname=name)
-
-
-def _connect_through(
-    proxy: SplitResult, target: ApiTarget, address: tuple[str, int], timeout_s: float
-) -> socket.socket:
-    """Open a connection to `address` through a SOCKS5 proxy, or an HTTP proxy with CONNECT. Raises OSError."""
-    username, password = unquote(proxy.username or ""), unquote(proxy.password or "")
-    proxy_host, proxy_port = proxy.hostname or "", proxy.port or _DEFAULT_PORTS[proxy.scheme]
-    if proxy.scheme in SOCKS_SCHEMES:
-        import socks  # noqa: PLC0415 - agents do not have PySocks
-
-        return socks.create_connection(
-            address,
-            timeout_s,  # pyright: ignore[reportArgumentType] - the stub omits float
-            proxy_type=socks.SOCKS5,
-            proxy_addr=proxy_host,
-            proxy_port=proxy_port,
-            proxy_username=username,
-            proxy_password=password,
-        )
-    stream = socket.create_connection((proxy_host, proxy_port), timeout_s)
-    if proxy.scheme == "https":
-        context = proxy_tls_context(target.ca_pem, insecure=target.insecure)
-        stream = context.wrap_socket(stream, server_hostname=proxy_host)
-    authority = str(Address(*address))
-    headers = {"Host": authority, **(make_headers(proxy_basic_auth=f"{username}:{password}") if username else {})}
-    lines = [f"CONNECT {authority} HTTP/1.1", *(f"{name}: {value}" for name, value in headers.items())]
-    with ExitStack() as on_failure, closing(HTTPResponse(stream, method="CONNECT")) as response:
-        on_failure.enter_context(stream)
-        stream.sendall("\r\n".join([*lines, "", ""]).encode())
-        try:
-            response.begin()
-        except HTTPException as error:
-            raise TunnelError("its response is not HTTP") from error
-        if response.status != HTTPStatus.OK:
-            raise TunnelError(f"it returned {response.status} {response.reason}")
-        on_failure.pop_all()
-    return stream
+        route = " through the proxy" if proxy_of(api.target) else ""
+        raise TunnelError(f"{_ERROR_PREFIX}: the API server cannot be reached{route}: {cause_of(error)}") from error
+    return stream, credential.authorization
 
 
 def _describe_rejection(error: Any) -> str:
@@ -366,18 +255,15 @@ class PortForwardDialer:
     def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
         """Return a Valkey client that connects through a port-forward. See the data plane's `Dialer`."""
 
-        def open_stream() -> SocketLike:
-            stream: SocketLike = open_tunnel(self.api, self.namespace, endpoint.pod, endpoint.port, timeout_s)
+        def open_stream() -> socket.socket:
+            # valkey-py and urllib3 are typed for a real socket, but use only the methods of `SocketLike`.
+            tunnel = cast(
+                "socket.socket", open_tunnel(self.api, self.namespace, endpoint.pod, endpoint.port, timeout_s)
+            )
             tls = self.credentials.tls
-            return stream if tls is None else TlsStream(stream, tls, endpoint.host)
+            return tunnel if tls is None else cast("socket.socket", TlsStream(tunnel, tls, endpoint.host))
 
-        # valkey-py is typed for a real socket, but uses only the methods of `SocketLike`.
-        return client_over(
-            cast("Callable[[], socket.socket]", open_stream),
-            endpoint=endpoint,
-            credentials=self.credentials,
-            timeout_s=timeout_s,
-        )
+        return client_over(open_stream, endpoint=endpoint, credentials=self.credentials, timeout_s=timeout_s)
 
 
 def dialer_for(transport: str, api: Api, namespace: str, credentials: Credentials) -> Dialer:
