@@ -1,8 +1,8 @@
 """The connection over which keys are copied, and the errors of a copy.
 
 The Job's bundle can contain only pure Python, in which valkey-py needs several times longer to encode and parse the
-commands of a key than the servers need to run them. This connection therefore reads RESP2 itself, and accepts commands
-that are already encoded. Protocol: https://valkey.io/topics/protocol/.
+commands of a key than the servers need to run them. This connection therefore uses `wire`, and accepts commands
+that are already encoded.
 """
 
 from __future__ import annotations
@@ -10,12 +10,13 @@ from __future__ import annotations
 import select
 import socket
 import ssl
+import sys
 from collections.abc import Generator
 from contextlib import contextmanager, suppress
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, BinaryIO, NoReturn, Self, cast
 
 from valkeyctl.backup.report import PermanentError
-from valkeyctl.dataplane.connection.wire import encode, open_tcp
+from valkeyctl.dataplane.connection.wire import encode, open_tcp, read_replies
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import one_line
@@ -29,7 +30,6 @@ REPLY_TIMEOUT_S = 120.0
 
 _OK = b"+OK\r\n"
 _BUFFER_BYTES = 1 << 18
-_BULK, _INTEGER, _ARRAY, _SIMPLE, _ERROR = b"$:*+-"
 #: The error codes of a failover, a slot migration, a restart or a long script.
 _TRANSIENT_CODES = {
     "ASK",
@@ -77,7 +77,7 @@ class Connection:
         self._remedy = remedy
         self._socket = connected
         connected.settimeout(REPLY_TIMEOUT_S)
-        self._reader = connected.makefile("rb", _BUFFER_BYTES)
+        self._reader = cast("BinaryIO", connected.makefile("rb", _BUFFER_BYTES))
 
     @classmethod
     def open(
@@ -119,26 +119,9 @@ class Connection:
 
     def read_many(self, count: int) -> list[Any]:
         """Return the next `count` replies."""
-        replies: list[Any] = []
-        readline, read = self._reader.readline, self._reader.read
         with self._translating_errors():
-            for _ in range(count):
-                line = readline()
-                kind = line[0] if line else None
-                if kind == _BULK:
-                    size = int(line[1:])
-                    replies.append(read(size) if size >= 0 else None)
-                    if size >= 0 and read(2) != b"\r\n":
-                        raise EOFError
-                elif kind == _INTEGER:
-                    replies.append(int(line[1:]))
-                elif kind == _ARRAY:
-                    replies.append(self.read_many(int(line[1:])))
-                elif kind == _SIMPLE:
-                    replies.append(line[1:-2])
-                else:
-                    raise self._error_of(line)
-        return replies
+            # A `DUMP` payload has no size limit.
+            return read_replies(self._reader, count, self._raise_reply, sys.maxsize)
 
     def expect_ok(self, count: int) -> None:
         """Read `count` replies that must all be `OK`. Much faster than `read_many`."""
@@ -147,7 +130,12 @@ class Connection:
             replies = self._reader.read(count * len(_OK))
             if replies != _OK * count:
                 line = next((line for line in replies.splitlines(keepends=True) if line != _OK), b"")
-                raise self._error_of(line if line.endswith(b"\n") else line + self._reader.readline())
+                line += b"" if line.endswith(b"\n") else self._reader.readline()
+                if not line.endswith(b"\n"):
+                    raise EOFError
+                if not line.startswith(b"-"):
+                    raise ValueError("the reply is not OK")
+                self._raise_reply(line[1:].decode(errors="replace"))
 
     def has_reply(self, timeout_s: float) -> bool:
         """Wait until the reply to the only outstanding command starts to arrive, and return whether it has."""
@@ -164,19 +152,15 @@ class Connection:
     def __exit__(self, *_: object) -> None:
         self.close()
 
-    def _error_of(self, line: bytes) -> Exception:
-        if not line.endswith(b"\n"):
-            return EOFError()
-        if line[0] != _ERROR:
-            return ValueError()
-        reply = one_line(line[1:].decode(errors="replace"))
+    def _raise_reply(self, text: str) -> NoReturn:
+        reply = one_line(text)
         if reply.partition(" ")[0] in _TRANSIENT_CODES:
-            return UnavailableError(
+            raise UnavailableError(
                 f"{self.name} is not available",
                 cause=reply,
                 remedy="Try again when no failover, restart or slot migration is in progress.",
             )
-        return RejectedError(self.name, reply)
+        raise RejectedError(self.name, reply)
 
     @contextmanager
     def _translating_errors(self) -> Generator[None]:

@@ -16,10 +16,9 @@ import socket
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import BinaryIO
 
 from valkeyctl.dataplane.auth.acl import NO_EVICT, OPERATOR
-from valkeyctl.dataplane.connection.wire import encode, open_tcp
+from valkeyctl.dataplane.connection.wire import encode, open_tcp, read_replies
 from valkeyctl.dataplane.info import parse_info
 
 Command = Sequence[str | int | bytes]
@@ -46,32 +45,6 @@ Reply = bytes | int | None | RawErrorReply | list["Reply"]
 
 class MalformedReplyError(Exception):
     """A reply that is not valid RESP, or that has an unexpected type."""
-
-
-def _read_reply(reader: BinaryIO) -> Reply:
-    """Read one RESP2 reply (https://valkey.io/topics/protocol/). Raises OSError, or ValueError if it is invalid."""
-    line = reader.readline()
-    if not line.endswith(b"\n"):
-        raise ConnectionResetError("end of stream")
-    kind, value = line[:1], line[1:-2]
-    match kind:
-        case b"+":
-            return value
-        case b"-":
-            return RawErrorReply(value.decode(errors="replace"))
-        case b":":
-            return int(value)
-        case b"$" | b"*" if value == b"-1":
-            return None
-        case b"$" if 0 <= int(value) <= MAX_STRING_BYTES:
-            data = reader.read(int(value))
-            if reader.read(2) != b"\r\n":
-                raise ConnectionResetError("end of stream")
-            return data
-        case b"*":
-            return [_read_reply(reader) for _ in range(int(value))]
-        case _:
-            raise ValueError("unknown type of reply")
 
 
 class ServerConnection:
@@ -104,7 +77,7 @@ class ServerConnection:
         """
         self.send(*commands)
         with self._closing_on_error():
-            return [_read_reply(self._reader) for _ in commands]
+            return read_replies(self._reader, len(commands), RawErrorReply, MAX_STRING_BYTES)
 
     def send(self, *commands: Command) -> None:
         """Send commands without reading a reply. Raises TimeoutError or ConnectionResetError."""
@@ -144,7 +117,7 @@ class ServerConnection:
         except BaseException as error:
             was_closed = self._reader.closed
             self._disconnect()
-            if was_closed or (isinstance(error, OSError) and not isinstance(error, TimeoutError)):
+            if was_closed or (isinstance(error, OSError | EOFError) and not isinstance(error, TimeoutError)):
                 raise ConnectionResetError(f"the server closed the connection: {error}") from error
             if isinstance(error, ValueError):
                 raise MalformedReplyError("the reply is not valid RESP") from error

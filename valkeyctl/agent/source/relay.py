@@ -17,6 +17,7 @@ from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, suppress
 
 from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection
+from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.model import Address
 
 HANDSHAKE_TIMEOUT_S = 60.0
@@ -158,7 +159,7 @@ class Relay:
 
 def _forward(command: Sequence[bytes], replica: socket.socket, source: socket.socket) -> bytes:
     """Send a command to the source, pass the first line of the reply to the replica, and return that line."""
-    source.sendall(b"*%d\r\n" % len(command) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in command))
+    source.sendall(encode(command))
     while True:
         line = _read_line(source)
         replica.sendall(line)

@@ -1,7 +1,10 @@
-"""What all connections to servers share, whether or not they use valkey-py: the socket and the encoding of commands."""
+"""The socket and the RESP2 protocol, for connections that cannot use valkey-py: https://valkey.io/topics/protocol/."""
 
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from typing import Any, BinaryIO
+
+_BULK, _INTEGER, _ARRAY, _SIMPLE, _ERROR = b"$:*+-"
 
 
 def open_tcp(address: str, port: int, timeout_s: float) -> socket.socket:
@@ -15,3 +18,34 @@ def encode(command: Sequence[str | int | bytes]) -> bytes:
     """Return a command as a RESP array of strings."""
     words = [word if isinstance(word, bytes) else str(word).encode() for word in command]
     return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+
+
+def read_replies(reader: BinaryIO, count: int, on_error: Callable[[str], object], max_bytes: int) -> list[Any]:
+    """Read `count` replies, each of which is bytes, an integer, None or a list of replies.
+
+    `on_error` gets the text of an error reply, and either returns its value or raises. Raises OSError, EOFError if the
+    stream ends, and ValueError for a reply that is invalid or has a string of more than `max_bytes`.
+    """
+    replies: list[Any] = []
+    for _ in range(count):
+        line = reader.readline()
+        if line[-1:] != b"\n":
+            raise EOFError("end of stream")
+        kind, value = line[0], line[1:-2]
+        if kind == _INTEGER:
+            replies.append(int(value))
+        elif value == b"-1" and kind in (_BULK, _ARRAY):
+            replies.append(None)
+        elif kind == _BULK and 0 <= (size := int(value)) <= max_bytes:
+            replies.append(reader.read(size))
+            if reader.read(2) != b"\r\n":
+                raise EOFError("end of stream")
+        elif kind == _ARRAY:
+            replies.append(read_replies(reader, int(value), on_error, max_bytes))
+        elif kind == _SIMPLE:
+            replies.append(value)
+        elif kind == _ERROR:
+            replies.append(on_error(value.decode(errors="replace")))
+        else:
+            raise ValueError("unknown type of reply")
+    return replies
