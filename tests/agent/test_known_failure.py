@@ -11,15 +11,20 @@ from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.sentinel.model import SentinelReply
 
 DETECTION_S = 300
+
+
+def has_two_candidates(reply: SentinelReply) -> bool:
+    return [replica.priority for replica in reply.replicas if not replica.flagged] == [100, 100]
 
 
 def test_sentinels_replace_killed_server_at_once_and_again(version: str) -> None:
     with sentinel_group(version, down_after_ms=DETECTION_S * 1000) as (pods, sentinels):
 
         def replace_primary(old: Member) -> None:
-            eventually(lambda: all(len(reply.offsets) == 2 for reply in sentinels.query().replies), pods)
+            eventually(lambda: all(map(has_two_candidates, sentinels.query().replies.values())), pods)
             eventually(lambda: all(pods.info(m)["slave_priority"] == "100" for m in pods.pods if m != old), pods)
             pods.pods[old].kill_server()
             eventually(lambda: (new := sentinels.agreed_primary()) not in (old, None) and pods.settled(new), pods, 30)

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import ChangeRefusedError, ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize, pod_name
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
-from valkeyctl.dataplane.sentinel.model import UNKNOWN_NAME_ERROR
+from valkeyctl.dataplane.sentinel.parse import UNKNOWN_NAME_ERROR
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError, DesiredStateError

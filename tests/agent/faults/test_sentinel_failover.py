@@ -59,7 +59,7 @@ def test_prestop_does_not_restore_monitoring_of_destroyed_instance() -> None:
         sentinels.execute_on_all("SENTINEL REMOVE", NAME)
         assert "switchover complete" in run_prestop(pods, FIRST), pods.logs()
         assert pods.primaries() != [FIRST]
-        assert sentinels.query().monitoring == ()
+        assert sentinels.query().monitoring == {}
 
 
 @pytest.mark.parametrize("persistent", [True, False])
@@ -179,7 +179,7 @@ def test_sentinels_connected_to_wrong_server_are_reconnected() -> None:
                 run_id = client.info("server")["run_id"]
             return sum(
                 (host, reported_id) == (name, run_id)
-                for report in sentinels.query().replies
+                for report in sentinels.query().replies.values()
                 for host, reported_id, _ in report.run_ids
             )
 
@@ -196,7 +196,7 @@ def test_sentinels_reconnect_after_failed_auth_to_replica() -> None:
     with sentinel_group("9.1", down_after_ms=5000) as (pods, sentinels):
 
         def rejected_count() -> int:
-            return sum(report.rejected for report in sentinels.query().replies)
+            return sum(report.is_rejected for report in sentinels.query().replies.values())
 
         def lock_out_all() -> bool:
             # Repeated, because the agent reverts the change.

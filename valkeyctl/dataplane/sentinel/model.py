@@ -6,7 +6,7 @@ Agents import this module at startup, so it must not import anything slow (ADR 0
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
 
@@ -15,35 +15,12 @@ from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
 
 PROMOTED = ("reconf_slaves", "update_config")
 """The `failover-state` values in which the replica has already been promoted."""
-
-
-def reported_primary_entry(entry: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> Mapping[str, str]:
-    """Return the primary's entry, given the replies to `SENTINEL MASTER` (`entry`) and `SENTINEL REPLICAS`.
-
-    The leader of a failover keeps listing the old primary, with the new epoch, until all replicas are reconfigured. It
-    already gives the promoted replica to clients and other Sentinels, and so does this function.
-    """
-    state = entry.get("failover-state", "")
-    promoted = (replica for replica in replicas if state in PROMOTED and "promoted" in replica["flags"].split(","))
-    return next(promoted, entry)
-
-
 DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS = 10_000, 1000
 """Milliseconds between a Sentinel's `INFO` requests: by default, and while a particular replica must be selected."""
 #: Sentinels send `PING` every second, so a peer with no reply for longer than this is not responding.
-PING_TIMEOUT_MS = 2_500
+SILENT_MS = 2_500
 #: Tolerance, in seconds, when comparing a time reported by a Sentinel with one reported by a server.
 UPTIME_TOLERANCE_S = 2.0
-
-
-def is_rejected(entry: Mapping[str, str]) -> bool:
-    """Return whether the server or Sentinel in the entry `entry` answers this Sentinel only with errors.
-
-    The Sentinel authenticated before its credentials were valid there, or connected to another Pod that briefly had the
-    address. It never recovers, because it reconnects only to a peer that stops responding.
-    """
-    down = "s_down" in entry["flags"].split(",")
-    return down and int(entry["last-ping-reply"]) <= PING_TIMEOUT_MS < int(entry["last-ok-ping-reply"])
 
 
 def is_misdirected(run_id: str, info_age_ms: int, own_run_id: str, uptime_s: int) -> bool:
@@ -59,8 +36,6 @@ def is_misdirected(run_id: str, info_age_ms: int, own_run_id: str, uptime_s: int
 
 
 SENTINEL_PORT = 26379
-UNKNOWN_NAME_ERROR = "No such master"
-"""The text in the error reply of a Sentinel that does not monitor the given name."""
 DEFAULT_PRIORITY = 100
 """Valkey's default `replica-priority`."""
 
@@ -196,9 +171,6 @@ def majority(count: int) -> int:
     return count // 2 + 1
 
 
-SILENT_MS = 2_500
-
-
 @dataclass(frozen=True)
 class Monitored:
     """A Sentinel's view of the monitored primary, from `SENTINEL MASTER`.
@@ -214,6 +186,7 @@ class Monitored:
         failover_state: The `failover-state` of that failover, or "".
         run_id: The run ID from the primary's last `INFO` reply; "" before the first.
         info_age_ms: The age of that reply, in milliseconds.
+        other_sentinels: The number of other Sentinels that it knows.
     """
 
     address: Address
@@ -228,6 +201,7 @@ class Monitored:
     failover_state: str = ""
     run_id: str = ""
     info_age_ms: int = 0
+    other_sentinels: int = 0
 
     @property
     def is_reachable(self) -> bool:
@@ -247,10 +221,14 @@ class KnownReplica:
     Attributes:
         down: Whether the replica is flagged as down.
         linked: Whether the Sentinel's connections to it are open.
-        rejects: Whether it answers only with errors; see `is_rejected`.
+        rejects: Whether it answers only with errors. The Sentinel authenticated before its credentials were valid
+            there, or connected to another Pod that briefly had the address. It never recovers, because it reconnects
+            only to a peer that stops responding.
         ping_age_ms: Milliseconds since its last valid reply to `PING`.
         info_age_ms: Milliseconds since its last `INFO` reply.
         link_down_ms: Milliseconds for which its link to the primary has been down; 0 if it is up.
+        promoted: Whether the Sentinel has selected it in the failover that it leads.
+        flagged: Whether it has any flag besides its role.
     """
 
     address: Address
@@ -263,6 +241,8 @@ class KnownReplica:
     ping_age_ms: int = 0
     info_age_ms: int = 0
     link_down_ms: int = 0
+    promoted: bool = False
+    flagged: bool = False
 
 
 @dataclass(frozen=True)
@@ -271,7 +251,7 @@ class KnownSentinel:
 
     Attributes:
         linked: Whether the connection that carries vote requests is open. It opens some time after discovery.
-        rejects: Whether the other Sentinel answers only with errors and so cannot vote; see `is_rejected`.
+        rejects: Whether the other Sentinel answers only with errors and so cannot vote; see `KnownReplica`.
         hello_age_ms: Milliseconds since its last hello message.
     """
 
@@ -283,12 +263,32 @@ class KnownSentinel:
     hello_age_ms: int = 0
 
 
-@dataclass(frozen=True)
-class SentinelView:
-    """The observed state of one Sentinel.
+@dataclass(frozen=True, kw_only=True)
+class SentinelReply:
+    """One Sentinel's view of a monitored name.
 
     Attributes:
         monitored: Its view of the primary; None if it does not monitor the name.
+        run_ids: For each listed server: the host, the run ID from the last `INFO`, and that reply's age in
+            milliseconds.
+    """
+
+    monitored: Monitored | None = None
+    replicas: tuple[KnownReplica, ...] = ()
+    others: tuple[KnownSentinel, ...] = ()
+    run_ids: tuple[tuple[str, str, int], ...] = ()
+
+    @property
+    def is_rejected(self) -> bool:
+        """Return whether a replica or another Sentinel answers this Sentinel only with errors."""
+        return any(entry.rejects for entry in (*self.replicas, *self.others))
+
+
+@dataclass(frozen=True)
+class SentinelView(SentinelReply):
+    """The observed state of one Sentinel.
+
+    Attributes:
         reaches_quorum: Whether `SENTINEL CKQUORUM` succeeded.
         quorum_error: The error text of `SENTINEL CKQUORUM`, or "".
         in_tilt: Whether it is in TILT mode, and takes no action for 30 s after a clock jump or a stall.
@@ -298,9 +298,6 @@ class SentinelView:
     endpoint: Endpoint
     sentinel_id: str
     version: str
-    monitored: Monitored | None = None
-    replicas: tuple[KnownReplica, ...] = ()
-    others: tuple[KnownSentinel, ...] = ()
     reaches_quorum: bool = False
     quorum_error: str = ""
     in_tilt: bool = False

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, TypeVar, cast
+from typing import TYPE_CHECKING, TypeVar
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Client, Dialer, raise_errors
@@ -16,10 +16,6 @@ from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, obser
 from valkeyctl.dataplane.info import is_loading, is_replica_entry, parse_info, parse_subfields, server_version
 from valkeyctl.dataplane.model import Address, Endpoint, Member, describe_endpoint
 from valkeyctl.dataplane.sentinel.model import (
-    UNKNOWN_NAME_ERROR,
-    KnownReplica,
-    KnownSentinel,
-    Monitored,
     MonitoredServerView,
     Parameters,
     SentinelOutcome,
@@ -27,10 +23,8 @@ from valkeyctl.dataplane.sentinel.model import (
     SentinelsView,
     SentinelView,
     ServerOutcome,
-    is_rejected,
-    reported_primary_entry,
 )
-from valkeyctl.dataplane.settings import parse_config_get
+from valkeyctl.dataplane.sentinel.parse import UNKNOWN_NAME_ERROR, pairs, reply_commands, sentinel_reply
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
 if TYPE_CHECKING:
@@ -48,15 +42,7 @@ _ID_LENGTH = 40
 
 def observation_commands(name: str) -> tuple[Command, ...]:
     """Return the commands that observe one monitored name on a Sentinel. The parsers depend on their order."""
-    return (
-        ("INFO", "server", "sentinel"),
-        ("SENTINEL", "MYID"),
-        ("SENTINEL", "MASTER", name),
-        ("SENTINEL", "REPLICAS", name),
-        ("SENTINEL", "SENTINELS", name),
-        ("SENTINEL", "CKQUORUM", name),
-        ("SENTINEL", "DEBUG"),
-    )
+    return ("INFO", "server", "sentinel"), *reply_commands(name), ckquorum_command(name), ("SENTINEL", "DEBUG")
 
 
 def set_info_period_command(period_ms: int) -> Command:
@@ -95,16 +81,13 @@ def sentinel_view(endpoint: Endpoint, replies: Sequence[object], error_replies: 
         sentinel_id=own_id,
         version=server_version(info),
         in_tilt=info.get("sentinel_tilt", "0") != "0",
-        info_period_ms=int(_pairs(replies[6])["INFO-PERIOD"]),
+        info_period_ms=int(pairs(replies[6])["INFO-PERIOD"]),
     )
     if 2 in error_replies:
         return base
-    replicas = _entries(replies[3])
     return replace(
         base,
-        monitored=_monitored(_pairs(replies[2]), replicas),
-        replicas=tuple(_replica(entry) for entry in replicas),
-        others=tuple(_other_sentinel(entry) for entry in _entries(replies[4])),
+        **vars(sentinel_reply(*replies[2:5], strict=True)),
         reaches_quorum=5 not in error_replies,
         quorum_error=error_replies.get(5, "").partition(_NO_QUORUM)[2].strip(),
     )
@@ -121,7 +104,7 @@ def server_view(endpoint: Endpoint, replies: Sequence[object]) -> MonitoredServe
         role=Role.REPLICA if replica else Role.PRIMARY,
         version=server_version(info),
         offset=int(info["slave_repl_offset"] if replica else info["master_repl_offset"]),
-        priority=int(_pairs(replies[1])["replica-priority"]),
+        priority=int(pairs(replies[1])["replica-priority"]),
         primary=Address(info["master_host"], int(info["master_port"])) if replica else None,
         link=ReplicaLink.from_info(info) if replica else None,
         replicas=tuple(_follower(text) for name, text in info.items() if is_replica_entry(name)),
@@ -140,74 +123,10 @@ def set_parameters(parameters: Parameters) -> Mapping[str, int]:
     }
 
 
-def _monitored(entry: Mapping[str, str], replicas: Sequence[Mapping[str, str]]) -> Monitored:
-    flags, named = set(entry["flags"].split(",")), reported_primary_entry(entry, replicas)
-    return Monitored(
-        address=_address(named),
-        quorum=int(entry["quorum"]),
-        config_epoch=int(entry["config-epoch"]),
-        parameters=Parameters(
-            int(entry["down-after-milliseconds"]), int(entry["failover-timeout"]), int(entry["parallel-syncs"])
-        ),
-        down="s_down" in flags,
-        objectively_down="o_down" in flags,
-        linked="disconnected" not in flags,
-        ping_age_ms=int(entry["last-ok-ping-reply"]),
-        failing_over="failover_in_progress" in flags,
-        failover_state=entry.get("failover-state", ""),
-        run_id=named["runid"],
-        info_age_ms=int(named.get("info-refresh", "0")),
-    )
-
-
-def _replica(entry: Mapping[str, str]) -> KnownReplica:
-    flags = set(entry["flags"].split(","))
-    return KnownReplica(
-        address=_address(entry),
-        run_id=entry["runid"],
-        priority=int(entry["slave-priority"]),
-        offset=int(entry["slave-repl-offset"]),
-        down=bool(flags & {"s_down", "o_down"}),
-        linked="disconnected" not in flags,
-        rejects=is_rejected(entry),
-        ping_age_ms=int(entry["last-ok-ping-reply"]),
-        info_age_ms=int(entry["info-refresh"]),
-        link_down_ms=int(entry["master-link-down-time"]),
-    )
-
-
-def _other_sentinel(entry: Mapping[str, str]) -> KnownSentinel:
-    flags = set(entry["flags"].split(","))
-    return KnownSentinel(
-        sentinel_id=entry["runid"],
-        address=_address(entry),
-        down=bool(flags & {"s_down", "o_down"}),
-        linked="disconnected" not in flags,
-        rejects=is_rejected(entry),
-        hello_age_ms=int(entry["last-hello-message"]),
-    )
-
-
-def _address(entry: Mapping[str, str]) -> Address:
-    return Address(entry["ip"], int(entry["port"]))
-
-
 def _follower(text: str) -> Address:
     """Parse a replica's address from an `INFO` value of the form `ip=…,port=…,state=…,…`."""
     values = parse_subfields(text)
     return Address(values["ip"], int(values["port"]))
-
-
-def _entries(reply: object) -> list[Mapping[str, str]]:
-    if not isinstance(reply, list):
-        raise ValueError("unexpected reply type")  # noqa: TRY004  (malformed input is a ValueError)
-    return [_pairs(entry) for entry in cast("list[object]", reply)]
-
-
-def _pairs(reply: object) -> dict[str, str]:
-    if not isinstance(reply, list):
-        raise ValueError("unexpected reply type")  # noqa: TRY004
-    return parse_config_get(cast("list[object]", reply))
 
 
 _Parsed = TypeVar("_Parsed")

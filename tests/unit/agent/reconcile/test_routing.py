@@ -12,18 +12,19 @@ import pytest
 
 from tests.unit.agent.fakes import fake_local
 from tests.unit.agent.replication_statuses import primary, replica
+from tests.unit.agent.sentinel_replies import quorum_from, reply
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.failover.manual import ManualMode
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
-from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
+from valkeyctl.agent.failover.sentinel.client import SentinelQuorum
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S, MAX_REPLICA_LAG_S, ClientRouter
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
-from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
+from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, pods_in, slice_path, write_endpoints
 
@@ -97,11 +98,7 @@ class Harness:
     def query_sentinels(self, *_: object, **_more: object) -> SentinelQuorum:
         """Return the Sentinels' current replies."""
         self.sentinel_queries += 1
-        replies = [
-            SentinelReply(Address(f"s{n}"), Address(endpoint(self.elected).host), self.epoch, others=2)
-            for n in range(3)
-        ]
-        return SentinelQuorum(tuple(replies), 3)
+        return quorum_from(*[reply(endpoint(self.elected).host, self.epoch)] * 3)
 
     def router(self, mode: FailoverMode) -> ClientRouter:
         """Return a real `ClientRouter` that uses this harness."""
@@ -171,7 +168,7 @@ def test_primary_without_sentinel_quorum_does_not_route_clients_back(
     router = harness.router(mode)
     router.update(harness.last_poll, 0.0)
     fail_over(harness)
-    monkeypatch.setattr(sentinel_client, "query_all", lambda *_, **__: SentinelQuorum((), 3))
+    monkeypatch.setattr(sentinel_client, "query_all", lambda *_, **__: quorum_from())
     router.update(harness.last_poll, ENDPOINTS_CHECK_S)
     assert harness.rw() == (endpoint(OTHER).pod,)
 

@@ -6,7 +6,8 @@ import pytest
 
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.sentinel import observe
-from valkeyctl.dataplane.sentinel.model import Parameters, is_rejected, sentinel
+from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
+from valkeyctl.dataplane.sentinel.parse import sentinel_reply
 from valkeyctl.dataplane.view import Role
 
 ENDPOINT = Endpoint(sentinel(0), "t-sentinel-0", "t-sentinel-0.t", "10.1.0.1", 26379)
@@ -56,6 +57,7 @@ def test_sentinel_replies_are_parsed() -> None:
     (replica,) = parsed.replicas
     assert (replica.address, replica.down, replica.linked) == (Address("t-s0-1.t", 6379), True, True)
     assert (replica.ping_age_ms, replica.info_age_ms, replica.link_down_ms, replica.offset) == (30, 40, 60, 55)
+    assert (replica.flagged, replica.promoted) == (True, False)
     (other,) = parsed.others
     assert (other.sentinel_id, other.hello_age_ms, other.down, other.linked) == ("b" * 40, 70, False, True)
 
@@ -72,8 +74,8 @@ def test_sentinel_replies_are_parsed() -> None:
 def test_server_that_returns_only_errors_counts_as_rejecting(
     flags: str, ok_reply_ms: str, any_reply_ms: str, *, rejected: bool
 ) -> None:
-    parsed = {"flags": flags, "last-ok-ping-reply": ok_reply_ms, "last-ping-reply": any_reply_ms}
-    assert is_rejected(parsed) is rejected
+    entry = f"ip a port 1 runid y flags {flags} last-ok-ping-reply {ok_reply_ms} last-ping-reply {any_reply_ms}".split()
+    assert sentinel_reply(MASTER, [entry], [], strict=False).is_rejected is rejected
 
 
 @pytest.mark.parametrize(
@@ -111,6 +113,13 @@ def test_malformed_sentinel_reply_is_rejected(index: int, malformed: object) -> 
     replies = [*REPLIES[:index], malformed, *REPLIES[index + 1 :]]
     with pytest.raises((ValueError, LookupError)):
         observe.sentinel_view(ENDPOINT, replies, {})
+
+
+def test_only_the_planner_requires_every_field() -> None:
+    primary = b"ip a port 1 runid x flags master config-epoch 7".split()
+    assert sentinel_reply(primary, [], [], strict=False).run_ids == (("a", "x", 0),)
+    with pytest.raises(KeyError):
+        observe.sentinel_view(ENDPOINT, [INFO, ID, primary, *REPLIES[3:]], {})
 
 
 def test_server_replies_are_parsed() -> None:

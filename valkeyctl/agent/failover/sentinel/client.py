@@ -6,7 +6,7 @@ import contextlib
 import queue
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -17,7 +17,6 @@ from valkeyctl.agent.server.client import (
     Command,
     MalformedReplyError,
     RawErrorReply,
-    Reply,
     ServerConnection,
     TlsHandshake,
     connect_authenticated,
@@ -25,12 +24,8 @@ from valkeyctl.agent.server.client import (
 from valkeyctl.dataplane.auth.acl import RULES_ON_SENTINELS, SENTINEL, listed_hashes, password_hash
 from valkeyctl.dataplane.auth.system_secret import SystemSecret
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.sentinel.model import (
-    UNKNOWN_NAME_ERROR,
-    is_rejected,
-    majority,
-    reported_primary_entry,
-)
+from valkeyctl.dataplane.sentinel.model import Monitored, SentinelReply, majority
+from valkeyctl.dataplane.sentinel.parse import UNKNOWN_NAME_ERROR, reply_commands, sentinel_reply
 
 
 @dataclass(frozen=True)
@@ -46,57 +41,21 @@ QUERY_TIMEOUT_S = 1.0
 
 
 @dataclass(frozen=True)
-class SentinelReply:
-    """One Sentinel's view of the monitored primary.
-
-    Attributes:
-        sentinel: The Sentinel's address.
-        primary: The primary that it reports; None if it does not monitor the name.
-        epoch: Its config epoch. If two Sentinels disagree, the higher epoch is newer.
-        failing_over: Whether it is leading a failover.
-        down: Whether it flags the primary as `s_down` or `o_down`.
-        objectively_down: Whether it flags the primary as `o_down`, so that a failover is due.
-        silent_s: Seconds since the primary's last valid reply to its `PING`.
-        rejected: Whether a replica or another Sentinel answers it only with errors.
-        run_ids: For each monitored server: the host, the run ID from the last `INFO`, and that reply's age in
-            milliseconds.
-        others: The number of other Sentinels that it knows.
-        id: Its Sentinel ID.
-        offsets: The host and the last known offset of each replica among which it would select by offset.
-        selected_host: The replica that it has selected in the failover that it leads.
-    """
-
-    sentinel: Address
-    primary: Address | None = None
-    epoch: int = 0
-    failing_over: bool = False
-    down: bool = False
-    objectively_down: bool = False
-    silent_s: float = 0.0
-    rejected: bool = False
-    run_ids: tuple[tuple[str, str, int], ...] = ()
-    others: int = 0
-    id: str = ""
-    offsets: tuple[tuple[str, int], ...] = ()
-    selected_host: str | None = None
-
-
-@dataclass(frozen=True)
 class SentinelQuorum:
-    """The replies of the Sentinels that answered (`replies`), and the number in the spec (`size`, 0 if unknown)."""
+    """The `replies` of the Sentinels that answered, by address, and the number in the spec (`size`, 0 if unknown)."""
 
-    replies: tuple[SentinelReply, ...] = ()
+    replies: Mapping[Address, SentinelReply] = field(default_factory=dict[Address, SentinelReply], hash=False)
     size: int = 0
 
     @cached_property
-    def monitoring(self) -> tuple[SentinelReply, ...]:
-        """Return the replies of the Sentinels that monitor the name."""
-        return tuple(reply for reply in self.replies if reply.primary is not None)
+    def monitoring(self) -> Mapping[Address, Monitored]:
+        """Return the view of the primary of each Sentinel that monitors the name."""
+        return {at: reply.monitored for at, reply in self.replies.items() if reply.monitored is not None}
 
     @property
     def has_majority(self) -> bool:
         """Return whether a majority monitors the name and answered, so that no newer election can have been missed."""
-        size = self.size or 1 + max((reply.others for reply in self.replies), default=0)
+        size = self.size or 1 + max((view.other_sentinels for view in self.monitoring.values()), default=0)
         return len(self.monitoring) >= majority(size)
 
     @property
@@ -110,7 +69,7 @@ class SentinelQuorum:
     @property
     def epoch(self) -> int:
         """Return the highest config epoch."""
-        return max((reply.epoch for reply in self.monitoring), default=0)
+        return max((view.config_epoch for view in self.monitoring.values()), default=0)
 
     @property
     def certain_host(self) -> str | None:
@@ -124,30 +83,32 @@ class SentinelQuorum:
         The leader of a failover gets the new epoch first, and can still report the old primary with it if the promotion
         happened between two of its replies. Other Sentinels with that epoch therefore take precedence.
         """
-        latest = [reply for reply in self.monitoring if reply.epoch == self.epoch]
-        reported = {reply.primary for reply in latest if not reply.failing_over} or {reply.primary for reply in latest}
+        latest = [view for view in self.monitoring.values() if view.config_epoch == self.epoch]
+        reported = {view.address for view in latest if not view.failing_over} or {view.address for view in latest}
         return reported.pop() if len(reported) == 1 else None
 
     @property
     def failing_over(self) -> bool:
         """Return whether any Sentinel is leading a failover."""
-        return any(reply.failing_over for reply in self.replies)
+        return any(view.failing_over for view in self.monitoring.values())
 
     @property
     def selected_host(self) -> str | None:
         """Return the replica that is being promoted, if exactly one Sentinel leads a failover of the newest primary."""
-        leaders = [reply for reply in self.replies if reply.failing_over]
-        return leaders[0].selected_host if len(leaders) == 1 and leaders[0].epoch == self.epoch else None
+        leaders = [at for at, view in self.monitoring.items() if view.failing_over]
+        if len(leaders) != 1 or self.monitoring[leaders[0]].config_epoch != self.epoch:
+            return None
+        return next((replica.address.host for replica in self.replies[leaders[0]].replicas if replica.promoted), None)
 
     @property
     def silent_s(self) -> float:
         """Return the longest time, in seconds, for which a Sentinel has had no valid reply from the primary."""
-        return max((reply.silent_s for reply in self.monitoring), default=0.0)
+        return max((view.ping_age_ms for view in self.monitoring.values()), default=0) / 1000
 
     @property
     def primary_down(self) -> bool:
         """Return whether any Sentinel flags the primary as down."""
-        return any(reply.down for reply in self.replies)
+        return any(view.down or view.objectively_down for view in self.monitoring.values())
 
 
 def query_all(
@@ -164,29 +125,32 @@ def query_all(
     Sentinels that fail or exceed `timeout_s` seconds are omitted. Any of `passwords` may be the valid one. `size` is
     the number of Sentinels in the spec, or 0 if unknown.
     """
-    results: queue.SimpleQueue[SentinelReply | None] = queue.SimpleQueue()
+    results: queue.SimpleQueue[tuple[Address, tuple[bytes, SentinelReply] | None]] = queue.SimpleQueue()
 
     def query(at: Address) -> None:
         reply = None
-        with contextlib.suppress(OSError, MalformedReplyError, ValueError, KeyError):
-            reply = _query_one(at, name, passwords, addresses, timeout_s)
-        results.put(reply)
+        with (
+            contextlib.suppress(OSError, MalformedReplyError, ValueError, KeyError),
+            connect(at, passwords, addresses, timeout_s) as link,
+        ):
+            reply = _query(link, name)
+        results.put((at, reply))
         if reply is None and addresses.dns.cached(at.host):
             addresses.dns.refresh(at.host)
 
     for at in sentinels:
         # A DNS lookup can outlast the timeout, in which case its thread is abandoned.
         threading.Thread(target=query, args=(at,), name="sentinel-query", daemon=True).start()
-    deadline, replies = time.monotonic() + timeout_s, dict[str, SentinelReply]()
+    deadline, replies = time.monotonic() + timeout_s, dict[bytes, tuple[Address, SentinelReply]]()
     for _ in sentinels:
         try:
-            reply = results.get(timeout=max(0.0, deadline - time.monotonic()))
+            at, reply = results.get(timeout=max(0.0, deadline - time.monotonic()))
         except queue.Empty:
             break
         if reply is not None:
             # Key by ID, so that a Sentinel that now has another's cached address is counted once.
-            replies[reply.id] = reply
-    return SentinelQuorum(tuple(sorted(replies.values(), key=lambda reply: str(reply.sentinel))), size)
+            replies[reply[0]] = at, reply[1]
+    return SentinelQuorum(dict(sorted(replies.values(), key=lambda item: str(item[0]))), size)
 
 
 def connect(
@@ -212,54 +176,15 @@ def remove_expired_passwords(link: ServerConnection, secret: SystemSecret) -> bo
     return True
 
 
-def _query_one(
-    at: Address, name: str, passwords: Sequence[bytes], addresses: SentinelAddresses, timeout_s: float
-) -> SentinelReply | None:
-    with connect(at, passwords, addresses, timeout_s) as link:
-        subcommands = ("MASTER", "REPLICAS", "SENTINELS")
-        own_id, primary, *listings = link.execute(
-            ("SENTINEL", "MYID"), *(("SENTINEL", what, name) for what in subcommands)
-        )
+def _query(link: ServerConnection, name: str) -> tuple[bytes, SentinelReply] | None:
+    """Return a Sentinel's ID and its view of `name`, or None if it refuses to report either."""
+    own_id, primary, *listings = link.execute(*reply_commands(name))
     if not isinstance(own_id, bytes):
         return None
     if isinstance(primary, RawErrorReply):
-        return SentinelReply(at, id=own_id.decode()) if UNKNOWN_NAME_ERROR in primary.text else None
-    fields = _pairs(primary)
-    replicas, others = (
-        [_pairs(entry) for entry in entries] if isinstance(entries, list) else [] for entries in listings
-    )
-    flags, reported = set(fields["flags"].split(",")), reported_primary_entry(fields, replicas)
-    return SentinelReply(
-        at,
-        Address(reported["ip"], int(reported["port"])),
-        int(fields["config-epoch"]),
-        failing_over="failover_in_progress" in flags,
-        down=bool(flags & {"s_down", "o_down"}),
-        objectively_down="o_down" in flags,
-        silent_s=int(fields.get("last-ok-ping-reply", "0")) / 1000,
-        rejected=any(is_rejected(entry) for entry in (*replicas, *others)),
-        run_ids=tuple(
-            (entry["ip"], entry["runid"], int(entry.get("info-refresh", "0"))) for entry in (fields, *replicas)
-        ),
-        others=int(fields.get("num-other-sentinels", "0")),
-        id=own_id.decode(),
-        offsets=_preferred_offsets(replicas),
-        selected_host=next((entry["ip"] for entry in replicas if "promoted" in entry["flags"]), None),
-    )
-
-
-def _preferred_offsets(replicas: Sequence[dict[str, str]]) -> tuple[tuple[str, int], ...]:
-    """Return the hosts and offsets of the connected replicas that have the best priority."""
-    eligible = [one for one in replicas if one["flags"] == "slave" and one.get("slave-priority", "0") != "0"]
-    best = min((one["slave-priority"] for one in eligible), key=int, default=None)
-    return tuple((one["ip"], int(one["slave-repl-offset"])) for one in eligible if one["slave-priority"] == best)
-
-
-def _pairs(reply: Reply) -> dict[str, str]:
-    if not isinstance(reply, list):
-        raise MalformedReplyError("expected an array reply")
-    texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in reply]
-    return dict(zip(texts[::2], texts[1::2], strict=True))
+        return (own_id, SentinelReply()) if UNKNOWN_NAME_ERROR in primary.text else None
+    replicas, others = (entries if isinstance(entries, list) else [] for entries in listings)
+    return own_id, sentinel_reply(primary, replicas, others, strict=False)
 
 
 STUCK_AFTER_S = 2.0
@@ -308,7 +233,7 @@ class StuckFailovers:
         if self._stuck_since is None or self._now() - self._stuck_since < STUCK_AFTER_S:
             return
         self._stuck_since = None
-        for at in (reply.sentinel for reply in quorum.replies if reply.failing_over):
+        for at in (at for at, view in quorum.monitoring.items() if view.failing_over):
             setting = ("SENTINEL", "SET", name, "failover-timeout")
             self._send(
                 at,
@@ -324,7 +249,7 @@ class StuckFailovers:
         command, because Sentinels flag a primary as down until their next `PING` and know nothing about the data on its
         disk. Never raises.
         """
-        agreed = [reply.sentinel for reply in quorum.monitoring if reply.objectively_down]
+        agreed = [at for at, view in quorum.monitoring.items() if view.objectively_down]
         due = bool(agreed) and quorum.has_majority and not quorum.failing_over
         self._overdue_since = (self._overdue_since or self._now()) if due else None
         if self._overdue_since is None or self._now() - self._overdue_since < OVERDUE_S:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.failover.sentinel.client import SentinelReply
 from valkeyctl.agent.failover.sentinel.rules import StartupState, members_ahead
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.peers.group import ReplicationGroup
@@ -47,16 +46,19 @@ def may_force(state: StartupState) -> bool:
     )
 
 
-def selects_newest(state: StartupState, leader: SentinelReply, member_at: Callable[[str], Member | None]) -> bool:
+def selects_newest(state: StartupState, leader: Address, member_at: Callable[[str], Member | None]) -> bool:
     """Return whether the Sentinel `leader` would promote a replica that has every replicated write. Pure.
 
     An offset is final once the link is down, because the replica has then read all that the primary sent.
     """
     peers = state.peers.values()
     actual = {peer.member: peer.history.offset for peer in peers}
-    listed = {member_at(host): offset for host, offset in leader.offsets}
+    # It selects by offset among the connected replicas that have the best priority.
+    eligible = [one for one in state.quorum.replies[leader].replicas if one.priority and not one.flagged]
+    best = min((one.priority for one in eligible), default=0)
+    listed = {member_at(one.address.host): one.offset for one in eligible if one.priority == best}
     return (
-        leader.epoch == state.quorum.epoch
+        state.quorum.monitoring[leader].config_epoch == state.quorum.epoch
         and _all_responded(state)
         and all(peer.synced and not peer.linked for peer in peers)
         and listed.items() <= actual.items()
@@ -83,7 +85,7 @@ class ForcedFailover:
         state = self._mode.observe()
         if not may_force(state):
             return
-        leader = max(state.quorum.monitoring, key=lambda reply: reply.epoch).sentinel
+        leader = next(at for at, view in state.quorum.monitoring.items() if view.config_epoch == state.quorum.epoch)
         try:
             with self._mode.connect(leader) as link:
                 link.execute((*SET_INFO_PERIOD, FAST_INFO_PERIOD_MS))
@@ -95,10 +97,9 @@ class ForcedFailover:
     def _request_once_safe(self, leader: Address, link: ServerConnection) -> None:
         for _ in Poll("the Sentinel to read the final offsets", OFFSETS_TIMEOUT_S, POLL_S):
             state = self._mode.observe()
-            view = next((reply for reply in state.quorum.monitoring if reply.sentinel == leader), None)
             if not may_force(state):
                 break
-            if view is not None and selects_newest(state, view, self._group.desired.member_at):
+            if leader in state.quorum.monitoring and selects_newest(state, leader, self._group.desired.member_at):
                 reply = link.execute(("SENTINEL", "FAILOVER", self._name))[0]
                 result = f"rejected: {reply.text}" if isinstance(reply, RawErrorReply) else "accepted"
                 self._log.info("sentinels", f"the primary exited: SENTINEL FAILOVER on {leader} was {result}")

@@ -446,25 +446,24 @@ class SentinelMode(FailoverMode):
         env, desired = self._env, self._desired.current
         if desired is None or desired.sentinel_config is None:
             return
-        replies = {reply.sentinel: reply for reply in quorum.replies}
         for at in desired.sentinel_config.addresses:
-            reply = replies.get(at)
+            reply, view = quorum.replies.get(at), quorum.monitoring.get(at)
             if reply is None:
                 yield f"Sentinel {at} does not respond"
-            elif reply.primary is None:
+            elif view is None:
                 yield f"Sentinel {at} does not monitor this instance"
-            elif self._desired.member_at(reply.primary.host) != env.member:
-                yield f"Sentinel {at} reports {reply.primary} as the primary"
-            elif reply.others != len(desired.sentinel_config.addresses) - 1:
-                yield f"Sentinel {at} knows {pluralize(reply.others, 'other Sentinel')}"
-            elif reply.rejected:
+            elif self._desired.member_at(view.address.host) != env.member:
+                yield f"Sentinel {at} reports {view.address} as the primary"
+            elif view.other_sentinels != len(desired.sentinel_config.addresses) - 1:
+                yield f"Sentinel {at} knows {pluralize(view.other_sentinels, 'other Sentinel')}"
+            elif reply.is_rejected:
                 yield f"Sentinel {at} is rejected by a replica or another Sentinel"
 
     def _find_misdirected(self, quorum: SentinelQuorum) -> Iterator[str]:
         """Yield a message for each Sentinel that is connected to the wrong server for a member."""
         own = self._reporter.current_or_placeholder()
         statuses = {**self._group.peer_statuses(), own.member: own}
-        for reply in quorum.replies:
+        for at, reply in quorum.replies.items():
             for host, run_id, info_age_ms in reply.run_ids:
                 status = None if (member := self._desired.member_at(host)) is None else statuses.get(member)
                 if (
@@ -472,7 +471,7 @@ class SentinelMode(FailoverMode):
                     and status.running
                     and is_misdirected(run_id, info_age_ms, status.run_id, status.uptime_s)
                 ):
-                    yield f"Sentinel {reply.sentinel} is connected to the wrong server for {status.member}"
+                    yield f"Sentinel {at} is connected to the wrong server for {status.member}"
 
     def _send(self, why: str, command: Command, *, warning: bool = False) -> None:
         what = " ".join(map(str, command))

@@ -59,7 +59,7 @@ def responding(addresses: SentinelAddresses, port: int) -> list[str]:
     quorum = sentinel_client.query_all(
         [Address(host, port) for host in HOSTS], "any", [b"secret"], addresses, timeout_s=5
     )
-    return [reply.sentinel.host for reply in quorum.replies]
+    return [at.host for at in quorum.replies]
 
 
 def test_cached_addresses_are_used_during_dns_outage(dns: dict[str, str]) -> None:

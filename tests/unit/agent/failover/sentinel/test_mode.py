@@ -9,12 +9,11 @@ import pytest
 
 from tests.unit.agent.fakes import FakeReporter
 from tests.unit.agent.replication_statuses import ME, SECOND, THIRD
+from tests.unit.agent.sentinel_replies import quorum_from, reply
 from valkeyctl.agent.failover.sentinel import mode as sentinel
-from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
-from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
@@ -35,7 +34,7 @@ def test_one_missed_peer_status_does_not_allow_stale_promotion(
     )
     reporter = FakeReporter(MemberStatus(ME, ProcessState.UP, data=OLDER, role=Role.REPLICA))
     mode = SentinelMode(Mock(), reporter, Mock(desired=desired, peer_statuses=peers.copy))
-    quorum = SentinelQuorum(tuple(SentinelReply(Address(f"s{n}"), Address("second"), 1, others=2) for n in range(3)), 3)
+    quorum = quorum_from(*[reply("second")] * 3)
     now = 1000.0
     monkeypatch.setattr(sentinel, "time", SimpleNamespace(monotonic=lambda: now))
     assert not mode._may_replace(quorum)
@@ -73,7 +72,7 @@ def test_queries_of_other_threads_do_not_starve_the_failover_loop(monkeypatch: p
     """After a split vote, the reconcile loop polls the Sentinels more often than this loop, which must end the wait."""
     now = 1000.0
     monkeypatch.setattr(sentinel, "time", SimpleNamespace(monotonic=lambda: now))
-    monkeypatch.setattr(sentinel.sentinel_client, "query_all", Mock(return_value=SentinelQuorum()))
+    monkeypatch.setattr(sentinel.sentinel_client, "query_all", Mock(return_value=quorum_from()))
     mode = SentinelMode(Mock(), Mock(), MagicMock())
     monkeypatch.setattr(mode, "_passwords", tuple)
     assert mode._query_if_due(2.0) is not None

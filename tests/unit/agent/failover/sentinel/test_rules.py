@@ -7,6 +7,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
@@ -25,13 +26,14 @@ from tests.unit.agent.replication_statuses import (
     primary,
     replica,
 )
+from tests.unit.agent.sentinel_replies import quorum_from, reply
 from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
-from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, SentinelReply
+from valkeyctl.agent.failover.sentinel.client import SentinelQuorum
 from valkeyctl.agent.failover.sentinel.rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.startup.replication import ReplicationStartPolicy
 from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
-from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
@@ -40,9 +42,7 @@ BACKOFF_AFTER_S = 3600.0
 
 
 def quorum_of(reported: str | None, answering: int = 3, *, failing_over: bool = False) -> SentinelQuorum:
-    at = None if reported is None else Address(reported)
-    replies = (SentinelReply(Address(f"s{n}"), at, 1, failing_over=failing_over, others=2) for n in range(answering))
-    return SentinelQuorum(tuple(replies), 3)
+    return quorum_from(*[reply(reported, failing_over=failing_over)] * answering)
 
 
 QUORUMS = {
@@ -53,7 +53,7 @@ QUORUMS = {
     "one reports another": (quorum_of("second", 1), SECOND),
     "unknown address": (quorum_of("unknown"), None),
     "not monitored": (quorum_of(None), None),
-    "no replies": (SentinelQuorum((), 3), None),
+    "no replies": (quorum_from(), None),
     "failover in progress": (quorum_of("me", failing_over=True), ME),
 }
 DATA = {"nothing": NOTHING, "RDB": RDB, "AOF": AOF, "fsynced AOF": COMPLETE_AOF}
@@ -159,8 +159,8 @@ def test_empty_primary_keeps_waiting_for_a_replica_that_misses_a_query(tmp_path:
 
 def test_primary_waits_for_imminent_failover() -> None:
     """Starting just before `down-after-milliseconds` expires could produce two writable primaries."""
-    replies = tuple(SentinelReply(Address(f"s{n}"), Address("me"), 1, others=2, silent_s=3.5) for n in range(3))
-    late = StartupState(down(data=COMPLETE_AOF), PEERS["two in sync"], SentinelQuorum(replies, 3), ME, ALL)
+    replies = [reply("me", ping_age_ms=3500)] * 3
+    late = StartupState(down(data=COMPLETE_AOF), PEERS["two in sync"], quorum_from(*replies), ME, ALL)
     assert isinstance(start_as(late), DelayStart)
     assert not getattr(start_as(replace(late, waited_s=60.0)), "writable", True)
     for early in (
@@ -172,9 +172,9 @@ def test_primary_waits_for_imminent_failover() -> None:
 
 def test_running_primary_is_writable_despite_short_down_after() -> None:
     """Otherwise it stays a detached replica until the Sentinels notice the wrong role, about 20 s later."""
-    replies = tuple(SentinelReply(Address(f"s{n}"), Address("me"), 1, others=2, silent_s=1.2) for n in range(3))
+    replies = [reply("me", ping_age_ms=1200)] * 3
     back = replace(primary(ME), role=Role.REPLICA)
-    state = StartupState(back, PEERS["two in sync"], SentinelQuorum(replies, 3), ME, ALL, down_after_s=2.0)
+    state = StartupState(back, PEERS["two in sync"], quorum_from(*replies), ME, ALL, down_after_s=2.0)
     assert getattr(start_as(state), "writable", False)
     assert isinstance(start_as(replace(state, me=down(data=COMPLETE_AOF))), DelayStart), (
         "a stopped server may still be marked down"
@@ -183,10 +183,8 @@ def test_running_primary_is_writable_despite_short_down_after() -> None:
 
 def test_primary_marked_down_starts_immediately_but_not_writable() -> None:
     """The Sentinels may retry the failover until they see the server again."""
-    replies = tuple(
-        SentinelReply(Address(f"s{n}"), Address("me"), 1, others=2, down=True, silent_s=25.0) for n in range(3)
-    )
-    late = StartupState(down(data=COMPLETE_AOF), PEERS["two in sync"], SentinelQuorum(replies, 3), ME, ALL)
+    replies = [reply("me", down=True, ping_age_ms=25000)] * 3
+    late = StartupState(down(data=COMPLETE_AOF), PEERS["two in sync"], quorum_from(*replies), ME, ALL)
     decision = start_as(late)
     assert isinstance(decision, StartAs)
     assert not decision.writable
@@ -227,11 +225,11 @@ def test_stopping_replica_is_not_awaited() -> None:
     assert decision.writable
 
 
-def replica_start(primary: MemberStatus | None, waited_s: float = 0.0, **flags: bool) -> StartAs | DelayStart:
+def replica_start(primary: MemberStatus | None, waited_s: float = 0.0, **flags: Any) -> StartAs | DelayStart:
     """Return the decision for a replica with an AOF, when the Sentinels report SECOND and no other peer runs."""
-    replies = tuple(SentinelReply(Address(f"s{n}"), Address("second"), 1, others=2, **flags) for n in range(3))
+    replies = [reply("second", **flags)] * 3
     peers = {} if primary is None else {SECOND: primary}
-    return start_as(StartupState(down(data=AOF), peers, SentinelQuorum(replies, 3), SECOND, ALL, waited_s=waited_s))
+    return start_as(StartupState(down(data=AOF), peers, quorum_from(*replies), SECOND, ALL, waited_s=waited_s))
 
 
 STARTS = StartAs("the Sentinels report it as the primary", SECOND)

@@ -8,12 +8,12 @@ from typing import cast
 
 import pytest
 
+from tests.unit.agent.sentinel_replies import quorum_from, reply
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import (
     OVERDUE_S,
     STUCK_AFTER_S,
     SentinelQuorum,
-    SentinelReply,
     StuckFailovers,
 )
 from valkeyctl.agent.log import Log
@@ -26,8 +26,7 @@ FAILOVER_TIMEOUT_MS = 60_000
 
 def quorum_of(**flags: bool) -> SentinelQuorum:
     """Return the replies of three Sentinels. Only the last has `flags` set."""
-    replies = [SentinelReply(Address(f"s{n}"), Address("ds-s0-0"), 1, others=2) for n in range(2)]
-    return SentinelQuorum((*replies, SentinelReply(Address("s2"), Address("ds-s0-0"), 1, others=2, **flags)), 3)
+    return quorum_from(reply("ds-s0-0"), reply("ds-s0-0"), reply("ds-s0-0", 1, None, **flags))
 
 
 @dataclass
