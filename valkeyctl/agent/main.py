@@ -78,7 +78,7 @@ class Readiness:
 
     def _is_copy_of_source(self, state: ServerState) -> bool:
         """Return whether the server has data of a source that it cannot reach, and that may be lost for good."""
-        if state.link_up or not state.has_keys or state.fields.get("master_sync_in_progress") != "0":
+        if state.link_up or not state.has_keys or not state.outside_full_sync:
             return False
         return has_source(self._local.environment, read_mounted_state(self._local.environment))
 

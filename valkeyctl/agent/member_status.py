@@ -12,6 +12,7 @@ from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataState
 from valkeyctl.dataplane.replication.model import History
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.leases.primary import HolderIdentity
 from valkeyctl.kube.records.compatibility import RELEASE, RELEASE_KEY
@@ -57,7 +58,7 @@ PING_S = 10
 
 
 @dataclass(frozen=True)
-class LeaseSection:
+class LeaseSection(ServerInfo):
     """The Lease section of a `MemberStatus`, which the HA loops exchange both as a request and as a response.
 
     Attributes:
@@ -113,21 +114,10 @@ class LeaseSection:
         return self.info or {}
 
     @property
-    def is_primary(self) -> bool:
-        """Return whether the server reports the primary role."""
-        return self.fields.get("role") == "master"
-
-    @property
-    def is_settled_replica(self) -> bool:
-        """Return whether the server is a replica with no `FAILOVER` in progress that could make it a primary again."""
-        state = self.fields.get("master_failover_state", "no-failover")
-        return self.fields.get("role") == "slave" and state == "no-failover"
-
-    @property
     def receives_from_primary(self) -> bool:
         """Return whether the server is a replica whose last data from its primary is at most a second old."""
         idle_s = self.fields.get("master_last_io_seconds_ago", "-1")
-        return self.fields.get("master_link_status") == "up" and idle_s in ("0", "1")
+        return self.link_status == "up" and idle_s in ("0", "1")
 
     @property
     def just_lost_link(self) -> bool:
@@ -137,11 +127,8 @@ class LeaseSection:
     @property
     def is_disconnected(self) -> bool:
         """Return whether the server is a replica whose link is down or idle beyond `PING_S`, outside a full sync."""
-        fields = self.fields
-        receiving = (
-            fields.get("master_link_status") == "up" and int(fields.get("master_last_io_seconds_ago", "0")) <= PING_S
-        )
-        return self.is_settled_replica and not receiving and fields.get("master_sync_in_progress") == "0"
+        receiving = self.link_status == "up" and self.link_idle_s <= PING_S
+        return self.is_settled_replica and not receiving and self.outside_full_sync
 
 
 @dataclass(frozen=True)

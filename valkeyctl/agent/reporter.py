@@ -73,7 +73,7 @@ class StatusReporter(ABC):
             self._synced = False
         elif state.serving:
             self._record_upstream(state)
-            if state.fields.get("master_sync_in_progress") == "1":
+            if state.in_full_sync:
                 self._synced = False
             elif state.link_up:
                 self._synced = self._has_replicated = True

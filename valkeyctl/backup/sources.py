@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import cast
 
 from valkeyctl.dataplane.cluster.parse import CLUSTER_NODES, node_table
@@ -21,6 +22,7 @@ from valkeyctl.dataplane.connection.client import (
 from valkeyctl.dataplane.errors import LoadingError, ValkeyctlError
 from valkeyctl.dataplane.info import is_loading, minor_version_tuple, parse_info, parse_subfields, server_version
 from valkeyctl.dataplane.model import Endpoint, EndpointSource
+from valkeyctl.dataplane.server_info import ServerInfo
 
 REPLY_TIMEOUT_S = 10.0
 _MAX_PARALLEL = 8
@@ -37,7 +39,7 @@ class UnstableError(ValkeyctlError):
 
 
 @dataclass(frozen=True)
-class ServerState:
+class ServerState(ServerInfo):
     """One observation of a server.
 
     Attributes:
@@ -52,20 +54,10 @@ class ServerState:
     slots: SlotSet | None = None
     is_migrating: bool = False
 
-    @property
-    def is_primary(self) -> bool:
-        """Whether the server is a primary."""
-        return self.info["role"] == "master"
-
-    @property
-    def is_linked(self) -> bool:
-        """Whether the server is a replica that has completed its sync, and is connected to its primary."""
-        return not self.is_primary and self.info["master_link_status"] == "up"
-
-    @property
-    def offset(self) -> int:
-        """The position in the replication stream, in bytes."""
-        return int(self.info["master_repl_offset" if self.is_primary else "slave_repl_offset"])
+    @cached_property
+    def fields(self) -> Mapping[str, str]:
+        """The `INFO` fields."""
+        return self.info
 
     @property
     def migration_commands(self) -> tuple[str, ...]:
@@ -74,7 +66,7 @@ class ServerState:
 
     def follows(self, primary: ServerState) -> bool:
         """Return whether the server is a linked replica with the history of `primary`."""
-        return self.is_linked and self.info["master_replid"] == primary.info["master_replid"]
+        return self.link_up and self.info["master_replid"] == primary.info["master_replid"]
 
 
 @dataclass(frozen=True)
@@ -168,7 +160,7 @@ def _group_primary(states: Sequence[ServerState], cause: str) -> ServerState:
     if len(primaries) > 1:
         raise UnstableError(f"{' and '.join(state.endpoint.pod for state in primaries)} are all primaries")
     # A group that replicates from a source outside the instance has no primary of its own.
-    candidates = primaries or [state for state in states if state.is_linked]
+    candidates = primaries or [state for state in states if state.link_up]
     if not candidates:
         raise UnstableError("the primary is not reachable", cause=cause)
     return max(candidates, key=lambda state: state.offset)

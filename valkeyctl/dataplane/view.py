@@ -89,20 +89,6 @@ class ReplicaLink:
     down_s: int = field(default=0, compare=False)
     received_bytes: int = field(default=0, compare=False)
 
-    @classmethod
-    def from_info(cls, info: Mapping[str, str]) -> ReplicaLink:
-        """Return the link state in a replica's `INFO replication` fields. Raises KeyError or ValueError."""
-        up = info["master_link_status"] == "up"
-        # The field is present only while the link is down. -1 means that it has not been up since the server started.
-        down_s = int(info.get("master_link_down_since_seconds", "-1"))
-        return cls(
-            up,
-            info["master_sync_in_progress"] == "1",
-            was_up=up or down_s >= 0,
-            down_s=max(0, down_s),
-            received_bytes=int(info.get("master_sync_read_bytes", "0")),
-        )
-
 
 class JobState(StrEnum):
     """The state of an atomic slot migration."""

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.settings import changed_settings, is_partly_reported, parse_config_get
 
 MIN_REPLICAS = "min-replicas-to-write"
@@ -67,7 +68,7 @@ def _minor_version(version: str) -> tuple[int, ...]:
 
 def count_in_sync_replicas(info: Mapping[str, str]) -> float:
     """Return the number of in-sync replicas in `INFO`, or infinity for a replica, which needs none. Pure."""
-    if info.get("role") == "slave":
+    if ServerInfo(info).is_replica:
         return math.inf
     # A replica that is still loading is listed as online, but has not acknowledged an offset.
     return sum(one.online and one.offset > 0 and one.lag_s in (0, 1) for one in listed_replicas(info))

@@ -37,7 +37,7 @@ from valkeyctl.agent.events import PodEvents
 from valkeyctl.agent.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, VOLUME, AppliedConfig, read_consistent
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.client import Peers
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, replication_info
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
 from valkeyctl.dataplane.settings import changed_settings
@@ -76,14 +76,14 @@ def force_full_sync(link: ServerConnection) -> bool:
     Returns False while the link is down, because the replica may hold the only copy. A primary is left unchanged.
     Raises as `ServerConnection.execute`.
     """
-    info = info_fields(link.execute(("INFO", "replication"))[0])
-    if info.get("role") != "slave":
+    info = replication_info(link)
+    if not info.is_replica:
         return True
-    if info.get("master_link_status") != "up":
+    if not info.link_up:
         return False
     # `REPLICAOF NO ONE` starts a new replication history, which rules out a partial sync. The transaction keeps clients
     # from ever seeing the server as a primary.
-    upstream = ("REPLICAOF", info["master_host"], info["master_port"])
+    upstream = ("REPLICAOF", info.fields["master_host"], info.fields["master_port"])
     result = link.execute(("MULTI",), ("REPLICAOF", "NO", "ONE"), upstream, ("EXEC",))[-1]
     return isinstance(result, list) and not any(isinstance(reply, RawErrorReply) for reply in result)
 

@@ -67,8 +67,7 @@ class DelayStart:
 
 def link_silence_s(state: ServerState, *, overdue_s: int = PING_S + 1) -> float:
     """Return the idle time of the replication link if it exceeds `overdue_s`. See `promotions.Silence`."""
-    idle_s = int(state.fields.get("master_last_io_seconds_ago", "0"))
-    return idle_s if idle_s > overdue_s else 0.0
+    return state.link_idle_s if state.link_idle_s > overdue_s else 0.0
 
 
 class FailoverMode(ABC):

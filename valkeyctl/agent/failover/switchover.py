@@ -15,7 +15,7 @@ from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import Candidate, best_first
-from valkeyctl.dataplane.replication.model import failover_to, switchover_result
+from valkeyctl.dataplane.replication.model import failover_to
 from valkeyctl.dataplane.wait import Poll
 
 if TYPE_CHECKING:
@@ -107,7 +107,7 @@ class ReplicationSwitchover(GroupSwitchover):
         timeout_s = min(deadline - time.monotonic(), self._CATCH_UP_MS / 1000 + 1.0)
         for _ in Poll("the switchover", timeout_s, self._POLL_S):
             state = self._monitor.refresh(POLL_TIMEOUT_S)
-            if not state.serving or switchover_result(state.fields) is not None:
+            if not state.serving or state.switched_over is not None:
                 return
 
     def _request_acks(self, member: Member) -> None:

@@ -46,7 +46,7 @@ class PromotionCounter:
         """Process a poll of the local server."""
         if not state.serving:
             return
-        if (run_id := state.fields.get("run_id", "")) != self._run_id:
+        if (run_id := state.run_id) != self._run_id:
             self._run_id, self._contact_at = run_id, None
         if state.is_replica:
             self._track_primary(state)

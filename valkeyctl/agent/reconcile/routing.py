@@ -68,7 +68,7 @@ class KeyPresenceReporter:
 
         Does nothing without persistence. Raises KubeError, and then retries after `KEYS_REPORT_RETRY_S`.
         """
-        run_id, has_keys = observed = live.fields.get("run_id", ""), live.has_keys
+        run_id, has_keys = observed = live.run_id, live.has_keys
         if observed != self._last_observed:
             self._changed = has_keys or (self._last_observed is not None and self._last_observed[0] == run_id)
             self._last_observed = observed

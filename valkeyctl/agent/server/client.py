@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from valkeyctl.dataplane.auth.acl import NO_EVICT, OPERATOR
 from valkeyctl.dataplane.connection.wire import encode, open_tcp, read_replies
 from valkeyctl.dataplane.info import parse_info
+from valkeyctl.dataplane.server_info import ServerInfo
 
 Command = Sequence[str | int | bytes]
 TlsHandshake = Callable[[socket.socket], socket.socket]
@@ -210,6 +211,11 @@ def string_reply(reply: Reply) -> bytes:
 def info_fields(reply: Reply) -> dict[str, str]:
     """Return the fields of a reply to `INFO`. Raises MalformedReplyError if the reply is not a string."""
     return parse_info(string_reply(reply))
+
+
+def replication_info(link: ServerConnection) -> ServerInfo:
+    """Query `INFO replication`. Raises as `ServerConnection.execute` and `info_fields`."""
+    return ServerInfo(info_fields(link.execute(("INFO", "replication"))[0]))
 
 
 def _open_unix(path: str, timeout_s: float) -> socket.socket:

@@ -14,6 +14,7 @@ from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataState
 from valkeyctl.dataplane.replication.model import ServerView, server_view
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY
+from valkeyctl.dataplane.server_info import ServerInfo
 
 FAILOVER_S = 60
 """Seconds that a failover may take, including a failed first attempt."""
@@ -30,7 +31,7 @@ class ServerPhase(StrEnum):
 
 
 @dataclass(frozen=True)
-class ServerState:
+class ServerState(ServerInfo):
     """The result of one poll of the local server.
 
     The raw replies (see `dataplane.cluster.parse.OBSERVATION`) are empty unless the phase is SERVING.
@@ -74,11 +75,6 @@ class ServerState:
         """Return the replicas of this server that have received the RDB file of their full sync."""
         return tuple(replica for replica in listed_replicas(self.fields) if replica.online and replica.at.host)
 
-    @property
-    def is_replica(self) -> bool:
-        """Return whether the server reports the replica role."""
-        return self.fields.get("role") == "slave"
-
     @cached_property
     def primary_id(self) -> str:
         """Return the node ID of the server's primary, or "" for a primary."""
@@ -89,16 +85,9 @@ class ServerState:
         return ""
 
     @property
-    def link_up(self) -> bool:
-        """Return whether the server is a replica whose replication link is up."""
-        return self.is_replica and self.fields.get("master_link_status") == "up"
-
-    @property
     def may_be_promoted(self) -> bool:
         """Return whether this replica recently lost its primary and is not syncing. It may hold the last copy."""
-        # The field exists only while the link is down. -1 means that the link has never been up.
-        lost_s = int(self.fields.get("master_link_down_since_seconds", "-1"))
-        return 0 <= lost_s < FAILOVER_S and self.fields.get("master_sync_in_progress") == "0"
+        return self.link_down_s is not None and self.link_down_s < FAILOVER_S and self.outside_full_sync
 
     @cached_property
     def primary_unreachable(self) -> bool:
@@ -125,7 +114,7 @@ class ServerState:
         if self.is_replica:
             if not self.link_up:
                 return "is a replica whose link to its primary is down"
-            if self.fields.get("master_sync_in_progress") != "0":
+            if not self.outside_full_sync:
                 return "is a replica that is not yet in sync"
         return "" if self._serves_keys else "is not in a cluster that serves slots"
 
@@ -151,16 +140,6 @@ class ReplicationServerState(ServerState):
         """Return the address that a replica is configured to replicate, or None for a primary."""
         host, port = self.fields.get("master_host", ""), self.fields.get("master_port", "")
         return Address(host, int(port)) if self.is_replica and host and port.isdigit() else None
-
-    @property
-    def is_primary(self) -> bool:
-        """Return whether the server reports the primary role."""
-        return self.fields.get("role") == "master"
-
-    @property
-    def linked(self) -> bool:
-        """Return whether the server is a replica whose link is up, with no full sync in progress."""
-        return self.link_up and self.fields.get("master_sync_in_progress") == "0"
 
     @property
     def priority(self) -> int:

@@ -12,7 +12,7 @@ from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import PING_S, MemberStatus
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import MalformedReplyError, info_fields
+from valkeyctl.agent.server.client import MalformedReplyError, replication_info
 from valkeyctl.agent.server.state import ReplicationServerState, replication_state
 from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.agent.source.session import SourceSession, may_replicate
@@ -156,7 +156,7 @@ class SourceFollower:
 
     def _replicate(self, address: Address, name: str) -> None:
         with self._local.connect() as link:
-            if info_fields(link.execute(("INFO", "replication"))[0]).get("role") == "slave":
+            if replication_info(link).is_replica:
                 link.execute(("REPLICAOF", address.host, address.port))
                 self._log.info(LOG_SOURCE, f"replicating from {name} through {address}")
         self._monitor.request_poll()
@@ -164,6 +164,6 @@ class SourceFollower:
 
 def _is_unsettled(server: ReplicationServerState) -> bool:
     """Return whether a replica has lost its upstream, or may have. One that is receiving a full sync has not."""
-    if server.is_primary or server.fields.get("master_sync_in_progress") == "1":
+    if server.is_primary or server.in_full_sync:
         return False
-    return not server.link_up or int(server.fields.get("master_last_io_seconds_ago", "0")) > SILENCE_S
+    return not server.link_up or server.link_idle_s > SILENCE_S

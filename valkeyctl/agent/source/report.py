@@ -10,6 +10,7 @@ from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, serv
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.replication.model import History
+from valkeyctl.dataplane.server_info import ServerInfo
 
 PATH = "/source"
 """The agent's HTTP route that returns a `SourceReport` as one line of JSON."""
@@ -119,7 +120,7 @@ def incompatibility(source: Mapping[str, str], local_version: str) -> SourceProb
 
 def link_problem(source: Mapping[str, str], *, standby: bool = False) -> SourceProblem | None:
     """Return the problem if the source is a replica that cannot serve a sync, or None."""
-    if source.get("master_link_status") != "down":
+    if ServerInfo(source).link_status != "down":
         return None
     if standby:
         remedy = (

@@ -20,6 +20,7 @@ from valkeyctl.backup.scratch import Scratch, ScratchFile
 from valkeyctl.backup.storage import Storage, copy_to_file
 from valkeyctl.backup.verify import downloaded_shard
 from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.server_info import ServerInfo
 
 
 @dataclass(frozen=True)
@@ -146,7 +147,7 @@ class SourceOrigin:
             info = server.info()
         if info.get("loading", "0") != "0":
             raise UnavailableError(f"{server.name} is still loading its dataset", remedy="Try again when it is ready.")
-        if info.get("master_link_status", "up") != "up":
+        if ServerInfo(info).link_status not in (None, "up"):
             raise UnavailableError(
                 f"{server.name} is a replica that is not in sync with its primary",
                 remedy="Set `bootstrap.source` to the primary.",

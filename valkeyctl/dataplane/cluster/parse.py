@@ -26,8 +26,9 @@ from valkeyctl.dataplane.info import (
     server_version,
 )
 from valkeyctl.dataplane.model import Endpoint
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.settings import parse_config_get
-from valkeyctl.dataplane.view import Job, JobState, NodeView, Peer, ReplicaLink, Role
+from valkeyctl.dataplane.view import Job, JobState, NodeView, Peer, Role
 
 if TYPE_CHECKING:
     from valkeyctl.dataplane.connection.client import Command
@@ -69,7 +70,7 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = N
     myself = nodes.myself
     if is_loading(info):
         raise StillLoadingError(info, myself.node_id)
-    replica = info["role"] == "slave"
+    server = ServerInfo(info)
     databases = keys_by_database(info)
     announcement = parse_config_get(cast("list[object]", settings)) if isinstance(settings, list) else {}
     node_timeout = announcement.pop("cluster-node-timeout", None)
@@ -84,9 +85,9 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = N
         state_ok=cluster["cluster_state"] == "ok",
         version=server_version(info),
         keys=sum(databases.values()),
-        offset=int(info["slave_repl_offset"] if replica else info["master_repl_offset"]),
+        offset=server.offset,
         replication_id=info["master_replid"],
-        link=ReplicaLink.from_info(info) if replica else None,
+        link=server.link,
         peers=nodes.peers,
         migrating=nodes.migrating,
         importing=nodes.importing,
@@ -163,7 +164,7 @@ def is_replica(reply: bytes) -> bool:
 
 def is_primary(info: bytes) -> bool:
     """Return whether the server is a primary according to its `INFO replication` reply."""
-    return parse_info(info)["role"] != "slave"
+    return ServerInfo(parse_info(info)).role is Role.PRIMARY
 
 
 def is_empty_primary(nodes_reply: object, databases: object) -> bool:

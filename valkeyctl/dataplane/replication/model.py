@@ -25,6 +25,7 @@ from valkeyctl.dataplane.info import (
     server_version,
 )
 from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Endpoint, Member, member_of_host
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
 
 if TYPE_CHECKING:
@@ -124,14 +125,6 @@ def failover_to(target: Address, timeout_ms: int) -> Command:
     replica has caught up. After `timeout_ms` it resumes them and keeps its role, because `FORCE` is never used.
     """
     return ("FAILOVER", "TO", target.host, target.port, "TIMEOUT", timeout_ms)
-
-
-def switchover_result(info: Mapping[str, str]) -> bool | None:
-    """Return whether `FAILOVER TO` succeeded, from the old primary's `INFO replication`. None if it is not over."""
-    # The role alone is not enough: the old primary reports `slave` early, and reverts if the target fails.
-    if "role" not in info or info.get("master_failover_state", "no-failover") != "no-failover":
-        return None
-    return info["role"] == "slave"
 
 
 @dataclass(frozen=True)
@@ -308,25 +301,25 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
     fields = parse_info(info)
     if is_loading(fields):
         raise StillLoadingError(fields)
-    replica = fields["role"] == "slave"
+    server = ServerInfo(fields)
     words = [_text(word) for word in cast("list[object]", announced)]
     settings = dict(zip(words[::2], words[1::2], strict=True))
     return ServerView(
         endpoint=endpoint,
-        role=Role.REPLICA if replica else Role.PRIMARY,
+        role=server.role,
         run_id=fields["run_id"],
         version=server_version(fields),
         keys=key_count(fields),
         history=history_of(fields),
-        upstream=Address(fields["master_host"], int(fields["master_port"])) if replica else None,
-        link=ReplicaLink.from_info(fields) if replica else None,
+        upstream=server.primary_address,
+        link=server.link,
         replicas=listed_replicas(fields),
         switchover=_SWITCHOVER_STATES[fields.get("master_failover_state", "no-failover")],
         announced_host=settings["replica-announce-ip"],
         announced_port=int(settings.get("replica-announce-port", "0")),
         uptime_s=int(fields.get("uptime_in_seconds", "0")),
-        link_down_s=_link_down_s(fields),
-        has_backlog=not replica and fields.get("repl_backlog_active", "0") != "0",
+        link_down_s=server.link_down_s,
+        has_backlog=not server.is_replica and fields.get("repl_backlog_active", "0") != "0",
         aof_enabled=fields.get("aof_enabled", "0") != "0",
         cluster_mode=fields.get("cluster_enabled", "0") != "0",
         disk_problem=disk_problem(fields),
@@ -339,22 +332,14 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
 
 def history_of(info: Mapping[str, str]) -> History:
     """Return a server's position according to its `INFO` fields. Raises KeyError or ValueError."""
-    replica = info["role"] == "slave"
-    offset = int(info["slave_repl_offset"] if replica else info["master_repl_offset"])
-    second = info["master_replid2"]
+    server, second = ServerInfo(info), info["master_replid2"]
     return History(
         replication_id=info["master_replid"],
-        offset=0 if replica and offset <= _NO_OFFSET else max(0, offset),
+        offset=0 if server.is_replica and server.offset <= _NO_OFFSET else max(0, server.offset),
         second_id=second if second.strip("0") else "",
         # `second_repl_offset` is the first byte that is no longer part of the previous stream.
         second_end=max(0, int(info["second_repl_offset"]) - 1),
     )
-
-
-def _link_down_s(info: Mapping[str, str]) -> int | None:
-    # The field is present only while the link is down. -1 means that it has not been up since the server started.
-    seconds = int(info.get("master_link_down_since_seconds", "-1"))
-    return seconds if seconds >= 0 else None
 
 
 def _text(value: object) -> str:

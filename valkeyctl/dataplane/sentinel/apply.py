@@ -18,13 +18,14 @@ from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.replication.apply import send_steps
-from valkeyctl.dataplane.replication.model import failover_to, switchover_result
+from valkeyctl.dataplane.replication.model import failover_to
 from valkeyctl.dataplane.sentinel import observe, steps
 from valkeyctl.dataplane.sentinel.model import MonitoredServerView, Sentinel, SentinelSpec, SentinelsView, SentinelView
 from valkeyctl.dataplane.sentinel.observe import query_sentinels, query_servers
 from valkeyctl.dataplane.sentinel.plan import await_reachable_replicas, plan
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import Action
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import Poll
 
 Switchover = steps.SentinelFailover | steps.CoordinatedSwitchover
@@ -128,7 +129,7 @@ def run_switchover(session: Client, within_s: float, command: Command | None) ->
             raise result
     for _ in Poll("the switchover", within_s, _POLL_S):
         reply = raise_errors(session.execute([observe.ROLE]))[0]
-        switched = switchover_result(parse_info(reply) if isinstance(reply, bytes) else {})
+        switched = ServerInfo(parse_info(reply)).switched_over if isinstance(reply, bytes) else None
         if switched:
             return
         if switched is False and command is not None:

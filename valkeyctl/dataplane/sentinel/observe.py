@@ -25,7 +25,7 @@ from valkeyctl.dataplane.sentinel.model import (
     ServerOutcome,
 )
 from valkeyctl.dataplane.sentinel.parse import UNKNOWN_NAME_ERROR, pairs, reply_commands, sentinel_reply
-from valkeyctl.dataplane.view import ReplicaLink, Role
+from valkeyctl.dataplane.server_info import ServerInfo
 
 if TYPE_CHECKING:
     from valkeyctl.dataplane.connection.client import Command
@@ -98,18 +98,18 @@ def server_view(endpoint: Endpoint, replies: Sequence[object]) -> MonitoredServe
     info = parse_info(replies[0])
     if is_loading(info):
         return None
-    replica = info["role"] == "slave"
+    server = ServerInfo(info)
     return MonitoredServerView(
         endpoint=endpoint,
-        role=Role.REPLICA if replica else Role.PRIMARY,
+        role=server.role,
         version=server_version(info),
-        offset=int(info["slave_repl_offset"] if replica else info["master_repl_offset"]),
+        offset=server.offset,
         priority=int(pairs(replies[1])["replica-priority"]),
-        primary=Address(info["master_host"], int(info["master_port"])) if replica else None,
-        link=ReplicaLink.from_info(info) if replica else None,
+        primary=server.primary_address,
+        link=server.link,
         replicas=tuple(_follower(text) for name, text in info.items() if is_replica_entry(name)),
-        failing_over=info.get("master_failover_state", "no-failover") != "no-failover",
-        run_id=info.get("run_id", ""),
+        failing_over=server.failing_over,
+        run_id=server.run_id,
         uptime_s=int(info.get("uptime_in_seconds", "0")),
     )
 

@@ -17,6 +17,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.records.bootstrap import write_lockout
 from valkeyctl.operations.session import AnySession
@@ -105,7 +106,7 @@ def _client_users(client: Client) -> dict[str, bool]:
 
 def _offset(client: Client) -> int:
     info = parse_info(cast("bytes", _call(client, ("INFO", "replication"))))
-    if info.get("master_link_status", "up") != "up":
+    if ServerInfo(info).link_status not in (None, "up"):
         raise ValkeyctlError("the replica is not connected to its primary")
     return int(info["master_repl_offset"])
 

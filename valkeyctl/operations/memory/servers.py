@@ -9,6 +9,7 @@ from valkeyctl.dataplane.connection.client import Client, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.info import Memory, parse_info, parse_memory
 from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.server_info import ServerInfo
 
 
 @dataclass(frozen=True)
@@ -39,7 +40,7 @@ def _query(client: Client) -> ServerMemory | None:
     (reply,) = raise_errors(client.execute([("INFO", "memory", "keyspace", "persistence", "replication")]))
     info = parse_info(reply)
     memory = parse_memory(info)
-    if memory is None or info["loading"] == "1" or info.get("master_link_status") == "down":
+    if memory is None or info["loading"] == "1" or ServerInfo(info).link_status == "down":
         return None
     return ServerMemory(
         memory,

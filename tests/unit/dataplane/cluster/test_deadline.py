@@ -28,7 +28,8 @@ from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication import apply as group_apply
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.view import ReplicaLink, Unreachable, View
+from valkeyctl.dataplane.server_info import ServerInfo
+from valkeyctl.dataplane.view import Unreachable, View
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
 S00, S10, S11 = Member(0, 0), Member(1, 0), Member(1, 1)
@@ -145,7 +146,7 @@ def test_new_pod_counts_again_only_after_first_replacement(clock: Clock, view: V
 
 def syncing(view: View, received_bytes: int) -> View:
     info = {"master_link_status": "down", "master_sync_in_progress": "1", "master_sync_read_bytes": str(received_bytes)}
-    return change(view, S11, link=ReplicaLink.from_info(info))
+    return change(view, S11, link=ServerInfo({"role": "slave", **info}).link)
 
 
 def loading(view: View, loaded_bytes: int) -> View:

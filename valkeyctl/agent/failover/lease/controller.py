@@ -179,31 +179,30 @@ class LeaseController:
             return
         if self._in_sync_at is None:
             # The agent has just started, so take the age of the data from the server's own link downtime.
-            self._in_sync_at = self._now() - max(0.0, float(state.fields.get("master_link_down_since_seconds", "0")))
+            self._in_sync_at = self._now() - (state.link_down_s or 0)
         is_primary = not state.is_replica and self.fence.until is not None
         self._offsets.record_poll(state)
         if is_primary or self.shutting_down:
             self.in_sync = frozenset(self._in_sync_replicas(state))
-        if is_primary or (state.link_up and state.fields.get("master_sync_in_progress") == "0"):
-            self._persisted.record_synced(state.fields.get("run_id", ""))
+        if is_primary or state.linked:
+            self._persisted.record_synced(state.run_id)
             self._in_sync_at = self._now()
         self._record_traffic(state, is_primary=is_primary)
 
     def _record_traffic(self, state: ServerState, *, is_primary: bool) -> None:
         """Record when replication traffic last arrived, because a dead link can be reported as up for a minute."""
-        now, info = self._now(), state.fields
+        now = self._now()
         if is_primary:
             acked_at = {
                 m: now - replica.lag_s for m, replica in self._replicas(state).items() if replica.lag_s is not None
             }
             self._acked_at = {**self._acked_at, **acked_at}
-        if not state.is_replica or info.get("master_sync_in_progress") == "1":
+        if not state.is_replica or state.in_full_sync:
             self._upstream_io_at = now
         elif state.link_up:
             # This server now replicates from another, so acknowledgments from its time as the primary are obsolete.
             self._acked_at = {}
-            received_at = now - int(info.get("master_last_io_seconds_ago", "0"))
-            self._upstream_io_at = max(received_at, self._upstream_io_at)
+            self._upstream_io_at = max(now - state.link_idle_s, self._upstream_io_at)
 
     def _in_sync_replicas(self, state: ServerState) -> dict[Member, Address]:
         """Return the in-sync replicas of the local server, with the addresses under which it lists them."""
@@ -266,9 +265,7 @@ class LeaseController:
         observed = self._lease_client.observed
         holder = observed.lease.holder if observed is not None else None
         remaining_s = 0.0 if until is None else min(MAX_WRITABLE_S, max(0.0, until - now))
-        has_current_data = (
-            bool(self._persisted.synced_run_id) and state.fields.get("run_id") == self._persisted.synced_run_id
-        )
+        has_current_data = bool(self._persisted.synced_run_id) and state.run_id == self._persisted.synced_run_id
         loaded = DataState() if has_current_data else self._reporter.loaded
         stream, baseline = self._offsets.baseline
         return LeaseSection(

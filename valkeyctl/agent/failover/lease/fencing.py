@@ -15,10 +15,18 @@ from typing import Any
 
 from valkeyctl.agent.files import replace_file
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply, ServerConnection, info_fields
+from valkeyctl.agent.server.client import (
+    Command,
+    MalformedReplyError,
+    RawErrorReply,
+    ServerConnection,
+    info_fields,
+    replication_info,
+)
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.replication.model import NO_PRIMARY, failover_to, switchover_result
+from valkeyctl.dataplane.replication.model import NO_PRIMARY, failover_to
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.kube.leases.primary import HolderIdentity
 
 FENCE_FILE = "writable-until"
@@ -258,7 +266,7 @@ class FencedServer:
             self._unconfirmed_run_id = _run_id(link)
             info = link.execute(("REPLICAOF", "NO", "ONE"), INFO_REPLICATION)[1]
             self._unconfirmed_run_id = ""
-            return info_fields(info).get("role") == "master"
+            return ServerInfo(info_fields(info)).is_primary
         return False
 
     def demote(self, follow: Address | None) -> bool:
@@ -273,11 +281,11 @@ class FencedServer:
         with self._connection() as link, self._fence.lock:
             if link is None:
                 return False
-            run_id, info = _run_id(link), info_fields(link.execute(INFO_REPLICATION)[0])
-            if info.get("role") == "master":
+            run_id, info = _run_id(link), replication_info(link)
+            if info.is_primary:
                 link.execute(("REPLICAOF", (follow or NO_PRIMARY).host, (follow or NO_PRIMARY).port))
-                info = info_fields(link.execute(INFO_REPLICATION)[0])
-            if not _is_settled_replica(info) or run_id == self._unconfirmed_run_id:
+                info = replication_info(link)
+            if not info.is_settled_replica or run_id == self._unconfirmed_run_id:
                 return False
             self._fence.disarm()
             return True
@@ -288,7 +296,7 @@ class FencedServer:
         with self._connection() as link, self._fence.lock:
             if link is None:
                 return False
-            if not _is_settled_replica(info_fields(link.execute(INFO_REPLICATION)[0])):
+            if not replication_info(link).is_settled_replica:
                 return False
             reply = link.execute(("REPLICAOF", to.host, to.port))[0]
             return not isinstance(reply, RawErrorReply)
@@ -316,7 +324,7 @@ class FencedServer:
             while self._clock.now() < deadline:
                 if target is not None:
                     target.send(REQUEST_ACK)
-                if (switched := switchover_result(info_fields(link.execute(INFO_REPLICATION)[0]))) is not None:
+                if (switched := replication_info(link).switched_over) is not None:
                     return switched
                 self._clock.sleep(ACK_INTERVAL_S)
         # The outcome is unknown, so the Lease must stay with the target. The fence stops this server in either case.
@@ -342,7 +350,3 @@ class FencedServer:
 
 def _run_id(link: ServerConnection) -> str:
     return info_fields(link.execute(INFO_SERVER)[0]).get("run_id", "")
-
-
-def _is_settled_replica(info: dict[str, str]) -> bool:
-    return info.get("role") == "slave" and info.get("master_failover_state", "no-failover") == "no-failover"

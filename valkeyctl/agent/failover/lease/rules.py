@@ -217,7 +217,7 @@ def _continue_switchover(state: LeaseState, target: HolderIdentity) -> Action:
     Run `FAILOVER TO` once the target has armed its fence. Take the Lease back if the target is not ready in time or the
     switchover failed.
     """
-    if state.lease_write_in_flight or state.own.fields.get("master_failover_state", "no-failover") != "no-failover":
+    if state.lease_write_in_flight or state.own.failing_over:
         return Idle()
     if state.writable_until is None:
         return DemoteSelf(target.member, "the write deadline passed during the switchover")

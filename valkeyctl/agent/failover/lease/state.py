@@ -133,9 +133,7 @@ def _drop_dead_link(view: ReplicationView, outcome: Outcome) -> Outcome:
 def upstream_address(status: LeaseSection) -> Address | None:
     """Return the address from which a replica is configured to replicate; None for any other server."""
     info = status.fields
-    if info.get("role") != "slave":
-        return None
-    return Address(info.get("master_host", ""), int(info.get("master_port", "0") or 0))
+    return Address(info.get("master_host", ""), int(info.get("master_port") or 0)) if status.is_replica else None
 
 
 @dataclass(frozen=True)
