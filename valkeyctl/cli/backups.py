@@ -27,7 +27,7 @@ from valkeyctl.kube.labels import backup_name, job_selector
 from valkeyctl.kube.records.status import BackupEvent, InstanceStatus
 from valkeyctl.operations.backup.commands import Backups, describe_contents
 from valkeyctl.operations.backup.diagnosis import failure_of, start_problem
-from valkeyctl.operations.backup.jobs import JobState, job_path, job_state, main_container, pods_of, read_template
+from valkeyctl.operations.pods.jobs import JobState, job_path, job_state, main_container, pods_of, read_template
 
 
 @dataclass(frozen=True)

@@ -50,8 +50,8 @@ from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.kube.records.status import write_bootstrap
-from valkeyctl.operations.backup.jobs import main_container
 from valkeyctl.operations.bootstrap import lifecycle, lockout
+from valkeyctl.operations.pods.jobs import main_container
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 NEWER_BACKUP = "20261201-030000-aaaa"

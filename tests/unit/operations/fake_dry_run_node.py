@@ -31,7 +31,7 @@ class DryRunNode:
     def _on_request(self, method: str, target: str) -> None:
         parts = urlsplit(target)
         selector = parse_qs(parts.query).get("labelSelector", [""])[0]
-        _, has_job_label, job = selector.partition("batch.kubernetes.io/job-name=")
+        _, has_job_label, job = selector.removesuffix(")").partition("batch.kubernetes.io/job-name in (")
         if method != "GET" or parts.path != PODS or not has_job_label or f"{PODS}/{job}-abcde" in self.fake.objects:
             return
         manifest = self.fake.objects[f"{JOBS}/{job}"]

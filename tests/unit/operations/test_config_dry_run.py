@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Any
 
 import pytest
@@ -9,12 +10,13 @@ import pytest
 from tests.operation import ProgressLog
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.pod_builders import waiting
-from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode, ended
+from tests.unit.operations.fake_dry_run_node import JOBS, PODS, DryRunNode, ended
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.kube.api.client import Api
 from valkeyctl.operations.config import dry_run_job
 from valkeyctl.operations.config.dry_run_job import DryRun, DryRunResult, run_dry_run_job
+from valkeyctl.operations.pods.jobs import TemporaryJobs
 
 GOOD = 'cluster-enabled "yes"\nproc-title-template "$(HOME) $$ {title}"\nappendonly "yes"\n'
 
@@ -89,3 +91,15 @@ def test_job_is_deleted_when_update_is_interrupted(api: Api, fake: FakeApi) -> N
         run_dry_run_job(api, dry_run_of(), ProgressLog(interrupt))
     assert ("POST", JOBS) in fake.seen
     assert not any(path.startswith(JOBS) for path in fake.objects)
+
+
+def test_temporary_jobs_are_deleted_after_an_error_and_their_pods_stay_visible(api: Api, fake: FakeApi) -> None:
+    jobs = TemporaryJobs(api, "valkey", "sessions", "owner")
+    with suppress(ZeroDivisionError), jobs:
+        names = [jobs.create("trial", {}) for _ in range(2)]
+        for name in (*names, "foreign"):
+            fake.put(f"{PODS}/{name}-abcde", {"metadata": {"labels": {"batch.kubernetes.io/job-name": name}}})
+        assert len(api.items(JOBS)) == 2
+        raise ZeroDivisionError
+    assert api.items(JOBS) == []
+    assert jobs.pods().keys() == set(names)

@@ -14,8 +14,8 @@ from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import backup_name, verify_name
-from valkeyctl.operations.backup.jobs import job_from, main_container, read_template
 from valkeyctl.operations.backup.runner import run_job
+from valkeyctl.operations.pods.jobs import job_from, main_container, read_template
 
 
 class BackupNotConfiguredError(ValkeyctlError):

@@ -27,7 +27,7 @@ from valkeyctl.operations.backup.diagnosis import (
     start_problem,
     termination_message,
 )
-from valkeyctl.operations.backup.jobs import (
+from valkeyctl.operations.pods.jobs import (
     JobState,
     container_state,
     delete_job,

@@ -20,10 +20,10 @@ from valkeyctl.kube.pods.workloads import name_of, replicas_of, shard_of, templa
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.backup.commands import describe_contents, require_template
 from valkeyctl.operations.backup.diagnosis import JobError
-from valkeyctl.operations.backup.jobs import job_from
 from valkeyctl.operations.backup.runner import run_job
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import format_duration
+from valkeyctl.operations.pods.jobs import job_from
 from valkeyctl.operations.props import InstanceRef
 
 #: On the Job: a hash of the target image and of the Pods that were backed up.

@@ -25,11 +25,11 @@ from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, re
 from valkeyctl.kube.records.status import read_status, record_kubernetes_cluster, write_bootstrap, write_empty_restart
 from valkeyctl.operations.backup.commands import describe_contents, require_template
 from valkeyctl.operations.backup.diagnosis import JobError
-from valkeyctl.operations.backup.jobs import delete_job, job_from, main_container, read_template
 from valkeyctl.operations.backup.runner import run_job, stop_job
 from valkeyctl.operations.bootstrap.lockout import Lockout, UnconfirmedError
 from valkeyctl.operations.bootstrap.plan import canceled, plan_bootstrap, recovery_options, require_consent
 from valkeyctl.operations.output.progress import format_duration
+from valkeyctl.operations.pods.jobs import delete_job, job_from, main_container, read_template
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.session import API_RETRY_S, kube_client
 from valkeyctl.operations.updater import AnyUpdater, UpdateContext

@@ -1,14 +1,9 @@
-"""The dry-run Job, which starts a server with the given directives and stops it again.
-
-A Job is used instead of a bare Pod so that Kubernetes cleans up if the update is killed.
-"""
+"""The dry-run Job, which starts a server with the given directives and stops it again."""
 
 from __future__ import annotations
 
 import re
-import secrets
 from collections.abc import Mapping
-from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -17,15 +12,13 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.labels import NAME_LABEL, NO_MESH_ANNOTATIONS, NO_MESH_LABELS, OWNER_ANNOTATION, instance_labels
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, exit_message_of, pod_state_of
+from valkeyctl.operations.pods.jobs import TemporaryJobs
 
 #: Seconds to wait for the dry-run Pod: long enough to pull the image without delaying the update too much.
 DRY_RUN_TIMEOUT_S = 30.0
 _POLL_S = 0.15
-#: Seconds after which Kubernetes stops an abandoned Job, and after which it deletes a finished one.
-_JOB_TTL_S = 60
 #: Exit codes from this value up mean that the container was killed or its command did not run.
 _FIRST_RUNTIME_EXIT_CODE = 125
 _UNSUPPORTED_IMAGE_EXIT_CODE = 64
@@ -83,32 +76,18 @@ def run_dry_run_job(api: Api, job: DryRun, operation: Operation) -> DryRunResult
 
     A Kubernetes error is returned in `DryRunResult.skip_reason` instead of raised.
     """
-    name = f"{job.instance}-dry-run-{secrets.token_hex(3)}"
-    jobs = path_of("batch/v1", "jobs", job.namespace)
-    try:
-        api.create(jobs, job_manifest(name, job.instance, job.owner, _pod(job)))
-    except KubeError as error:
-        return DryRunResult(skip_reason=error.problem)
-    try:
-        return _wait(api, job, name, operation)
-    except KubeError as error:
-        return DryRunResult(skip_reason=error.problem)
-    finally:
-        with suppress(KubeError):  # The Job's TTL removes it otherwise.
-            api.delete(f"{jobs}/{name}")
-
-
-def _wait(api: Api, job: DryRun, name: str, operation: Operation) -> DryRunResult:
-    pods, query = path_of("v1", "pods", job.namespace), {"labelSelector": f"batch.kubernetes.io/job-name={name}"}
+    description = f"a temporary server with image {job.image} to test the config"
     reason = "the dry-run Job created no Pod"
-    for _ in Poll(
-        f"a temporary server with image {job.image} to test the config", DRY_RUN_TIMEOUT_S, _POLL_S, operation
-    ):
-        for pod in api.items(pods, query):
-            outcome = outcome_of(pod)
-            if outcome is not None:
-                return outcome
-            reason = "the dry-run Pod did not start"
+    try:
+        with TemporaryJobs(api, job.namespace, job.instance, job.owner) as jobs:
+            jobs.create("dry-run", _pod(job))
+            for _ in Poll(description, DRY_RUN_TIMEOUT_S, _POLL_S, operation):
+                for pod in jobs.pods().values():
+                    if (outcome := outcome_of(pod)) is not None:
+                        return outcome
+                    reason = "the dry-run Pod did not start"
+    except KubeError as error:
+        return DryRunResult(skip_reason=error.problem)
     return DryRunResult(skip_reason=f"{reason} within {DRY_RUN_TIMEOUT_S:.0f} s")
 
 
@@ -131,26 +110,6 @@ def outcome_of(pod: Object) -> DryRunResult | None:
     if states.stuck or states.reason in NO_CAPACITY_REASONS:
         return DryRunResult(skip_reason=one_line(f"{states.reason}: {states.message}"))
     return None
-
-
-def job_manifest(name: str, instance: str, owner: str, pod: Object, *, ttl_s: int = _JOB_TTL_S) -> Object:
-    """Return a Job with the Pod spec `pod`. Kubernetes stops it after `ttl_s` seconds, and then deletes it."""
-    # A different name label keeps the instance's Services, PodDisruptionBudget and NetworkPolicy from selecting it.
-    labels = {**instance_labels(instance, "dry-run"), NAME_LABEL: "valkey-dry-run"}
-    return {
-        "apiVersion": "batch/v1",
-        "kind": "Job",
-        "metadata": {"name": name, "labels": labels, "annotations": {OWNER_ANNOTATION: owner}},
-        "spec": {
-            "backoffLimit": 0,
-            "activeDeadlineSeconds": ttl_s,
-            "ttlSecondsAfterFinished": _JOB_TTL_S,
-            "template": {
-                "metadata": {"labels": labels | NO_MESH_LABELS, "annotations": NO_MESH_ANNOTATIONS},
-                "spec": pod,
-            },
-        },
-    }
 
 
 def _pod(job: DryRun) -> Object:

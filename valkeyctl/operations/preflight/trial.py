@@ -7,27 +7,25 @@ Functions that send requests raise KubeError.
 from __future__ import annotations
 
 import json
-import secrets
 import time
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.wait import Poll
-from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
-from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import DATA_VOLUME, SHARD_LABEL
 from valkeyctl.kube.pods.diagnosis import Rejection, rejection_of
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.pods.state import PodState, creation_error, pod_state_of
+from valkeyctl.kube.pods.state import creation_error, pod_state_of
 from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.kube.pods.workloads import revision_of
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.kube.records.storage import Storage, storage_from
-from valkeyctl.operations.config.dry_run_job import job_manifest
 from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.pods.jobs import TemporaryJobs
 from valkeyctl.operations.pods.watch import stuck_timeout_s
 from valkeyctl.operations.preflight.desired import claims_of, shards_of
 from valkeyctl.operations.preflight.pod_templates import PodTemplate
@@ -175,42 +173,27 @@ class _TrialRun:
         self._ref, self._engine = instance_ref_of(props), engine
         self._api = kube_client(self._ref, retry_s=WRITE_RETRY_S)
         self._timeout_s = float(props.get("timeout_s") or 600)
-        self._jobs: dict[str, _Trial] = {}
 
     def run(self, trials: Sequence[_Trial]) -> None:
-        ref, path = self._ref, path_of("batch/v1", "jobs", self._ref.namespace)
+        jobs = TemporaryJobs(self._api, self._ref.namespace, self._ref.instance, self._ref.owner)
+        ttl_s = int(self._timeout_s + _CLEANUP_TIMEOUT_S)
         try:
-            for trial in trials:
-                name = f"{ref.instance}-trial-{secrets.token_hex(3)}"
-                ttl_s = int(self._timeout_s + _CLEANUP_TIMEOUT_S)
-                self._api.create(path, job_manifest(name, ref.instance, ref.owner, trial.pod, ttl_s=ttl_s))
-                self._jobs[name] = trial
-            self._wait()
+            with jobs:
+                self._wait(jobs, {jobs.create("trial", trial.pod, ttl_s=ttl_s): trial for trial in trials})
         except ApiForbiddenError as error:
             self._engine.warn(f"skipped the trial of {trials[0].subject}: {error.cause}")
-        finally:
-            with suppress(KubeError):  # The Jobs' deadline removes them otherwise.
-                for name in self._jobs:
-                    self._api.delete(f"{path}/{name}")
         # The members need the room and the quota of these Pods.
-        Poll("the trial Pods to stop", _CLEANUP_TIMEOUT_S, _POLL_S, self._engine).until(lambda: not self._pods())
+        Poll("the trial Pods to stop", _CLEANUP_TIMEOUT_S, _POLL_S, self._engine).until(lambda: not jobs.pods())
 
-    def _pods(self) -> Mapping[str, PodState]:
-        """Return the Pod of each Job that has one."""
-        label = "batch.kubernetes.io/job-name"
-        query = {"labelSelector": f"{label} in ({','.join(self._jobs)})"}
-        pods = self._api.items(path_of("v1", "pods", self._ref.namespace), query) if self._jobs else []
-        return {pod["metadata"]["labels"][label]: pod_state_of(Member(0, 0), pod, None) for pod in pods}
-
-    def _wait(self) -> None:
+    def _wait(self, jobs: TemporaryJobs, trials: Mapping[str, _Trial]) -> None:
         started_at, poll = time.monotonic(), Poll("the trial Pods", self._timeout_s, _POLL_S, self._engine)
-        trial, cause = next(iter(self._jobs.values())), ""
+        trial, cause = next(iter(trials.values())), ""
         for _ in poll:
-            pods = self._pods()
-            name = next((name for name in self._jobs if name not in pods or not pods[name].started), None)
+            pods = {name: pod_state_of(Member(0, 0), pod, None) for name, pod in jobs.pods().items()}
+            name = next((name for name in trials if name not in pods or not pods[name].started), None)
             if name is None:
                 return
-            trial, pod = self._jobs[name], pods.get(name)
+            trial, pod = trials[name], pods.get(name)
             if pod is None:
                 cause = creation_error(self._api, self._ref.namespace, "Job", name)
                 if rejection_of(cause) is Rejection.QUOTA_FULL:

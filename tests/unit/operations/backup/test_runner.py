@@ -19,7 +19,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.operations.backup import runner
 from valkeyctl.operations.backup.diagnosis import JobFailedError, JobStalledError, JobStartError
-from valkeyctl.operations.backup.jobs import job_from, main_container
+from valkeyctl.operations.pods.jobs import job_from, main_container
 
 NAME = "carts-job"
 SECONDS_PER_POLL = 60

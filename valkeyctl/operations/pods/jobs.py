@@ -1,21 +1,28 @@
-"""The Job objects that run `valkeyctl.backup`: creation from a CronJob's template, state, Pods and deletion."""
+"""Jobs: their creation from a CronJob's template or for a short test, their state, their Pods and their deletion."""
 
 from __future__ import annotations
 
 import copy
 import json
+import secrets
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
 from enum import Enum
 from hashlib import sha256
+from typing import Self
 
 from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
-from valkeyctl.kube.labels import OWNER_ANNOTATION
+from valkeyctl.kube.labels import NAME_LABEL, NO_MESH_ANNOTATIONS, NO_MESH_LABELS, OWNER_ANNOTATION, instance_labels
 
 #: On a Job: a hash of the manifest from which it was created. The API server adds defaults, so specs do not compare.
 DIGEST_ANNOTATION = "valkeyctl/job-digest"
 #: Seconds after which Kubernetes deletes a finished Job.
 FINISHED_TTL_S = 3600
+#: Seconds after which Kubernetes stops an abandoned temporary Job, and after which it deletes a finished one.
+_TEMPORARY_TTL_S = 60
 #: The labels that the Job controller puts on its Pods.
 _JOB_NAME_LABEL, _JOB_UID_LABEL = "batch.kubernetes.io/job-name", "batch.kubernetes.io/controller-uid"
 
@@ -122,3 +129,54 @@ def container_state(job: Object, pod: Object) -> Object:
 def delete_job(api: Api, namespace: str, name: str) -> None:
     """Delete a Job. Kubernetes then deletes its Pods. Idempotent. Raises KubeError."""
     api.delete(job_path(namespace, name))
+
+
+@dataclass
+class TemporaryJobs:
+    """Jobs that each run one Pod for a test, and are deleted at the end of the `with` block. Methods raise KubeError.
+
+    Jobs are used instead of bare Pods so that Kubernetes cleans up if the update is killed.
+    """
+
+    api: Api
+    namespace: str
+    instance: str
+    owner: str
+    _names: list[str] = field(default_factory=list[str], init=False)
+
+    def create(self, purpose: str, pod: Object, *, ttl_s: int = _TEMPORARY_TTL_S) -> str:
+        """Create a Job with the Pod spec `pod`, and return its name. Kubernetes stops it after `ttl_s` seconds."""
+        name = f"{self.instance}-{purpose}-{secrets.token_hex(3)}"
+        # A different name label keeps the instance's Services, PodDisruptionBudget and NetworkPolicy from selecting it.
+        labels = {**instance_labels(self.instance, "dry-run"), NAME_LABEL: "valkey-dry-run"}
+        job = {
+            "apiVersion": "batch/v1",
+            "kind": "Job",
+            "metadata": {"name": name, "labels": labels, "annotations": {OWNER_ANNOTATION: self.owner}},
+            "spec": {
+                "backoffLimit": 0,
+                "activeDeadlineSeconds": ttl_s,
+                "ttlSecondsAfterFinished": _TEMPORARY_TTL_S,
+                "template": {
+                    "metadata": {"labels": labels | NO_MESH_LABELS, "annotations": NO_MESH_ANNOTATIONS},
+                    "spec": pod,
+                },
+            },
+        }
+        self.api.create(job_path(self.namespace), job)
+        self._names.append(name)
+        return name
+
+    def pods(self) -> dict[str, Object]:
+        """Read the Pod of each Job that has one, by the Job's name. Also works after the `with` block."""
+        query = {"labelSelector": f"{_JOB_NAME_LABEL} in ({','.join(self._names)})"}
+        pods = self.api.items(path_of("v1", "pods", self.namespace), query) if self._names else []
+        return {pod["metadata"]["labels"][_JOB_NAME_LABEL]: pod for pod in pods}
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        with suppress(KubeError):  # The Jobs' deadline and TTL remove them otherwise.
+            for name in self._names:
+                delete_job(self.api, self.namespace, name)
