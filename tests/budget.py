@@ -5,4 +5,5 @@ from hypothesis import settings
 
 def examples(*, quick: int, full: int) -> int:
     """Return `full` under `--hypothesis-profile=full`, and `quick` otherwise."""
-    return full if settings.get_current_profile_name() == "full" else quick
+    # `--hypothesis-verbosity` derives a profile whose name has a suffix.
+    return full if settings.get_current_profile_name().startswith("full") else quick
