@@ -60,11 +60,3 @@ def test_collect_follows_run_time_imports(tmp_path: Path, source: str, expected:
     for name, text in files.items():
         (tmp_path / f"{name}.py").write_text(text)
     assert set(collect("app.main", {"app": tmp_path})) == {f"app/{name}.py" for name in {"__init__", "main", *expected}}
-
-
-def test_collect_removes_only_functions_that_nothing_names(tmp_path: Path) -> None:
-    main = "from app.a import used\ndef main(): used('by_name')"
-    kept = "def used(): pass\ndef by_name(): pass\n@register\ndef decorated(): pass\ndef __dir__(): pass"
-    (tmp_path / "main.py").write_text(main)
-    (tmp_path / "a.py").write_text(f"def unused(\n):\n    helper(used)\n{kept}\ndef helper(): pass")
-    assert collect("app.main", {"app": tmp_path}) == {"app/main.py": main, "app/a.py": kept}

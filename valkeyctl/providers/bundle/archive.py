@@ -1,7 +1,7 @@
 """The agent bundle, `agent.pyz`: the code that the sidecar runs on a stock Python image (ADR 0011).
 
 The bundle's digest is part of the Pod template, so a new digest replaces every Pod. The bundle therefore has only
-code that the agent imports, without docstrings and comments, and is the same on every machine that runs Pulumi.
+modules that the agent imports, without docstrings and comments, and is the same on every machine that runs Pulumi.
 The Jobs that move data have a bundle of their own, `backup.pyz`, so that a change to their code replaces no Pod.
 """
 

@@ -9,11 +9,10 @@ from __future__ import annotations
 
 import ast
 import re
-from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import cache
 from importlib.util import resolve_name
-from itertools import chain, zip_longest
+from itertools import zip_longest
 from pathlib import Path
 
 # A string literal without its prefix. A backslash keeps the next character from ending a string, even a raw one.
@@ -32,7 +31,6 @@ _LINE = re.compile(rf"""((?:[^"'#\\\n]++|{_STRING}|\\\n)*)(?:#[^\n]*)?\n""", re.
 _BRACKET = re.compile(rf"{_STRING}|([][(){{}}])", re.DOTALL)
 _DOCSTRING = re.compile(rf"\s*[rRuU]?(?:{_STRING})", re.DOTALL)
 _IMPORT = re.compile(r"\s*(?:import|from)\s")
-_FUNCTION, _WORD = re.compile(r"def (?!__)(\w+)"), re.compile(r"\w+", re.ASCII)
 _TYPE_CHECKING = re.compile(r"\s*if (?:\w+\.)?TYPE_CHECKING:")
 
 
@@ -41,8 +39,6 @@ def collect(entry: str, packages: Mapping[str, Path]) -> dict[str, str]:
 
     `packages` maps the name of a top-level package to its directory; imports of other packages are ignored. Imports
     inside functions count. The result is keyed by POSIX path, such as `valkeyctl/agent/main.py`.
-
-    The other modules of the package of `entry` lose their unused functions, such as those that only `pulumi up` calls.
     """
     # Listing the files, instead of probing for them, keeps the class `Progress` from matching `progress.py` on a
     # case-insensitive file system.
@@ -62,36 +58,7 @@ def collect(entry: str, packages: Mapping[str, Path]) -> dict[str, str]:
         sources[path] = statements = _statements(files[path].read_text("utf-8-sig"))
         package = path.rpartition("/")[0].replace("/", ".")
         pending += [module.rpartition(".")[0], *_imported_names(statements, package)]
-    own = {path: lines for path, lines in sources.items() if path.startswith(f"{entry.partition('.')[0]}/")}
-    sources |= _without_unused_functions(own, paths[entry])
     return {path: "\n".join(lines) for path, lines in sources.items()}
-
-
-def _without_unused_functions(modules: Mapping[str, Sequence[str]], entry_path: str) -> dict[str, list[str]]:
-    """Remove each undecorated top-level function whose name occurs nowhere else, not even in a string."""
-    blocks = {path: _top_level_blocks(statements) for path, statements in modules.items()}
-    mentions = Counter(_WORD.findall("\n".join(chain.from_iterable(blocks.values()))))
-    functions = {
-        match[1]: (path, block)
-        for path in sorted(blocks.keys() - {entry_path})
-        for block in blocks[path]
-        if (match := _FUNCTION.match(block))
-    }
-    while unused := [name for name in functions if mentions[name] == 1]:
-        for path, block in map(functions.pop, unused):
-            blocks[path].remove(block)
-            mentions.subtract(_WORD.findall(block))
-    return blocks
-
-
-def _top_level_blocks(statements: Iterable[str]) -> list[str]:
-    """Join each unindented statement with its decorators and its body."""
-    blocks: list[list[str]] = []
-    for line in statements:
-        if not blocks or not (line[0].isspace() or blocks[-1][-1].startswith("@")):
-            blocks.append([])
-        blocks[-1].append(line)
-    return ["\n".join(block) for block in blocks]
 
 
 def strip(file: Path) -> str:
