@@ -13,9 +13,10 @@ import valkey
 from tests.core import each_version
 from tests.dataplane.cluster_helpers import layout_of, observe_once, primaries, run_fresh, spec_of, write
 from tests.dataplane.servers import READY_S, Fleet
-from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide
+from valkeyctl.agent.failover.cluster.startup_rules import Start, decide
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.server.datadir import read_disk
+from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.ranking import CandidateRanking, DataKind
@@ -87,7 +88,7 @@ def test_rdb_offsets_of_primary_and_replica_are_comparable(version: str) -> None
         assert old_primary.data.offset is not None
         assert replica.data.offset is not None
         assert 0 < old_primary.data.offset < replica.data.offset <= end.offset
-        assert isinstance(decide(old_primary, {second: replica}, 0.0), Hold)
+        assert isinstance(decide(old_primary, {second: replica}, 0.0), DelayStart)
         # The replica loads its RDB and resumes at the same replication ID and offset.
         fleet.resume(second)
         resumed = observe_once(fleet).nodes[second]
@@ -206,7 +207,7 @@ def test_former_primary_is_held_for_replica_with_newer_epoch(version: str) -> No
         assert new_primary.slots == old_primary.slots
         # The promoted replica starts first. The former primary serves its own data only after the hold expires.
         decision = decide(old_primary, {second: new_primary}, 0.0)
-        assert isinstance(decision, Hold)
+        assert isinstance(decision, DelayStart)
         assert "newer epoch" in decision.reason
         assert isinstance(decide(new_primary, {first: old_primary}, 0.0), Start)
         assert isinstance(decide(old_primary, {second: new_primary}, decision.until_s), Start)

@@ -220,6 +220,6 @@ class LocalMember:
 
     @cached_property
     def _api(self) -> Api:
-        from valkeyctl.kube.api.client import connect  # noqa: PLC0415 - slow import
+        from valkeyctl.kube.api.client import connect  # noqa: PLC0415 - urllib3
 
         return connect(None, None)

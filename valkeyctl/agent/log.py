@@ -37,6 +37,23 @@ class Log:
         self._logger.error(text, extra={"source": source, "fields": fields})
 
 
+class ChangeLog:
+    """The log of a loop that reports its state on every pass. It omits a message that equals the previous one.
+
+    Attributes:
+        last: The previous message. Clear it to log a recurrence.
+    """
+
+    def __init__(self, log: Log, source: str) -> None:
+        self._log, self._source, self.last = log, source, ""
+
+    def write(self, text: str, *, warning: bool = False) -> None:
+        """Log `text` unless it repeats `last`."""
+        if text != self.last:
+            self.last = text
+            (self._log.warning if warning else self._log.info)(self._source, text)
+
+
 class _RepeatFilter(logging.Filter):
     """A filter that drops a record if it equals the previous one of its source, for up to REPEAT_INTERVAL_S."""
 

@@ -264,3 +264,7 @@ class MemberStatus:
             if isinstance(document, dict) and (sender := document.get(RELEASE_KEY, RELEASE)) != RELEASE:
                 raise ValueError(f"{error} (sent by release {sender} to release {RELEASE})") from error
             raise
+
+
+PeerStatuses = Mapping[Member, MemberStatus]
+"""The latest status of each peer that answered. Statuses older than a second may be outdated and must be left out."""

@@ -7,6 +7,7 @@ import select
 import signal
 import threading
 import time
+import traceback
 from collections.abc import Callable
 
 from valkeyctl.agent.log import Log
@@ -92,17 +93,8 @@ class Threads:
             self._log.error("agent", f"exiting: thread {name} ended unexpectedly")
         except BaseException as error:  # noqa: BLE001 - any failure ends the process, which is then restarted
             cause = f"{type(error).__name__}: {error}"
-            self._log.error("agent", f"exiting: thread {name} failed: {cause}", at=_raise_location(error))
+            frame = traceback.extract_tb(error.__traceback__)[-1]
+            location = f"{frame.filename.rpartition('/')[2]}:{frame.lineno} {frame.name}"
+            self._log.error("agent", f"exiting: thread {name} failed: {cause}", at=location)
         self.failed = True
         self.stopping.set()
-
-
-def _raise_location(error: BaseException) -> str:
-    """Return the file, line and function that raised `error`, without importing `traceback`."""
-    trace = error.__traceback__
-    while trace is not None and trace.tb_next is not None:
-        trace = trace.tb_next
-    if trace is None:
-        return "?"
-    code = trace.tb_frame.f_code
-    return f"{code.co_filename.rpartition('/')[2]}:{trace.tb_lineno} {code.co_name}"

@@ -1,4 +1,4 @@
-"""The time limits of the startup and takeover rules (ADR 0012)."""
+"""The time limits of the startup and takeover rules, and the decision to wait for one (ADR 0012)."""
 
 from __future__ import annotations
 
@@ -51,3 +51,15 @@ class Timeouts:
 
 
 DEFAULT_TIMEOUTS = Timeouts()
+
+
+@dataclass(frozen=True)
+class DelayStart:
+    """A decision not to start the server yet. The wait ends at the latest when `waited_s` reaches `until_s`."""
+
+    reason: str
+    until_s: float
+
+    def __str__(self) -> str:
+        """Return a log message."""
+        return f"delaying server start for up to {self.until_s:g}s: {self.reason}"

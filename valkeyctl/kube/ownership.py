@@ -113,9 +113,7 @@ def check_ownership(
     conflicts = foreign_objects(sorted(set(wanted)), found, owners)
     if not conflicts:
         return found
-    listing = ", ".join(str(conflict) for conflict in conflicts[:10]) + (
-        f" and {len(conflicts) - 10} more" if len(conflicts) > 10 else ""
-    )
+    listing = join_names([str(conflict) for conflict in conflicts], 10)
     arguments = " ".join(f"{conflict.ref.kind.lower()}/{conflict.ref.name}" for conflict in conflicts)
     owner = next(iter(owners), "")
     raise OwnershipError(

@@ -18,9 +18,8 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
-from valkeyctl.agent.reconcile.leader import Leader
+from valkeyctl.agent.reconcile.leader import ClusterReconcilePolicy, Leader
 from valkeyctl.agent.reconcile.lock import ReconcileLock, ReconcileResult
-from valkeyctl.agent.reconcile.policy import ClusterReconcilePolicy
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member, Spec

@@ -480,7 +480,7 @@ def test_forbidden_lease_update_raises_api_error(formed: LeaderEnv) -> None:
 def test_leader_import_does_not_load_cluster_reconciler() -> None:
     """Agents that wait for `pulumi up` to create the instance must not spend CPU time on heavy imports."""
     script = (
-        "import sys; import valkeyctl.agent.reconcile.leader, valkeyctl.agent.reconcile.policy; "
+        "import sys; import valkeyctl.agent.reconcile.leader; "
         "print(sorted({'valkeyctl.dataplane.cluster.reconcile', 'valkeyctl.dataplane.cluster.conditions'}"
         " & set(sys.modules)))"
     )

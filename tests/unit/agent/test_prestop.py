@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.agent.fakes import fake_local
 from valkeyctl.agent.failover.cluster.switchover import ClusterShutdown
-from valkeyctl.agent.failover.sentinel.switchover import SentinelSwitchover
+from valkeyctl.agent.failover.sentinel.mode import SentinelSwitchover
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.model import Member
 
@@ -48,7 +48,9 @@ def test_replication_group_tries_each_member_once_and_skips_foreign_replicas() -
     entries = (f"slave{at}:ip={host},port=6379,state=online,offset={offsets[host]}" for at, host in enumerate(offsets))
     monitor, reconcile = Mock(), Mock()
     monitor.refresh.return_value = state(*entries)
-    switchover = SentinelSwitchover(fake_local(monitor=monitor), Mock(desired=Mock(member_at=members.get)), Mock())
+    switchover = SentinelSwitchover(
+        fake_local(monitor=monitor), Mock(desired=Mock(member_at=members.get)), Mock(), Mock()
+    )
     switchover._reconcile = reconcile
     assert "failed" in switchover.switch_over(time.monotonic() + 60)
     assert [call.args[0] for call in reconcile.call_args_list] == [members["two"], members["one"]]

@@ -60,18 +60,15 @@ def set_start_role(environment: Environment, upstream: Address | None, *, writab
     """Record the role with which the server of a replication group starts next.
 
     The server starts as the primary if `writable`, and otherwise as a replica of `upstream`, or of `NO_PRIMARY`
-    if that is None. Idempotent. Raises RenderError.
+    if that is None. Idempotent. Raises OSError.
     """
     primary = upstream or NO_PRIMARY
     line = "" if writable else f'replicaof "{primary.host}" {primary.port}'
-    try:
-        replace_file(environment.run / REPLICAOF_FILE, line.encode())
-    except OSError as error:
-        raise RenderError(str(error)) from error
+    replace_file(environment.run / REPLICAOF_FILE, line.encode())
 
 
 def set_external_address(environment: Environment, external: ExternalAddress | None) -> None:
-    """Record the external address that the server announces at its next start. Idempotent. Raises RenderError."""
+    """Record the external address that the server announces at its next start. Idempotent. Raises OSError."""
     directives: Mapping[str, object] = {}
     if external is not None and environment.architecture != CLUSTER:
         directives = {"replica-announce-ip": external.host, "replica-announce-port": external.port}
@@ -80,10 +77,7 @@ def set_external_address(environment: Environment, external: ExternalAddress | N
         # Omit the defaults, because servers before 9.0 reject the port directives.
         directives = {name: value for name, value in announcement.items() if value not in ("", "0")}
     text = "\n".join(f'{name} "{value}"' for name, value in directives.items())
-    try:
-        replace_file(environment.run / ANNOUNCE_FILE, text.encode())
-    except OSError as error:
-        raise RenderError(str(error)) from error
+    replace_file(environment.run / ANNOUNCE_FILE, text.encode())
 
 
 def read_mounted_zones(environment: Environment) -> dict[str, str]:

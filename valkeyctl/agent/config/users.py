@@ -117,8 +117,8 @@ def initialize_users(environment: Environment, log: Log) -> bool:
 
 
 def _read_hashes(namespace: str, users: Sequence[UserSpec], log: Log) -> Hashes:
-    from valkeyctl.kube.api.client import connect  # noqa: PLC0415 - slow import
-    from valkeyctl.kube.secrets import read_user_secret  # noqa: PLC0415
+    from valkeyctl.kube.api.client import connect  # noqa: PLC0415 - urllib3
+    from valkeyctl.kube.secrets import read_user_secret  # noqa: PLC0415 - valkey-py
 
     hashes: dict[str, tuple[str, ...]] = {}
     try:

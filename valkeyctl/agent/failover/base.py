@@ -14,15 +14,13 @@ from dataclasses import dataclass
 
 from valkeyctl.agent import http
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.member_status import PING_S, MemberStatus
+from valkeyctl.agent.member_status import PING_S, MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.threads import Threads
+from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.model import Member
-
-PeerStatuses = Mapping[Member, MemberStatus]
-"""The latest status of each peer that answered. No status is older than a second."""
 
 
 @dataclass(frozen=True)
@@ -51,18 +49,6 @@ class StartAs:
         replica = f"a replica of {self.replica_of}" if self.replica_of else "a replica without a primary"
         role = "the primary" if self.writable else replica
         return f"starting the server as {role}: {self.reason}"
-
-
-@dataclass(frozen=True)
-class DelayStart:
-    """A decision not to start the server yet. The wait ends at the latest when `waited_s` reaches `until_s`."""
-
-    reason: str
-    until_s: float
-
-    def __str__(self) -> str:
-        """Return a log message."""
-        return f"delaying server start for up to {self.until_s:g}s: {self.reason}"
 
 
 def link_silence_s(state: ServerState, *, overdue_s: int = PING_S + 1) -> float:

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs
+from valkeyctl.agent.failover.base import FailoverMode, StartAs
 from valkeyctl.agent.failover.switchover import ReplicationSwitchover
-from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
+from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
 from valkeyctl.kube.records.desired_state import DesiredState

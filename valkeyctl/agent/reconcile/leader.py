@@ -8,24 +8,39 @@ none gets the Lease. An API server outage prevents reconciles, but the servers k
 from __future__ import annotations
 
 import time
+from dataclasses import dataclass
+from functools import lru_cache, partial
+from typing import TYPE_CHECKING
 
 from valkeyctl.agent.counters import counters
+from valkeyctl.agent.env import Environment
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.peers.client import Peers
-from valkeyctl.agent.reconcile.health import HealthDebouncer, HealthResult
+from valkeyctl.agent.reconcile.health import HealthDebouncer, HealthResult, check_cluster, check_replication
 from valkeyctl.agent.reconcile.lock import (
     SOURCE,
     Outcome,
+    ReconcileContext,
     ReconcileLock,
     ReconcilePolicy,
     ReconcileResult,
 )
 from valkeyctl.agent.reconcile.placement import PlacementCheck
 from valkeyctl.agent.reconcile.role_labels import ClusterRoleLabel
+from valkeyctl.agent.reconcile.routing import ClientRouter
+from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.records.desired_state import DesiredState
+from valkeyctl.kube.records.status import InstanceStatus, read_status
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.failover.base import FailoverMode
+    from valkeyctl.agent.peers.group import ReplicationGroup
 
 POLL_TIMEOUT_S = 0.5
 LEASE_RETRY_S = 2.0
@@ -54,7 +69,7 @@ class Leader:
         self._label = ClusterRoleLabel(local.environment) if policy.labels_own_pod else None
         self._missing_since: dict[Member, float] = {}
         self._looked_up_at, self._lookup_backoff_s = float("-inf"), LOOKUP_MIN_BACKOFF_S
-        self._last_message = ""
+        self._changes = ChangeLog(local.log, SOURCE)
 
     def run(self, worker: Worker) -> None:
         """Process each poll of the local server until the agent stops."""
@@ -106,7 +121,7 @@ class Leader:
 
     def _reconcile(self, health: HealthResult, worker: Worker) -> None:
         if health.problems:
-            self._log_once(f"health check failed: {'; '.join(health.problems[:5])}")
+            self._changes.write(f"health check failed: {'; '.join(health.problems[:5])}", warning=True)
         try:
             # A new problem always gets a reconcile. Otherwise, skip it if another process has held the Lease since the
             # last attempt, because that process has reported the state.
@@ -117,7 +132,7 @@ class Leader:
         except ValkeyctlError as error:
             _count(Outcome.FAILED)
             self._debouncer.record_attempt(time.monotonic(), settled=False)
-            self._log_once(f"cannot reconcile: {error.problem}")
+            self._changes.write(f"cannot reconcile: {error.problem}", warning=True)
             return
         self._handle_result(result)
 
@@ -130,7 +145,7 @@ class Leader:
         self._placement.record_attempt(time.monotonic(), settled=result.outcome.settled)
         if result.outcome in (Outcome.HEALED, Outcome.POSTPONED, Outcome.FAILED):
             _count(result.outcome)
-            self._log_once(str(result), warning=result.outcome.needs_attention)
+            self._changes.write(str(result), warning=result.outcome.needs_attention)
 
     def _handle_result(self, result: ReconcileResult) -> None:
         now, outcome = time.monotonic(), result.outcome
@@ -140,8 +155,8 @@ class Leader:
             return
         self._debouncer.record_attempt(now, settled=outcome.settled)
         if outcome in (Outcome.UNCHANGED, Outcome.HEALED):
-            self._last_message = ""  # Log a recurrence of the same problem, and each completed reconcile.
-        self._log_once(str(result), warning=outcome.needs_attention)
+            self._changes.last = ""  # Log a recurrence of the same problem, and each completed reconcile.
+        self._changes.write(str(result), warning=outcome.needs_attention)
 
     def _refresh_addresses(self, health: HealthResult) -> None:
         """Look up the addresses of unresponsive peers in the API server, unless the local server is healthy.
@@ -160,17 +175,73 @@ class Leader:
         try:
             endpoints = self._local.environment.discovery(self._local.api(), sorted(missing), skip_forbidden=True)()
         except ValkeyctlError as error:
-            self._log_once(f"cannot look up the peers' addresses: {error.problem}")
+            self._changes.write(f"cannot look up the peers' addresses: {error.problem}", warning=True)
             return
         self._peers.update_addresses({member: endpoint.address for member, endpoint in endpoints.items()})
-
-    def _log_once(self, text: str, *, warning: bool = True) -> None:
-        """Log a message, unless it repeats the previous one."""
-        if text != self._last_message:
-            self._last_message = text
-            (self._local.log.warning if warning else self._local.log.info)(SOURCE, text)
 
     def _reconcile_lock(self) -> ReconcileLock:
         if self._cached_lock is None:
             self._cached_lock = ReconcileLock(self._local, self._peers, self._policy)
         return self._cached_lock
+
+
+class ClusterReconcilePolicy(ReconcilePolicy):
+    """The health check and the reconciler of a cluster."""
+
+    def __init__(self, environment: Environment) -> None:
+        self.labels_own_pod = environment.may_patch_pods
+        # The loop sees the same poll repeatedly, and a large node table is slow to check.
+        self._check_cluster = lru_cache(maxsize=1)(partial(check_cluster, environment))
+
+    def check_health(self, state: ServerState, members: tuple[Member, ...]) -> HealthResult:
+        """Check the local node's view of the cluster."""
+        return self._check_cluster(state, members)
+
+    def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
+        """Repair the cluster, or check its placement."""
+        from valkeyctl.agent.reconcile import cluster, heal  # noqa: PLC0415 - valkey-py and the planners
+
+        reporter = heal.ReconcileReporter.begin(context, state, status)
+        if context.placement is not None:
+            return cluster.MajorityGuard(reporter, context.placement).run()
+        return heal.heal(cluster.ClusterHealer(reporter), reporter)
+
+
+@dataclass
+class ReplicationReconcilePolicy(ReconcilePolicy):
+    """The health check and the reconciler of a replication group."""
+
+    environment: Environment
+    status: StatusReporter
+    group: ReplicationGroup
+    mode: FailoverMode
+    router: ClientRouter
+    labels_own_pod = False
+
+    def check_health(self, state: ServerState, members: tuple[Member, ...]) -> HealthResult:
+        """Check the local server's replication, and add the problems that the agent's other parts have found."""
+        desired = self.group.desired
+        return check_replication(
+            self.environment,
+            state,
+            members or desired.members,
+            member_at=desired.member_at,
+            primary=self.mode.primary,
+            announced_host=desired.address_of(self.environment.member).host,
+            other_problems=(*self.mode.problems, *self.router.problems),
+            has_source=desired.has_source,
+        )
+
+    def reconcile(self, context: ReconcileContext, state: DesiredState, status: InstanceStatus) -> ReconcileResult:
+        """Recreate deleted EndpointSlices, and repair the group."""
+        from valkeyctl.agent.reconcile import heal, replication  # noqa: PLC0415 - valkey-py and the planners
+
+        replication.recreate_endpoints(context, state)
+        reporter = heal.ReconcileReporter.begin(context, state, status)
+        return heal.heal(replication.ReplicationHealer(reporter, self.status, self.group, self.mode), reporter)
+
+    def on_desired_state(self, api: Api, state: DesiredState | None) -> None:
+        """Cache the desired state, and whether the instance's status reports an empty dataset."""
+        self.group.desired.store(state)
+        status = read_status(api, self.environment.namespace, self.environment.instance)
+        self.group.desired.empty = status is not None and status.empty

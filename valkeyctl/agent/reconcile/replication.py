@@ -37,7 +37,7 @@ from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints
 from valkeyctl.kube.labels import FAILOVER
 from valkeyctl.kube.records.desired_state import DesiredState
-from valkeyctl.kube.records.status import InstanceStatus, replication_spec
+from valkeyctl.kube.records.status import InstanceStatus, recorded_primary, replication_spec
 from valkeyctl.kube.replication import EndpointUpdater, desired_endpoints_of, endpoints_condition
 
 
@@ -86,8 +86,6 @@ TIMEOUT_S = 60.0
 """Seconds after which a reconcile reports failure and is retried later."""
 SENTINEL_FALLBACK_TIMEOUT_S = 10.0
 """Seconds allowed for reconciling the Sentinels after the reconcile of the servers has failed."""
-SHARD = "s0"
-"""The key of the replication group in `InstanceStatus.primaries`."""
 
 
 def recreate_endpoints(context: ReconcileContext, state: DesiredState) -> None:
@@ -105,13 +103,6 @@ def recreate_endpoints(context: ReconcileContext, state: DesiredState) -> None:
         context.local.log.warning(SOURCE, f"recreated EndpointSlice {name}: it was deleted")
 
 
-def _last_primary(status: InstanceStatus, state: DesiredState) -> int | None:
-    """Return the ordinal of the primary in the status, or None if it is unknown or no longer in the spec."""
-    pod = status.primaries.get(SHARD, "")
-    ordinal = pod.rpartition("-")[2]
-    return int(ordinal) if ordinal.isdigit() and int(ordinal) <= state.replicas else None
-
-
 class ReplicationHealer:
     """The `Healer` of a replication group and its Sentinels."""
 
@@ -124,7 +115,9 @@ class ReplicationHealer:
         self._local_status, self._group, self._mode = local_status, group, mode
         state, status, context = reporter.state, reporter.status, reporter.context
         spec = replication_spec(state, state.instance, status, formed=state.formed)
-        self._spec = replace(spec, last_primary=_last_primary(status, state), member_timeout_s=MEMBER_TIMEOUT_S)
+        recorded = recorded_primary(status)
+        last_primary = recorded if recorded is not None and recorded <= state.replicas else None
+        self._spec = replace(spec, last_primary=last_primary, member_timeout_s=MEMBER_TIMEOUT_S)
         env = context.local.environment
         self._endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter, status.zones)
         is_monitored = env.architecture == FAILOVER and state.source is None

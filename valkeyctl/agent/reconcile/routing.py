@@ -15,6 +15,7 @@ from collections.abc import Collection, Iterator, Sequence
 from valkeyctl.agent.config.render import read_mounted_zones
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.peers.group import ReplicationGroup
@@ -192,7 +193,7 @@ class ClientRouter:
         self._due_at = float("-inf")
         self._copy_routed: tuple[list[Member], float] | None = None
         """The replicas at the last check by the designated replica, and the monotonic time of the next check."""
-        self._last_warning = ""
+        self._changes = ChangeLog(local.log, SOURCE)
         self._key_presence = KeyPresenceReporter(local, group.desired)
         self._labels = RoleLabels(local, group.desired)
         self._disconnector = ClientDisconnector(local, group.peers)
@@ -215,9 +216,9 @@ class ClientRouter:
                 self._due_at = float("-inf")
             except ValkeyctlError as error:
                 self._due_at = time.monotonic() + RETRY_S
-                self._warn_once(f"cannot update client routing: {error.problem}")
+                self._changes.write(f"cannot update client routing: {error.problem}", warning=True)
             else:
-                self._last_warning = ""
+                self._changes.last = ""
 
     def update(self, live: ReplicationServerState, now: float) -> None:
         """Process one poll, and update endpoints, labels, connections and key presence as due. Raises KubeError."""
@@ -236,7 +237,7 @@ class ClientRouter:
                 self._read_slices()  # Read first, so that a later decision needs no second query.
             return
         replicas = tuple(sorted(in_sync_replicas(live, self._group.desired.member_at, max_lag_s=MAX_REPLICA_LAG_S)))
-        if now >= self._due_at or (self._routed_replicas not in (None, replicas) and not self._last_warning):
+        if now >= self._due_at or (self._routed_replicas not in (None, replicas) and not self._changes.last):
             self._route_here(replicas, now)
         if self._routed_replicas is not None:
             self._key_presence.update(live, now)
@@ -322,7 +323,7 @@ class ClientRouter:
                 desired_endpoints(next(iter(self._endpoints_of([successor])), None), self._endpoints_of(others)),
             )
         except ValkeyctlError as error:
-            self._warn_once(f"cannot route clients to {successor}: {error.problem}")
+            self._changes.write(f"cannot route clients to {successor}: {error.problem}", warning=True)
 
     def _endpoints_of(self, members: Sequence[Member]) -> list[Endpoint]:
         """Look up the members' endpoints in the API server. Skips Pods to which a scale-in has revoked access."""
@@ -337,8 +338,3 @@ class ClientRouter:
                 endpoints.append(endpoint)
         self._group.peers.update_addresses({endpoint.member: endpoint.address for endpoint in endpoints})
         return endpoints
-
-    def _warn_once(self, text: str) -> None:
-        if text != self._last_warning:
-            self._last_warning = text
-            self._local.log.warning(SOURCE, text)

@@ -9,7 +9,6 @@ from functools import partial
 
 from valkeyctl.agent.config import render
 from valkeyctl.agent.failover.cluster.startup_rules import (
-    Hold,
     MembershipState,
     Start,
     classify_membership,
@@ -21,12 +20,12 @@ from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
 from valkeyctl.agent.files import replace_file
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers, RecentStatusCache
+from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
 from valkeyctl.agent.peers.desired_state import read_mounted_state
-from valkeyctl.agent.recovery.failed_starts import FailedStarts
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.datadir import NODE_TABLE, NodeTableError, node_table_as_replica, read_text
 from valkeyctl.agent.startup.gate import RETRY_S, StartDecision, StartPolicy, announce_external_address
+from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import AOF_KINDS
 from valkeyctl.dataplane.view import Role
@@ -39,19 +38,15 @@ class ClusterStartPolicy(StartPolicy):
     """The `StartPolicy` that checks the node's membership and applies the cluster's startup rules."""
 
     def __init__(self, local: LocalMember, status: StatusReporter, peers: Peers, upstream: UpstreamVerifier) -> None:
-        self._local, self._environment, self._log = local, local.environment, local.log
-        self._status = status
-        self._peers = peers
-        self._upstream = upstream
-        self._failed_starts = FailedStarts(local.environment, local.log)
-        self._recent = RecentStatusCache[MemberStatus]()
+        super().__init__(local, status)
+        self._peers, self._upstream = peers, upstream
         self._received: dict[Member, tuple[float, MemberStatus]] = {}
         """The peers' statuses since the last start request, each with the monotonic time of the query."""
 
     def decide(self, waited_s: float) -> StartDecision:
         """Query the peers and apply the startup rules."""
         verdict = self._evaluate(waited_s)
-        if isinstance(verdict, Hold):
+        if isinstance(verdict, DelayStart):
             return StartDecision(str(verdict))
         keeps_files = not verdict.as_new_node and not verdict.without_data
         if keeps_files and (reason := self._failed_starts.hold_reason(waited_s)):
@@ -60,12 +55,8 @@ class ClusterStartPolicy(StartPolicy):
 
     def on_request(self) -> None:
         """Count the previous start if it failed, and discard the peers' statuses."""
-        self._failed_starts.record_request()
+        super().on_request()
         self._received = {}
-
-    def on_serving(self) -> None:
-        """Reset the count of failed starts."""
-        self._failed_starts.reset()
 
     def on_exit(self) -> None:
         """Notify the replicas as soon as the local primary has exited, so that one of them can take over."""
@@ -94,14 +85,18 @@ class ClusterStartPolicy(StartPolicy):
         """Omit unloadable data if `me` has this role, so that no other member of the shard waits for it."""
         return self._failed_starts.without_unloadable_data(me) if me.role is role else me
 
-    def _evaluate(self, waited_s: float) -> Start | Hold:
+    def _evaluate(self, waited_s: float) -> Start | DelayStart:
         rules = self._local.files.startup_rules()
         try:
             on_disk = self._status.current()
         except (OSError, NodeTableError) as error:
             # An unreadable disk is not an empty one, and the next read may succeed.
             reason = f"cannot read the data directory ({error})"
-            return Hold(reason, rules.disk_s) if waited_s < rules.disk_s else Start(f"{reason}; see the server's log")
+            return (
+                DelayStart(reason, rules.disk_s)
+                if waited_s < rules.disk_s
+                else Start(f"{reason}; see the server's log")
+            )
         me = self._ranked_as(Role.PRIMARY, on_disk)
         if on_disk.data.kind in AOF_KINDS:
             # A damaged AOF ranks as no data, but the server cannot start empty from it. Do not delay its repair.
@@ -114,10 +109,10 @@ class ClusterStartPolicy(StartPolicy):
         verdict = decide(me, statuses, waited_s, timeouts=rules)
         if isinstance(verdict, Start) and not verdict.release_slots and len(with_cached) > len(statuses):
             cached_verdict = decide(me, with_cached, waited_s, timeouts=rules)
-            verdict = cached_verdict if isinstance(cached_verdict, Hold) else verdict
+            verdict = cached_verdict if isinstance(cached_verdict, DelayStart) else verdict
         if membership is MembershipState.UNKNOWN and isinstance(verdict, Start) and waited_s < rules.membership_s:
-            return Hold("no peer has confirmed yet that this node is still in the cluster", rules.membership_s)
-        if isinstance(verdict, Hold) or not self._failed_starts.may_set_aside:
+            return DelayStart("no peer has confirmed yet that this node is still in the cluster", rules.membership_s)
+        if isinstance(verdict, DelayStart) or not self._failed_starts.may_set_aside:
             return verdict
         return replace(verdict, without_data=verdict.release_slots or _has_serving_primary(me, statuses))
 

@@ -9,13 +9,18 @@ from __future__ import annotations
 
 import math
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Protocol
 
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.log import ChangeLog
+from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.peers.client import RecentStatusCache
+from valkeyctl.agent.recovery.failed_starts import FailedStarts
+from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
@@ -46,19 +51,27 @@ class StartDecision:
     max_age_s: float = math.inf
 
 
-class StartPolicy(Protocol):
+class StartPolicy(ABC):
     """The topology-specific part of the gate. All methods but `on_serving` run in the gate's thread."""
 
+    def __init__(self, local: LocalMember, status: StatusReporter) -> None:
+        self._local, self._environment, self._log, self._status = local, local.environment, local.log, status
+        self._failed_starts = FailedStarts(local.environment, local.log)
+        self._recent = RecentStatusCache[MemberStatus]()
+
+    @abstractmethod
     def decide(self, waited_s: float) -> StartDecision:
         """Decide whether the server may start, `waited_s` seconds after the request."""
-        ...
 
     def on_request(self) -> None:
-        """Handle a new start request, before the first decision."""
+        """Count the previous start if it failed. Called with a new start request, before the first decision."""
+        self._failed_starts.record_request()
 
     def on_serving(self) -> None:
-        """Handle a poll in which the server is serving."""
+        """Reset the count of failed starts. Called with each poll in which the server is serving."""
+        self._failed_starts.reset()
 
+    @abstractmethod
     def on_exit(self) -> None:
         """Handle the server's exit."""
 
@@ -72,14 +85,14 @@ class StartupGate:
         self._policy = policy
         self._server_seen = False
         self._exit_poll: int | None = None
-        self._message = ""
+        self._changes = ChangeLog(local.log, "gate")
         self.held_since: float | None = None
         """The monotonic time since which a start has been held, or None if no start is pending."""
 
     @property
     def hold_reason(self) -> str:
         """Return why the pending start is not permitted yet, or "" if no start is pending."""
-        return self._message if self.held_since is not None else ""
+        return self._changes.last if self.held_since is not None else ""
 
     def on_poll(self, state: ServerState) -> None:
         """Process a poll, and revoke the permission to start once the server has exited."""
@@ -126,7 +139,7 @@ class StartupGate:
         """Evaluate one start request until it is answered or replaced by another."""
         self._failsafe.revoke()
         self._policy.on_request()
-        self._message = ""
+        self._changes.last = ""
         requested_at = self.held_since = time.monotonic()
         while worker.keep_running() and self._channel.pending_token() == token:
             if self._monitor.state.phase is not ServerPhase.DOWN:
@@ -138,7 +151,7 @@ class StartupGate:
             self._report_exit()
             began_at = time.monotonic()
             decision = self._policy.decide(began_at - requested_at)
-            self._log_if_changed(decision)
+            self._changes.write(decision.message, warning=decision.warning)
             # Once a start is intended, peers no longer see `held`. Decide again if a peer may still act on an earlier
             # guarantee, or if this decision took so long that its inputs may be stale.
             may_start = self._failsafe.intend(start=decision.prepare is not None)
@@ -160,11 +173,6 @@ class StartupGate:
             self._failsafe.permit()
             self._channel.answer(token)
             self._monitor.request_poll()
-
-    def _log_if_changed(self, decision: StartDecision) -> None:
-        if decision.message != self._message:
-            self._message = decision.message
-            (self._log.warning if decision.warning else self._log.info)("gate", decision.message)
 
 
 def announce_external_address(environment: Environment, desired: DesiredState | None) -> None:

@@ -6,15 +6,14 @@ from collections.abc import Mapping
 from functools import partial
 
 from valkeyctl.agent.config import acl, render
-from valkeyctl.agent.failover.base import DelayStart, FailoverMode, StartAs
+from valkeyctl.agent.failover.base import FailoverMode, StartAs
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.peers.client import RecentStatusCache
 from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.recovery.failed_starts import FailedStarts
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.datadir import NodeTableError
 from valkeyctl.agent.startup.gate import StartDecision, StartPolicy, announce_external_address
+from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
 
@@ -26,12 +25,8 @@ class ReplicationStartPolicy(StartPolicy):
     """The `StartPolicy` that starts the server in the role that the failover mode selects."""
 
     def __init__(self, local: LocalMember, status: StatusReporter, group: ReplicationGroup, mode: FailoverMode) -> None:
-        self._environment = local.environment
-        self._status = status
-        self._group, self._desired = group, group.desired
-        self._mode = mode
-        self._failed_starts = FailedStarts(local.environment, local.log)
-        self._recent = RecentStatusCache[MemberStatus]()
+        super().__init__(local, status)
+        self._group, self._desired, self._mode = group, group.desired, mode
 
     def decide(self, waited_s: float) -> StartDecision:
         """Query the peers and apply the failover mode's startup rules.
@@ -56,14 +51,6 @@ class ReplicationStartPolicy(StartPolicy):
         if reason := self._failed_starts.hold_reason(waited_s):
             return StartDecision(reason, warning=True)
         return StartDecision(str(verdict), partial(self._prepare, verdict), verdict.warning)
-
-    def on_request(self) -> None:
-        """Count the previous start if it failed."""
-        self._failed_starts.record_request()
-
-    def on_serving(self) -> None:
-        """Reset the count of failed starts."""
-        self._failed_starts.reset()
 
     def on_exit(self) -> None:
         """Let the failover mode replace the server if it was the primary."""

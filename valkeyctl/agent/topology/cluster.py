@@ -76,8 +76,7 @@ class ClusterTopology:
 
     def start_reconcile(self, threads: Threads) -> None:
         """Import and start the reconcile loop."""
-        from valkeyctl.agent.reconcile.leader import Leader
-        from valkeyctl.agent.reconcile.policy import ClusterReconcilePolicy
+        from valkeyctl.agent.reconcile.leader import ClusterReconcilePolicy, Leader
 
         policy = ClusterReconcilePolicy(self.local.environment)
         threads.start("leader", API_HEARTBEAT_S, Leader(self.local, self.peers, policy).run)

@@ -8,11 +8,10 @@ import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent import http
 from valkeyctl.agent.dns import write_hosts
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import FailoverMode
-from valkeyctl.agent.http import Request, Response
+from valkeyctl.agent.http import Request, Response, Route
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import MemberStatus
@@ -103,7 +102,7 @@ class ReplicationTopology:
         """Connect to the primary if it is a member."""
         return self._group.connect_to_upstream()
 
-    def routes(self) -> Mapping[str, http.Route]:
+    def routes(self) -> Mapping[str, Route]:
         """Return the peer API, the report on the source and the routes of the failover mode."""
         own = {
             self._peer_api.path: self._peer_api.route(self._status_for),
@@ -128,8 +127,7 @@ class ReplicationTopology:
 
     def start_reconcile(self, threads: Threads) -> None:
         """Import and start the client routing loop and the reconcile loop."""
-        from valkeyctl.agent.reconcile.leader import Leader
-        from valkeyctl.agent.reconcile.policy import ReplicationReconcilePolicy
+        from valkeyctl.agent.reconcile.leader import Leader, ReplicationReconcilePolicy
         from valkeyctl.agent.reconcile.routing import ClientRouter
 
         local, group, mode = self.local, self._group, self._mode

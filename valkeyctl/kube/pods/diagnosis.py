@@ -7,7 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from enum import Enum
 
-from valkeyctl.dataplane.model import Member, pluralize
+from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, Unreachable, UnreachableReason
@@ -403,9 +403,7 @@ def _describe_group(group: Sequence[PodState]) -> str:
 
 
 def _names(states: Sequence[PodState]) -> str:
-    names = [state.pod for state in states]
-    more = f" and {len(names) - _NAMES_SHOWN} more" if len(names) > _NAMES_SHOWN else ""
-    return ", ".join(names[:_NAMES_SHOWN]) + more
+    return join_names([state.pod for state in states], _NAMES_SHOWN)
 
 
 def _condition(kind: str, failing: Sequence[PodState], fallback: str) -> Condition:
@@ -421,10 +419,5 @@ def paused_condition(running: Sequence[str]) -> Condition:
     """Return the Paused condition, which is true if `running` (see `discovery.running_pods`) is empty."""
     if not running:
         return Condition("Paused", Status.TRUE, "NoPods", "all Pods are stopped; their volumes are retained")
-    more = f" and {len(running) - _NAMES_SHOWN} more" if len(running) > _NAMES_SHOWN else ""
-    return Condition(
-        "Paused",
-        Status.FALSE,
-        "PodsRunning",
-        f"the instance is set to paused, but these Pods have not stopped: {', '.join(running[:_NAMES_SHOWN])}{more}",
-    )
+    message = f"the instance is set to paused, but these Pods have not stopped: {join_names(running, _NAMES_SHOWN)}"
+    return Condition("Paused", Status.FALSE, "PodsRunning", message)

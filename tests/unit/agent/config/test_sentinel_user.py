@@ -15,7 +15,7 @@ from tests.unit.agent.fakes import fake_local, make_environment
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
-from valkeyctl.agent.failover.sentinel.user import SentinelUserSync
+from valkeyctl.agent.failover.sentinel.sentinels import SentinelUserSync
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 
@@ -94,7 +94,7 @@ def test_agent_queries_sentinels_with_all_known_passwords(env: Environment, monk
     mode = SentinelMode(fake_local(environment=env), Mock(), Mock(desired=Mock(current=None)))
     for password in ("one", "two", "three"):
         mount_secret(env.sentinel_secret, {SENTINEL: password, OPERATOR: password})
-        mode.query()
+        mode.sentinels.query()
     assert calls[-1] == (b"three", b"two", b"one")
 
 

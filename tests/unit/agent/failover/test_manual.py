@@ -8,8 +8,10 @@ import pytest
 
 from tests.desired_states import group_state
 from tests.unit.agent.replication_statuses import AOF, ME, NOTHING, SECOND, THIRD, down, empty, primary, replica
-from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
+from valkeyctl.agent.failover.base import StartAs
 from valkeyctl.agent.failover.manual import PEER_WAIT_S, start_as
+from valkeyctl.agent.member_status import PeerStatuses
+from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataState
 

@@ -148,7 +148,7 @@ def fail_over(harness: Harness) -> None:
 def test_replaced_primary_does_not_route_clients_back(harness: Harness) -> None:
     """After a freeze, the server still reports the primary role and lists its successor as a replica."""
     mode = harness.sentinel_mode()
-    mode.query()
+    mode.sentinels.query()
     router = harness.router(mode)
     router.update(harness.last_poll, 0.0)
     assert harness.rw() == (endpoint(ME).pod,)
@@ -164,7 +164,7 @@ def test_primary_without_sentinel_quorum_does_not_route_clients_back(
 ) -> None:
     """The Pod network is partitioned, but the API server is reachable."""
     mode = harness.sentinel_mode()
-    mode.query()
+    mode.sentinels.query()
     router = harness.router(mode)
     router.update(harness.last_poll, 0.0)
     fail_over(harness)
@@ -176,7 +176,7 @@ def test_primary_without_sentinel_quorum_does_not_route_clients_back(
 def test_demoted_primary_with_stale_poll_does_not_route_clients_back(harness: Harness) -> None:
     """The Sentinels notice a switchover about a second late."""
     mode = harness.sentinel_mode()
-    mode.query()
+    mode.sentinels.query()
     router = harness.router(mode)
     router.update(harness.last_poll, 0.0)
     harness.role = "slave"
@@ -220,13 +220,13 @@ def test_new_primary_routes_clients_without_another_sentinel_query(harness: Harn
     harness.route_to(OTHER)
     harness.elected = OTHER
     mode = harness.sentinel_mode()
-    mode.query()
+    mode.sentinels.query()
     router = harness.router(mode)
     harness.last_poll = polled("master")
     router.update(harness.last_poll, 0.0)
     assert harness.rw() == (endpoint(OTHER).pod,)
     harness.elected, harness.epoch = ME, 2
-    mode.query()
+    mode.sentinels.query()
     sentinel_queries = harness.sentinel_queries
     router.update(harness.last_poll, 0.1)
     assert harness.rw() == (endpoint(ME).pod,)
@@ -239,7 +239,7 @@ def test_switchover_target_routes_clients_once_old_primary_replicates_it(harness
     fail_over(harness)
     harness.statuses = {OTHER: replica(OTHER, upstream=ME, linked=follows)}
     mode = harness.sentinel_mode()
-    mode.query()
+    mode.sentinels.query()
     harness.router(mode).update(harness.last_poll, 0.0)
     assert harness.rw() == (endpoint(ME if follows else OTHER).pod,)
 

@@ -18,15 +18,12 @@ from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass
 from enum import Enum
 
-from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
-from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, Timeouts
+from valkeyctl.agent.member_status import MemberStatus, PeerStatuses, ProcessState, SlotOwner
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, DelayStart, Timeouts
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, CandidateRanking, DataKind
 from valkeyctl.dataplane.view import Role
-
-PeerStatuses = Mapping[Member, MemberStatus]
-"""The latest status of each peer that answered. Statuses older than a second may be outdated and must be left out."""
 
 
 @dataclass(frozen=True)
@@ -54,21 +51,9 @@ class Start:
         return f"starting the server: {self.reason}"
 
 
-@dataclass(frozen=True)
-class Hold:
-    """A decision not to start the server yet. The wait ends at the latest when `waited_s` reaches `until_s`."""
-
-    reason: str
-    until_s: float
-
-    def __str__(self) -> str:
-        """Return a log message."""
-        return f"delaying server start for up to {self.until_s:g}s: {self.reason}"
-
-
 def decide(
     me: MemberStatus, peers: PeerStatuses, waited_s: float, *, timeouts: Timeouts = DEFAULT_TIMEOUTS
-) -> Start | Hold:
+) -> Start | DelayStart:
     """Decide whether the stopped server of `me` may start now.
 
     `peers` should include members of other shards, because they may know of newer slot owners. `waited_s` is the number
@@ -131,13 +116,13 @@ class _WaitCause:
 
 def _decide_from_peers(
     me: MemberStatus, peers: PeerStatuses, waited_s: float, replicas: Collection[Member], timeouts: Timeouts
-) -> Start | Hold:
+) -> Start | DelayStart:
     """Decide from the peers' data and node tables. `replicas` are the members whose statuses are required."""
     own_data = f"the local data ({_describe(me)})"
     newer = [*_offline_owners(me, peers, timeouts), *_replicas_ahead(me, peers, own_data, timeouts)]
     awaited = [entry for entry in newer if waited_s < entry.timeout_s]
     if awaited:
-        return Hold("; ".join(entry.why for entry in awaited), max(entry.timeout_s for entry in awaited))
+        return DelayStart("; ".join(entry.why for entry in awaited), max(entry.timeout_s for entry in awaited))
     silent = sorted(replica for replica in replicas if replica not in peers)
     unnamed = sum(1 for entry in me.shard_replicas if entry.primary_id == me.node_id and entry.member is None)
     missing = ", ".join([*map(str, silent), *(["a replica with an unknown hostname"] * unnamed)])
@@ -145,7 +130,7 @@ def _decide_from_peers(
     if silent and me.data.kind not in AOF_KINDS:
         timeout_s = max(timeout_s, timeouts.without_aof_s)
     if missing and waited_s < timeout_s:
-        return Hold(f"no status yet from {missing}", timeout_s)
+        return DelayStart(f"no status yet from {missing}", timeout_s)
     if newer:
         late = "; ".join(entry.why for entry in newer)
         lost = "either its newer writes or those accepted until it returns will be lost"

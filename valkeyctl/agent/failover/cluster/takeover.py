@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from valkeyctl.agent.failover.cluster.switchover import failover_disabled
 from valkeyctl.agent.failover.cluster.takeover_rules import FailoverOption, PromoteNow, Stay, decide_takeover
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.client import Peers, RecentStatusCache, is_server_loading
 from valkeyctl.agent.reporter import StatusReporter
@@ -49,7 +50,7 @@ class TakeoverLoop:
         self._forced_at: float | None = None
         self._linked = False
         self._recent = RecentStatusCache[MemberStatus](is_server_loading)
-        self._last_message = ""
+        self._changes = ChangeLog(local.log, "failover")
 
     def on_peer_status(self, status: MemberStatus) -> None:
         """Trigger a check if a peer reports that its server is held down, because it may be this replica's primary."""
@@ -68,7 +69,7 @@ class TakeoverLoop:
             else:
                 pause_s = IDLE_INTERVAL_S
                 self._down_at = self._silent_at = self._forced_at = None
-                self._last_message = ""
+                self._changes.last = ""
 
     def on_poll(self, state: ServerState) -> None:
         """Trigger a check if the replication link has just broken. Call this after every poll."""
@@ -99,7 +100,7 @@ class TakeoverLoop:
             cautious = decide_takeover(me, with_silent, down_s, forced_s=forced_s, timeouts=rules)
             decision = cautious if isinstance(cautious, Stay) else decision
         if not isinstance(decision, PromoteNow):
-            self._log_once(str(decision))
+            self._changes.write(str(decision))
         else:
             self._act(decision, queried_at)
         return True
@@ -135,7 +136,7 @@ class TakeoverLoop:
         try:
             with self._local.connect() as link:
                 if failover_disabled(link):
-                    self._log_once("not failing over: cluster-replica-no-failover is enabled, as during a pause")
+                    self._changes.write("not failing over: cluster-replica-no-failover is enabled, as during a pause")
                     return
                 if time.monotonic() - queried_at >= MAX_STATUS_AGE_S:
                     return
@@ -149,8 +150,3 @@ class TakeoverLoop:
         if isinstance(reply, RawErrorReply):
             self._log.error("failover", f"the local server rejected CLUSTER FAILOVER: {reply.text}")
         self._monitor.request_poll()
-
-    def _log_once(self, text: str) -> None:
-        if text != self._last_message:
-            self._last_message = text
-            self._log.info("failover", text)

@@ -14,8 +14,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from valkeyctl.agent.failover.cluster.startup_rules import PeerStatuses, is_replica_of, newer_owners
-from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
+from valkeyctl.agent.failover.cluster.startup_rules import is_replica_of, newer_owners
+from valkeyctl.agent.member_status import MemberStatus, PeerStatuses, ProcessState, SlotOwner
 from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, Timeouts
 from valkeyctl.dataplane.cluster.slots.layout import union
 from valkeyctl.dataplane.model import Member

@@ -14,6 +14,7 @@ from valkeyctl.agent.counters import counters
 from valkeyctl.agent.failover.lease.fencing import Clock, Timing
 from valkeyctl.agent.failover.lease.state import ObservedLease
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.log import ChangeLog
 from valkeyctl.kube.api.errors import ApiConflictError, ApiInvalidError, KubeError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import primary_lease_name
@@ -71,7 +72,7 @@ class LeaseClient:
         self._lock = threading.RLock()
         self._work = threading.Event()
         self._pending: LeaseWrite | None = None
-        self._last_warning = ""
+        self._changes = ChangeLog(local.log, SOURCE)
         self.busy = False
         self.observed: ObservedLease | None = None
         self.replacement: PrimaryLease | None = None
@@ -187,7 +188,7 @@ class LeaseClient:
         except KubeError as error:
             self._failed(error)
         else:
-            self._last_warning = ""
+            self._changes.last = ""
 
     def _handle_missing(self, api: Api) -> None:
         """Handle a missing Lease: prepare a replacement, unless automatic failover is no longer configured."""
@@ -199,7 +200,9 @@ class LeaseClient:
             return
         replacement = new_primary_lease(env.namespace, env.instance, state.owner, duration_s=state.automatic_failover_s)
         self.replacement = parse_primary_lease(replacement, env.instance)
-        self._warn_once("the Lease was deleted: the primary recreates it; if there is no primary, run `pulumi up`")
+        self._changes.write(
+            "the Lease was deleted: the primary recreates it; if there is no primary, run `pulumi up`", warning=True
+        )
         self.changed.set()
 
     def _write(self, write: LeaseWrite) -> None:
@@ -258,12 +261,7 @@ class LeaseClient:
         return self._api
 
     def _failed(self, error: KubeError) -> None:
-        self._warn_once(f"cannot read or write the Lease: {error}")
-
-    def _warn_once(self, text: str) -> None:
-        if text != self._last_warning:
-            self._last_warning = text
-            self._log.warning(SOURCE, text)
+        self._changes.write(f"cannot read or write the Lease: {error}", warning=True)
 
 
 def _is_newer(version: str, than: str) -> bool:

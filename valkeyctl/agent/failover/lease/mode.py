@@ -10,19 +10,20 @@ from contextlib import suppress
 from functools import partial
 
 from valkeyctl.agent import http
-from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs
+from valkeyctl.agent.failover.base import FailoverMode, StartAs
 from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseController
 from valkeyctl.agent.failover.lease.fencing import Clock, PersistentState, Timing, boot_time
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient
 from valkeyctl.agent.failover.lease.peers import PATH, LeasePeers
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.api import InvalidMessageError
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Threads, Worker
+from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.wait import Poll

@@ -7,9 +7,9 @@ old, so it is sent only once the Sentinel has read the final offsets.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TYPE_CHECKING
 
 from valkeyctl.agent.failover.sentinel.rules import StartupState, members_ahead
+from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
@@ -17,9 +17,6 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import DataKind
 from valkeyctl.dataplane.sentinel.model import DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS
 from valkeyctl.dataplane.wait import Poll
-
-if TYPE_CHECKING:
-    from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 
 HEAD_START_S = 2.5
 """Seconds that must remain until a Sentinel can start an election, which could promote a second replica.
@@ -71,10 +68,10 @@ def _all_responded(state: StartupState) -> bool:
 
 
 class ForcedFailover:
-    """One attempt to replace the exited local primary of the monitored `name`."""
+    """One attempt to replace the exited local primary."""
 
-    def __init__(self, mode: SentinelMode, group: ReplicationGroup, name: str, log: Log) -> None:
-        self._mode, self._group, self._name, self._log = mode, group, name, log
+    def __init__(self, sentinels: SentinelSet, group: ReplicationGroup, log: Log) -> None:
+        self._sentinels, self._group, self._log = sentinels, group, log
 
     def run(self) -> None:
         """Request the failover if that is safe, and otherwise leave it to the Sentinels. Never raises.
@@ -82,12 +79,12 @@ class ForcedFailover:
         The server must not start meanwhile. An interrupted attempt leaves at most a shorter `INFO` interval, which the
         next reconcile restores.
         """
-        state = self._mode.observe()
+        state = self._sentinels.observe()
         if not may_force(state):
             return
         leader = next(at for at, view in state.quorum.monitoring.items() if view.config_epoch == state.quorum.epoch)
         try:
-            with self._mode.connect(leader) as link:
+            with self._sentinels.connect(leader) as link:
                 link.execute((*SET_INFO_PERIOD, FAST_INFO_PERIOD_MS))
                 self._request_once_safe(leader, link)
                 link.execute((*SET_INFO_PERIOD, DEFAULT_INFO_PERIOD_MS))
@@ -96,11 +93,11 @@ class ForcedFailover:
 
     def _request_once_safe(self, leader: Address, link: ServerConnection) -> None:
         for _ in Poll("the Sentinel to read the final offsets", OFFSETS_TIMEOUT_S, POLL_S):
-            state = self._mode.observe()
+            state = self._sentinels.observe()
             if not may_force(state):
                 break
             if leader in state.quorum.monitoring and selects_newest(state, leader, self._group.desired.member_at):
-                reply = link.execute(("SENTINEL", "FAILOVER", self._name))[0]
+                reply = link.execute(("SENTINEL", "FAILOVER", self._sentinels.name))[0]
                 result = f"rejected: {reply.text}" if isinstance(reply, RawErrorReply) else "accepted"
                 self._log.info("sentinels", f"the primary exited: SENTINEL FAILOVER on {leader} was {result}")
                 return

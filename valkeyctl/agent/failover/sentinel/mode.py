@@ -8,36 +8,33 @@ accept writes alongside the new primary for about 10 s.
 
 from __future__ import annotations
 
-import threading
 import time
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import replace
 
-from valkeyctl.agent.config.acl import with_previous_passwords
-from valkeyctl.agent.failover.base import DelayStart, FailoverMode, PeerStatuses, StartAs, link_silence_s
-from valkeyctl.agent.failover.sentinel import client as sentinel_client
-from valkeyctl.agent.failover.sentinel.client import SentinelAddresses, SentinelQuorum, StuckFailovers
+from valkeyctl.agent.failover.base import FailoverMode, StartAs, link_silence_s
+from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, StuckFailovers
 from valkeyctl.agent.failover.sentinel.forced import ForcedFailover
 from valkeyctl.agent.failover.sentinel.rules import StartupState, is_failover_stuck, may_replace, start_as
-from valkeyctl.agent.failover.sentinel.switchover import SentinelSwitchover
-from valkeyctl.agent.failover.sentinel.user import SentinelUserSync
-from valkeyctl.agent.failover.switchover import ReplicationSwitchover
-from valkeyctl.agent.files import read_system_secret
+from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet, SentinelUserSync
+from valkeyctl.agent.failover.switchover import SOURCE, GroupSwitchover, ReplicationSwitchover
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.member_status import MemberStatus
+from valkeyctl.agent.log import ChangeLog
+from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, RecentStatusCache, is_server_loading
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply, ServerConnection
+from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply
 from valkeyctl.agent.server.state import ReplicationServerState, ServerState, in_sync_replicas, replication_state
-from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Threads, Worker
-from valkeyctl.dataplane.auth.acl import OPERATOR
-from valkeyctl.dataplane.model import Address, Member, pluralize
+from valkeyctl.agent.timeouts import DelayStart
+from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
+from valkeyctl.dataplane.info import ListedReplica
+from valkeyctl.dataplane.model import Member, pluralize
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.replication.model import NO_PRIMARY
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY, is_misdirected
-from valkeyctl.kube.records.desired_state import SentinelConfig
+from valkeyctl.kube.records.desired_state import read_desired_state
 
 PRIORITY = "replica-priority"
 FAST_POLL_S, SLOW_POLL_S = 0.1, 2.0
@@ -61,20 +58,17 @@ class SentinelMode(FailoverMode):
     def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
         super().__init__(local, reporter, group)
         self._env, self._desired = local.environment, group.desired
-        self._lock = threading.Lock()
-        self._addresses = SentinelAddresses(lambda host: tls_handshake(local.environment, host), group.dns)
-        self._quorum = SentinelQuorum()
-        self._failovers = StuckFailovers(self.connect, local.log)
-        self._queried_at = self._query_started_at = self._polled_at = float("-inf")
-        """When the last query to the Sentinels finished and started, and when that of the failover thread finished."""
+        self.sentinels = SentinelSet(local, reporter, group)
+        self._failovers = StuckFailovers(self.sentinels.connect, local.log)
+        self._polled_at = float("-inf")
+        """When the failover thread's last query to the Sentinels finished."""
         self._unsettled_since: float | None = None
         self._leaderless_since: float | None = None
         self._deprioritized_since: float | None = None
         self._recent = RecentStatusCache[MemberStatus](is_server_loading)
-        self._last_message = ""
+        self._changes = ChangeLog(local.log, "sentinels")
         self._confirmed_epoch: int | None = None
         self._is_successor = False
-        self._mounted: tuple[bytes, ...] = ()
 
     @property
     def primary(self) -> Member | None:
@@ -86,8 +80,8 @@ class SentinelMode(FailoverMode):
         returns the local member. The Sentinels notice within a second, and clients need not wait for that. The same
         applies once a Sentinel has promoted the local server in place of one that has exited.
         """
-        reported = self._reported_primary(self._quorum)
-        if reported is None or not self._quorum.has_majority:
+        reported = self.sentinels.reported_primary(self.sentinels.quorum)
+        if reported is None or not self.sentinels.quorum.has_majority:
             return None
         server, own = replication_state(self._local.monitor.state), self._env.member
         if server is not None and reported != own and reported in in_sync_replicas(server, self._desired.member_at):
@@ -97,7 +91,7 @@ class SentinelMode(FailoverMode):
         if server is not None and server.is_primary and self._restarted_since_query(server):
             return None
         matches = server is not None and self._matches(server, reported)
-        return reported if matches or time.monotonic() - self._queried_at < REPLY_EXPIRY_S else None
+        return reported if matches or time.monotonic() - self.sentinels.queried_at < REPLY_EXPIRY_S else None
 
     def confirm_primary(self, since: float) -> bool:
         """Confirm the local primary as `FailoverMode.confirm_primary` describes.
@@ -107,10 +101,7 @@ class SentinelMode(FailoverMode):
         own = self._env.member
         if self.primary != own:
             return False
-        with self._lock:
-            quorum, queried_at = self._quorum, self._query_started_at
-        if queried_at < since:
-            quorum = self.query()
+        quorum = self.sentinels.queried_since(since)
         reported = self._desired.member_at(quorum.certain_host)
         if reported is None or reported == own:
             return reported == own
@@ -127,69 +118,34 @@ class SentinelMode(FailoverMode):
 
         This is False only if they have lost their state. Queries them unless the last replies are fresh.
         """
-        quorum = self._quorum if time.monotonic() - self._queried_at < REPLY_FRESH_S else self.query()
-        return not quorum.has_lost_state
-
-    def query(self) -> SentinelQuorum:
-        """Query the Sentinels now and cache their replies."""
-        spec = self._sentinel_spec
-        addresses = self._env.sentinels if spec is None else spec.addresses
-        size = 0 if spec is None else len(spec.addresses)
-        passwords = self._passwords()
-        began_at = time.monotonic()
-        quorum = sentinel_client.query_all(addresses, self._name, passwords, self._addresses, size=size)
-        with self._lock:
-            self._quorum, self._queried_at, self._query_started_at = quorum, time.monotonic(), began_at
-        return quorum
-
-    def finish_rotation(self) -> bool:
-        """Remove the expired passwords from the Sentinels, which have no agent to do so. Idempotent.
-
-        Returns whether every Sentinel in the spec responded and has the mounted password of `SENTINEL`.
-        """
-        spec = self._sentinel_spec
-        if spec is None:
-            return False
-        try:
-            secret = read_system_secret(self._env.sentinel_secret)
-            for address in spec.addresses:
-                with self.connect(address) as link:
-                    if not sentinel_client.remove_expired_passwords(link, secret):
-                        return False
-        except (OSError, MalformedReplyError):
-            return False
-        return True
+        is_fresh = time.monotonic() - self.sentinels.queried_at < REPLY_FRESH_S
+        return not (self.sentinels.quorum if is_fresh else self.sentinels.query()).has_lost_state
 
     def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
         """Query the Sentinels, abort a stuck failover, and apply `rules.start_as`."""
         if self._lacks_external_address:
             return StartAs("this new member has no external address yet")
-        state = self._startup_state(me, peers, waited_s, self.query())
-        if self._sentinel_spec is not None:
-            timeout_ms = self._sentinel_spec.failover_timeout_ms
-            self._failovers.abort_if_stuck(self._name, state.quorum, timeout_ms, stuck=is_failover_stuck(state))
+        state = self.sentinels.startup_state(me, peers, waited_s, self.sentinels.query())
+        if (spec := self.sentinels.spec) is not None:
+            stuck = is_failover_stuck(state)
+            self._failovers.abort_if_stuck(spec.name, state.quorum, spec.failover_timeout_ms, stuck=stuck)
         return start_as(state)
 
     def on_exit(self) -> None:
         """Force a failover if the server was the primary and exited without its preStop hook."""
         if self._group.last_upstream is None and not (self._reporter.stopping or self._desired.has_source):
-            ForcedFailover(self, self._group, self._name, self._local.log).run()
-
-    def observe(self) -> StartupState:
-        """Query the peers and then the Sentinels."""
-        peers = self._group.peer_statuses()
-        return self._startup_state(self._reporter.current_or_placeholder(), peers, 0.0, self.query())
+            ForcedFailover(self.sentinels, self._group, self._local.log).run()
 
     def switch_over(self, deadline: float) -> str:
         """Switch over through the Sentinels; see `FailoverMode.switch_over`."""
         if not self.is_authoritative:
             # Bypass Sentinels that no longer monitor the group, so that a teardown does not register it again.
             return ReplicationSwitchover(self._local, self._group).switch_over(deadline)
-        return SentinelSwitchover(self._local, self._group, self).switch_over(deadline)
+        return SentinelSwitchover(self._local, self._group, self, self.sentinels).switch_over(deadline)
 
     def refresh_primary(self) -> Member | None:
         """Query the Sentinels and return `primary`, or None during their failover."""
-        return None if self.query().failing_over else self.primary
+        return None if self.sentinels.query().failing_over else self.primary
 
     def primary_silence_s(self, state: ServerState) -> float:
         """Return the idle time of the replication link if the Sentinels' hello messages are overdue."""
@@ -198,7 +154,7 @@ class SentinelMode(FailoverMode):
     def start(self, threads: Threads) -> None:
         """Start the threads that follow the Sentinels and maintain their ACL user."""
         threads.start("failover", 30.0, self._run)
-        threads.start("sentinel-user", 30.0, SentinelUserSync(self._local, self).run)
+        threads.start("sentinel-user", 30.0, SentinelUserSync(self._local, self.sentinels).run)
 
     def _run(self, worker: Worker) -> None:
         """Keep the local server's role consistent with the Sentinels until the agent stops."""
@@ -244,7 +200,7 @@ class SentinelMode(FailoverMode):
 
     def _step_as_primary(self, server: ReplicationServerState) -> float:
         """Run one pass for a primary and return the seconds until the next one."""
-        epoch = self._quorum.epoch  # read first: another thread may store a newer epoch at any time
+        epoch = self.sentinels.quorum.epoch  # read first: another thread may store a newer epoch at any time
         settled = self._is_settled(server)
         steady = settled and not self._misses_replicas(server)
         self._unsettled_since = None if steady else self._unsettled_since or time.monotonic()
@@ -256,7 +212,7 @@ class SentinelMode(FailoverMode):
             if settled:
                 self._check(quorum)
             self._demote_if_replaced(quorum)
-        self._is_successor = not settled and self._succeeds_exited_primary(self._quorum)
+        self._is_successor = not settled and self._succeeds_exited_primary(self.sentinels.quorum)
         if not settled and self.primary == self._env.member:
             self._local.monitor.request_poll()  # The next poll updates the EndpointSlices.
         return SLOW_POLL_S if steady else FAST_POLL_S
@@ -277,17 +233,17 @@ class SentinelMode(FailoverMode):
         """Query the Sentinels if this thread last did `pause_s` ago (`SLOW_POLL_S` in a long change); else None."""
         if time.monotonic() - self._polled_at < (pause_s if self._waited_s < BACKOFF_AFTER_S else SLOW_POLL_S):
             return None
-        quorum, self._polled_at = self.query(), time.monotonic()
+        quorum, self._polled_at = self.sentinels.query(), time.monotonic()
         return quorum
 
     def _is_settled(self, server: ReplicationServerState) -> bool:
         """Return whether the local server's role matches the Sentinels' last replies."""
-        reported = self._reported_primary(self._quorum)
-        return self._quorum.has_majority and reported is not None and self._matches(server, reported)
+        reported = self.sentinels.reported_primary(self.sentinels.quorum)
+        return self.sentinels.quorum.has_majority and reported is not None and self._matches(server, reported)
 
     def _restarted_since_query(self, server: ReplicationServerState) -> bool:
         """Return whether the server came back after the last query, and so may have been failed over."""
-        return self._queried_at < server.since
+        return self.sentinels.queried_at < server.since
 
     def _misses_replicas(self, server: ReplicationServerState) -> bool:
         """Return whether any member is not in sync with the local primary, which may indicate a failover."""
@@ -304,13 +260,13 @@ class SentinelMode(FailoverMode):
         if server.linked:
             return
         if server.is_candidate:
-            self._failovers.start_if_overdue(self._name, quorum, lambda: self._may_replace(quorum))
+            self._failovers.start_if_overdue(self.sentinels.name, quorum, lambda: self._may_replace(quorum))
         elif self._may_replace(quorum):
             self._allow_promotion("the primary is down, and no peer reports newer data")
         if not quorum.has_majority or quorum.failing_over:
             return
         env, upstream = self._env, server.upstream
-        reported = self._reported_primary(quorum)
+        reported = self.sentinels.reported_primary(quorum)
         if reported is None or upstream is None:
             return
         if reported != env.member:
@@ -327,7 +283,7 @@ class SentinelMode(FailoverMode):
         if isinstance(decision, StartAs) and decision.writable:
             self._send(f"promoting self: {decision.reason}", ("REPLICAOF", "NO", "ONE"), warning=decision.warning)
         else:
-            self._log_once(f"remaining a replica without a primary: {decision.reason}")
+            self._changes.write(f"remaining a replica without a primary: {decision.reason}")
 
     def _may_replace(self, quorum: SentinelQuorum) -> bool:
         """Query the peers and apply `rules.may_replace`."""
@@ -361,7 +317,7 @@ class SentinelMode(FailoverMode):
         This requires a newer config epoch than the one that confirmed the local primary, and the other member must
         report the primary role. A server that was promoted without the Sentinels may otherwise act on a stale reply.
         """
-        reported = self._reported_primary(quorum)
+        reported = self.sentinels.reported_primary(quorum)
         if (
             not quorum.has_majority
             or reported is None
@@ -393,51 +349,8 @@ class SentinelMode(FailoverMode):
     def _query_peers(self, quorum: SentinelQuorum, waited_s: float) -> tuple[StartupState, StartupState]:
         """Query the peers and return two states: with their replies only, and with recently loading peers added."""
         statuses = self._group.peer_statuses()
-        current = self._startup_state(self._reporter.current_or_placeholder(), statuses, waited_s, quorum)
+        current = self.sentinels.startup_state(self._reporter.current_or_placeholder(), statuses, waited_s, quorum)
         return current, replace(current, peers=self._recent.with_cached(statuses))
-
-    def _startup_state(
-        self, me: MemberStatus, peers: PeerStatuses, waited_s: float, quorum: SentinelQuorum
-    ) -> StartupState:
-        desired = self._desired.current
-        timing = {} if self._sentinel_spec is None else {"down_after_s": self._sentinel_spec.down_after_ms / 1000}
-        return StartupState(
-            me,
-            peers,
-            quorum,
-            self._reported_primary(quorum),
-            self._desired.members,
-            formed=desired is not None and desired.formed,
-            persistent=desired is not None and desired.persistent,
-            waited_s=waited_s,
-            **timing,
-        )
-
-    @property
-    def _sentinel_spec(self) -> SentinelConfig | None:
-        desired = self._desired.current
-        return None if desired is None else desired.sentinel_config
-
-    @property
-    def _name(self) -> str:
-        """Return the name under which the Sentinels monitor the primary."""
-        spec = self._sentinel_spec
-        return self._env.sentinel_name if spec is None else spec.name
-
-    def _passwords(self) -> tuple[bytes, ...]:
-        """Return the mounted password, followed by earlier ones, which Sentinels keep until `pulumi up` runs."""
-        with suppress(OSError):
-            mounted = (self._env.sentinel_secret / OPERATOR).read_bytes()
-            with self._lock:
-                self._mounted = with_previous_passwords(mounted, self._mounted)
-        return self._mounted
-
-    def connect(self, at: Address) -> ServerConnection:
-        """Connect to a Sentinel. Raises OSError or MalformedReplyError."""
-        return sentinel_client.connect(at, self._passwords(), self._addresses)
-
-    def _reported_primary(self, quorum: SentinelQuorum) -> Member | None:
-        return None if quorum.primary is None else self._desired.member_at(quorum.primary.host)
 
     def _check(self, quorum: SentinelQuorum) -> None:
         self.problems = tuple(self._find_problems(quorum)) or tuple(self._find_misdirected(quorum))
@@ -486,7 +399,47 @@ class SentinelMode(FailoverMode):
             self._local.log.error("sentinels", f"the local server rejected {command[0]}: {reply.text}")
         self._local.monitor.request_poll()
 
-    def _log_once(self, text: str) -> None:
-        if text != self._last_message:
-            self._last_message = text
-            self._local.log.info("sentinels", text)
+
+class SentinelSwitchover(GroupSwitchover, Operation):
+    """A switchover through the Sentinels, with the same planner that `pulumi up` uses."""
+
+    _MIN_ATTEMPT_S = _API_TIMEOUT_S = 1.0
+
+    def __init__(self, local: LocalMember, group: ReplicationGroup, mode: FailoverMode, sentinels: SentinelSet) -> None:
+        super().__init__(local, group)
+        self._mode, self._sentinels = mode, sentinels
+        self._target: Member | None = None
+
+    def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
+        member = self._group.desired.member_at(replica.at.host)
+        if member is None:
+            return
+        try:
+            self._reconcile(member, deadline - time.monotonic())
+        except ReconcileInterruptedError:
+            pass
+        except (ValkeyctlError, OSError) as error:
+            cause = error.problem if isinstance(error, ValkeyctlError) else error
+            self._log.warning(SOURCE, f"switchover to {member} through the Sentinels failed: {cause}")
+
+    def _reconcile(self, target: Member, timeout_s: float) -> None:
+        from valkeyctl.agent.failover.sentinel.reconcile import SentinelReconciler  # noqa: PLC0415 - valkey-py
+
+        self._target = target
+        env, desired = self._local.environment, self._group.desired
+        if desired.current is None:
+            # The mount lags by a minute after a first `pulumi up`.
+            api = self._local.api().with_timeout(self._API_TIMEOUT_S)
+            desired.store(read_desired_state(api, env.namespace, env.instance))
+        if (state := desired.current) is not None:
+            SentinelReconciler(self._local, self._mode, self._group.dns).reconcile(
+                state, self._group.endpoints, wanted=target, deadline_s=timeout_s, operation=self
+            )
+
+    def check_interrupted(self) -> None:
+        """End the reconcile once the server has stopped, or is a replica and the Sentinels report its successor."""
+        state, desired = self._monitor.refresh(0.2), self._group.desired
+        if not state.serving or (
+            state.is_replica and desired.member_at(self._sentinels.query().certain_host) == self._target
+        ):
+            raise ReconcileInterruptedError("the switchover is complete")

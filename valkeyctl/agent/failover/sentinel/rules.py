@@ -15,10 +15,10 @@ from __future__ import annotations
 from collections.abc import Collection
 from dataclasses import dataclass
 
-from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
+from valkeyctl.agent.failover.base import StartAs
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum
-from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.agent.timeouts import Timeouts
+from valkeyctl.agent.member_status import MemberStatus, PeerStatuses, ProcessState
+from valkeyctl.agent.timeouts import DelayStart, Timeouts
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, CandidateRanking, DataKind
 from valkeyctl.dataplane.sentinel.model import majority

@@ -11,10 +11,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
-from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide, is_replica_of
+from valkeyctl.agent.failover.cluster.startup_rules import Start, decide, is_replica_of
 from valkeyctl.agent.failover.cluster.takeover_rules import FailoverOption, PromoteNow, decide_takeover
 from valkeyctl.agent.local_member import GUARANTEE_S
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, equal_layout
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
@@ -321,7 +322,7 @@ class World:
                 pod.server, pod.requested_at, pod.up_at = ProcessState.LOADING, None, self.now + 0.5
                 pod.starting = False
             else:
-                assert isinstance(decision, Hold)
+                assert isinstance(decision, DelayStart)
                 assert self.now - pod.requested_at < decision.until_s
         else:
             self._maybe_take_over(pod, me, peers)

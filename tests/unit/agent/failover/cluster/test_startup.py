@@ -23,9 +23,9 @@ from tests.unit.agent.member_statuses import (
     rdb,
     replica,
 )
-from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide
+from valkeyctl.agent.failover.cluster.startup_rules import Start, decide
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
-from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, Timeouts
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, DelayStart, Timeouts
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.ranking import DataState
 
@@ -50,7 +50,7 @@ def test_importing_node_waits_until_its_replica_takes_over(
 ) -> None:
     me = replace(primary(data), slots=EMPTY, importing=SlotSet.span(7, 7))
     copy = replica(live())
-    assert isinstance(decide(me, by_member(copy), 0.0), Hold)
+    assert isinstance(decide(me, by_member(copy), 0.0), DelayStart)
     successor = replace(promoted(copy), slots=EMPTY, importing=me.importing)
     decision = decide(me, by_member(successor), 0.0)
     assert isinstance(decision, Start)
@@ -60,18 +60,18 @@ def test_importing_node_waits_until_its_replica_takes_over(
 @pytest.mark.parametrize("data", [NOTHING, rdb(400), aof()], ids=str)
 def test_primary_waits_for_running_in_sync_replica(data: DataState) -> None:
     decision = decide(primary(data), by_member(replica(live())), 0.0)
-    assert isinstance(decision, Hold)
+    assert isinstance(decision, DelayStart)
     assert "s0-1 (server up) has data (in memory at offset 970)" in str(decision)
 
 
 @pytest.mark.parametrize(("offset", "waits"), [(969, False), (970, True)])
 def test_primary_with_aof_does_not_wait_for_lagging_replica(offset: int, *, waits: bool) -> None:
-    assert isinstance(decide(primary(aof_with_offset(970)), by_member(replica(live(offset))), 0.0), Hold) == waits
+    assert isinstance(decide(primary(aof_with_offset(970)), by_member(replica(live(offset))), 0.0), DelayStart) == waits
 
 
 def test_lower_offset_in_another_replication_stream_is_not_lag() -> None:
     in_sync = replica(replace(live(969), replication_id="x" * 40))
-    assert isinstance(decide(primary(aof_with_offset(970)), by_member(in_sync), 0.0), Hold)
+    assert isinstance(decide(primary(aof_with_offset(970)), by_member(in_sync), 0.0), DelayStart)
 
 
 def test_primary_with_fsynced_aof_starts_immediately() -> None:
@@ -105,7 +105,7 @@ def test_primary_with_fsynced_aof_starts_immediately() -> None:
 )
 def test_primary_waits_only_if_replica_disk_is_newer(local: DataState, remote: DataState, *, waits: bool) -> None:
     decision = decide(primary(local), by_member(replica(remote, server=ProcessState.DOWN)), 0.0)
-    assert isinstance(decision, Hold) == waits
+    assert isinstance(decision, DelayStart) == waits
 
 
 def test_replica_aof_is_newer_only_if_replica_was_in_sync() -> None:
@@ -118,12 +118,12 @@ def test_replica_aof_is_newer_only_if_replica_was_in_sync() -> None:
 @pytest.mark.parametrize(("offset", "waits"), [(401, True), (400, False), (70, False)])
 def test_lagging_replica_is_compared_by_offset(offset: int, *, waits: bool) -> None:
     copy = replica(live(offset), synced=False)
-    assert isinstance(decide(primary(rdb(400)), by_member(copy), 0.0), Hold) == waits
+    assert isinstance(decide(primary(rdb(400)), by_member(copy), 0.0), DelayStart) == waits
 
 
 def test_in_sync_replica_is_newer_than_rdb_of_other_replication_id() -> None:
     local = rdb(5000, replication_id="x" * 40)
-    assert isinstance(decide(primary(local), by_member(replica(live(970))), 0.0), Hold)
+    assert isinstance(decide(primary(local), by_member(replica(live(970))), 0.0), DelayStart)
     assert isinstance(decide(primary(local), by_member(replica(live(970), synced=False)), 0.0), Start)
 
 
@@ -138,19 +138,19 @@ def test_primary_starts_once_any_peer_reports_new_slot_owner(data: DataState) ->
 @pytest.mark.parametrize("epoch", [0, 1])
 def test_slot_owner_without_newer_epoch_is_ignored(epoch: int) -> None:
     stale = replace(OTHERS[0], owners=(SlotOwner(node_id(R0), R0, epoch, LAYOUT[0]),))
-    assert isinstance(decide(primary(NOTHING), by_member(stale), 0.0), Hold)
+    assert isinstance(decide(primary(NOTHING), by_member(stale), 0.0), DelayStart)
 
 
 def test_primary_waits_until_all_its_slots_have_new_owners() -> None:
     new_owner = replace(OTHERS[0], slots=LAYOUT[1] | SlotSet.span(0, 9), config_epoch=9)
-    assert isinstance(decide(primary(NOTHING), by_member(new_owner, replica(live())), 0.0), Hold)
+    assert isinstance(decide(primary(NOTHING), by_member(new_owner, replica(live())), 0.0), DelayStart)
     both = by_member(new_owner, replace(OTHERS[1], slots=LAYOUT[2] | SlotSet.span(10, 5460), config_epoch=10))
     assert isinstance(decide(primary(NOTHING), both, 0.0), Start)
 
 
 def test_own_newer_epoch_reported_by_peer_is_not_a_new_owner() -> None:
     third_party = replace(OTHERS[0], owners=(SlotOwner(node_id(P0), P0, 9, LAYOUT[0]),))
-    assert isinstance(decide(primary(NOTHING), by_member(third_party, replica(live())), 0.0), Hold)
+    assert isinstance(decide(primary(NOTHING), by_member(third_party, replica(live())), 0.0), DelayStart)
 
 
 @pytest.mark.parametrize(
@@ -166,7 +166,7 @@ def test_unresponsive_replica_is_awaited_and_named(data: DataState, timeout_s: f
     """After a power loss, a primary may not reach its running replica at first, and must not erase it."""
     me = primary(data, replicas=(R0, R0B))
     decision = decide(me, by_member(replica(NOTHING)), timeout_s - 0.1)
-    assert decision == Hold("no status yet from s0-2", timeout_s)
+    assert decision == DelayStart("no status yet from s0-2", timeout_s)
     late = decide(me, by_member(replica(NOTHING)), timeout_s)
     assert isinstance(late, Start)
     assert late.warning
@@ -179,7 +179,7 @@ def test_primary_without_replicas_starts_immediately() -> None:
 
 def test_replica_with_unknown_hostname_is_awaited() -> None:
     me = replace(primary(NOTHING), shard_replicas=(ShardReplica(node_id(R0), None, node_id(P0)),))
-    assert decide(me, {}, 0.0) == Hold(
+    assert decide(me, {}, 0.0) == DelayStart(
         "no status yet from a replica with an unknown hostname", DEFAULT_TIMEOUTS.absent_s
     )
 
@@ -191,20 +191,20 @@ def test_replica_of_another_primary_is_ignored() -> None:
 
 def test_aof_shortens_wait_if_majority_reports_no_failover() -> None:
     me = primary(aof())
-    assert isinstance(decide(me, by_member(*OTHERS), DEFAULT_TIMEOUTS.with_aof_s - 0.1), Hold)
+    assert isinstance(decide(me, by_member(*OTHERS), DEFAULT_TIMEOUTS.with_aof_s - 0.1), DelayStart)
     assert isinstance(decide(me, by_member(*OTHERS), DEFAULT_TIMEOUTS.with_aof_s), Start)
     down = [replace(other, server=ProcessState.DOWN) for other in OTHERS]
-    assert decide(me, by_member(*down), DEFAULT_TIMEOUTS.with_aof_s) == Hold(
+    assert decide(me, by_member(*down), DEFAULT_TIMEOUTS.with_aof_s) == DelayStart(
         "no status yet from s0-1", DEFAULT_TIMEOUTS.absent_s
     )
-    assert isinstance(decide(me, by_member(OTHERS[0]), DEFAULT_TIMEOUTS.with_aof_s), Hold)
-    assert isinstance(decide(primary(rdb()), by_member(*OTHERS), DEFAULT_TIMEOUTS.with_aof_s), Hold)
+    assert isinstance(decide(me, by_member(OTHERS[0]), DEFAULT_TIMEOUTS.with_aof_s), DelayStart)
+    assert isinstance(decide(primary(rdb()), by_member(*OTHERS), DEFAULT_TIMEOUTS.with_aof_s), DelayStart)
 
 
 def test_aof_does_not_shorten_wait_after_election_with_unknown_result() -> None:
     """The replica may have been elected and accepted writes before it became unreachable."""
     voted = replace(OTHERS[0], current_epoch=7)
-    assert decide(primary(aof()), by_member(voted, OTHERS[1]), DEFAULT_TIMEOUTS.with_aof_s) == Hold(
+    assert decide(primary(aof()), by_member(voted, OTHERS[1]), DEFAULT_TIMEOUTS.with_aof_s) == DelayStart(
         "no status yet from s0-1", DEFAULT_TIMEOUTS.absent_s
     )
     winner = replace(OTHERS[1], current_epoch=7, config_epoch=7)
@@ -227,7 +227,7 @@ def test_aof_does_not_shorten_wait_after_election_with_unknown_result() -> None:
 )
 def test_primary_starts_with_warning_if_newer_replica_is_never_promoted(server: ProcessState, timeout_s: float) -> None:
     others = by_member(replica(rdb(900), server=server))
-    assert decide(primary(rdb(400)), others, timeout_s - 0.1) == Hold(
+    assert decide(primary(rdb(400)), others, timeout_s - 0.1) == DelayStart(
         f"s0-1 (server {server}) has data (RDB at offset 900) that is newer than the local data (RDB at offset 400)",
         timeout_s,
     )
@@ -241,7 +241,7 @@ def test_longest_timeout_applies_if_several_replicas_are_ahead() -> None:
     me = primary(NOTHING, replicas=(R0, R0B))
     others = by_member(replica(rdb(), server=ProcessState.DOWN), replica(rdb(), R0B, server=ProcessState.LOADING))
     decision = decide(me, others, DEFAULT_TIMEOUTS.stuck_s)
-    assert isinstance(decision, Hold)
+    assert isinstance(decision, DelayStart)
     assert decision.until_s == DEFAULT_TIMEOUTS.loading_s
     assert "s0-1" not in decision.reason
 

@@ -26,9 +26,9 @@ from tests.unit.agent.member_statuses import (
     rdb,
     replica,
 )
-from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide
+from valkeyctl.agent.failover.cluster.startup_rules import Start, decide
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
-from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, DelayStart
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 
@@ -92,7 +92,7 @@ def start_after(me: MemberStatus, peers: Mapping[Member, MemberStatus], holds_s:
     """Assert that the server is held for exactly `holds_s` seconds, and return the decision to start."""
     if holds_s:
         decision = decide(me, peers, holds_s - 0.1)
-        assert isinstance(decision, Hold), decision
+        assert isinstance(decision, DelayStart), decision
         assert decision.until_s == holds_s, decision
     decision = decide(me, peers, holds_s)
     assert isinstance(decision, Start), decision
@@ -127,7 +127,7 @@ def test_hold_reason_names_nodes_that_know_new_owner(successor: Successor, reaso
     known = KnownBy.SUCCESSOR_ONLY if successor is Successor.LOADING else KnownBy.STOPPED_PEER
     peers = peer_statuses_for(known, successor, voters=ProcessState.DOWN)
     decision = decide(primary(LOCAL), peers, 0.0)
-    assert isinstance(decision, Hold)
+    assert isinstance(decision, DelayStart)
     assert decision.reason == reason
     late = decide(primary(LOCAL), peers, DEFAULT_TIMEOUTS.loading_s)
     assert "will be lost" in str(late)
@@ -138,14 +138,14 @@ def test_local_data_never_overrides_newer_owner(data: DataState) -> None:
     """Even an fsynced AOF lacks the writes that the successor accepted."""
     assert isinstance(
         decide(primary(data), peer_statuses_for(KnownBy.SUCCESSOR_ONLY, Successor.DOWN, voters=ProcessState.UP), 0.0),
-        Hold,
+        DelayStart,
     )
 
 
 def test_stopped_new_owner_of_some_slots_is_awaited() -> None:
     new_owner = replace(primary(rdb(), P1), slots=LAYOUT[1] | LAYOUT[0].lowest(10), config_epoch=9)
     decision = decide(primary(LOCAL), by_member(new_owner, replica(DataState())), 0.0)
-    assert isinstance(decision, Hold)
+    assert isinstance(decision, DelayStart)
     assert "s1-0 owns some of its slots with a newer epoch" in decision.reason
     assert isinstance(
         decide(primary(LOCAL), by_member(replace(new_owner, server=ProcessState.UP), replica(DataState())), 0.0), Start
@@ -156,7 +156,7 @@ def test_hold_covers_both_newer_owner_and_newer_replica() -> None:
     successor = replace(SUCCESSOR, server=ProcessState.DOWN)
     ahead = replica(rdb(500), R0B, server=ProcessState.LOADING)
     decision = decide(primary(LOCAL), by_member(successor, ahead), 0.0)
-    assert isinstance(decision, Hold)
+    assert isinstance(decision, DelayStart)
     assert decision.until_s == DEFAULT_TIMEOUTS.loading_s
     assert "s0-1 owns some of its slots" in decision.reason
     assert "s0-2 (server loading) has data" in decision.reason

@@ -14,10 +14,10 @@ from tests.budget import examples
 from tests.unit.agent.failover.cluster.startup_cases import State, node_id, record_failover, stream, world_of
 from tests.unit.agent.failover.cluster.startup_world import World
 from tests.unit.agent.member_statuses import LAYOUT, P0, P1, P2, R0, R0B, by_member, live, primary, replica
-from valkeyctl.agent.failover.cluster.startup_rules import Hold, Start, decide, is_replica_of, newer_owners
+from valkeyctl.agent.failover.cluster.startup_rules import Start, decide, is_replica_of, newer_owners
 from valkeyctl.agent.failover.cluster.takeover_rules import PromoteNow, decide_takeover
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, SlotOwner
-from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, DelayStart
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import CandidateRanking, DataKind, DataState
@@ -179,7 +179,7 @@ def test_every_hold_ends_at_its_reported_timeout(
 ) -> None:
     peers = others if peer is None else {R0: peer, **others}
     decision = decide(me, peers, waited_s)
-    if isinstance(decision, Hold):
+    if isinstance(decision, DelayStart):
         assert waited_s < decision.until_s <= DEFAULT_TIMEOUTS.loading_s
         assert isinstance(decide(me, peers, decision.until_s), Start)
 

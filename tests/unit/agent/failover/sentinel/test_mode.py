@@ -72,12 +72,13 @@ def test_queries_of_other_threads_do_not_starve_the_failover_loop(monkeypatch: p
     """After a split vote, the reconcile loop polls the Sentinels more often than this loop, which must end the wait."""
     now = 1000.0
     monkeypatch.setattr(sentinel, "time", SimpleNamespace(monotonic=lambda: now))
-    monkeypatch.setattr(sentinel.sentinel_client, "query_all", Mock(return_value=quorum_from()))
+    monkeypatch.setattr("valkeyctl.agent.failover.sentinel.sentinels.time", sentinel.time)
+    monkeypatch.setattr("valkeyctl.agent.failover.sentinel.client.query_all", Mock(return_value=quorum_from()))
     mode = SentinelMode(Mock(), Mock(), MagicMock())
-    monkeypatch.setattr(mode, "_passwords", tuple)
+    monkeypatch.setattr(mode.sentinels, "_passwords", tuple)
     assert mode._query_if_due(2.0) is not None
     now += 1.5
-    mode.query()
+    mode.sentinels.query()
     assert mode._query_if_due(2.0) is None
     now += 1.0
     assert mode._query_if_due(2.0) is not None

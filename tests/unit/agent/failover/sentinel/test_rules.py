@@ -27,12 +27,12 @@ from tests.unit.agent.replication_statuses import (
     replica,
 )
 from tests.unit.agent.sentinel_replies import quorum_from, reply
-from valkeyctl.agent.failover.base import DelayStart, PeerStatuses, StartAs
+from valkeyctl.agent.failover.base import StartAs
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum
 from valkeyctl.agent.failover.sentinel.rules import DISCOVERY_S, StartupState, is_failover_stuck, may_replace, start_as
-from valkeyctl.agent.member_status import MemberStatus, ProcessState
+from valkeyctl.agent.member_status import MemberStatus, PeerStatuses, ProcessState
 from valkeyctl.agent.startup.replication import ReplicationStartPolicy
-from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
+from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, DelayStart
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
