@@ -83,7 +83,7 @@ def version_problem(version: str) -> str:
     if match and (match[1] in RELEASES or _numbers(match[1]) > NEWEST):
         return ""
     usable_as_image = match and not image_problem(image_of(version))
-    instead = f"use `image: {image_of(version)}`" if usable_as_image else "use `image` for any other version"
+    instead = f"use `image: {image_of(version)}`" if usable_as_image else "use `image` for others from 8.0 on"
     return f"unknown version; supported versions: {_describe_versions()} ({instead})"
 
 

@@ -267,7 +267,7 @@ BAD: dict[str, Bad] = {
     "version as a number": _bad({"version": 9.1}, '.version = 9.1: must be a string; write "9.1" in quotes'),
     "unknown version": _bad(
         {"version": "7.2"},
-        f'.version = "7.2": unknown version; supported versions: {VERSIONS} (use `image` for any other version)',
+        f'.version = "7.2": unknown version; supported versions: {VERSIONS} (use `image` for others from 8.0 on)',
     ),
     "patch of an unknown minor version": _bad(
         {"version": "8.2.1"},
