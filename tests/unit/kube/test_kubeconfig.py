@@ -241,7 +241,8 @@ def test_legacy_auth_provider_verifies_the_issuer(tmp_path: Path, monkeypatch: p
     """The issuer's response says where the refresh token is sent."""
     monkeypatch.setenv("no_proxy", "*")
     authority = Authority(tmp_path / "issuer")
-    monkeypatch.setenv("SSL_CERT_FILE", str(Authority(tmp_path / "system").ca))
+    monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "missing"))
+    monkeypatch.setattr("ssl._ssl.get_default_verify_paths", lambda: ("SSL_CERT_FILE", "/missing", "", "/missing"))
     with serving(None, status="404 Not Found", tls=authority.server("127.0.0.1")) as issuer:
         with pytest.raises(KubeconfigError, match="certificate verify failed"):
             oidc(1, issuer.url)[1].current()

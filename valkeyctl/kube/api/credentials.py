@@ -177,7 +177,8 @@ def _seconds_until(timestamp: object, plugin: str) -> float | None:
 
 
 def _from_auth_provider(target: ApiTarget) -> Credential:
-    from kubernetes import client, config  # noqa: PLC0415 - agents do not have the package
+    import certifi  # noqa: PLC0415 - agents do not have these packages
+    from kubernetes import client, config  # noqa: PLC0415
 
     provider, system = target.user["auth-provider"], ssl.get_default_verify_paths()
     # The package gets nothing but the provider, because it would copy a client key to a temporary file.
@@ -189,9 +190,7 @@ def _from_auth_provider(target: ApiTarget) -> Credential:
     settings, remedy = client.Configuration(), "Log in again with kubectl, or use an exec credential plugin instead."
     try:
         # Without a CA, the package would not verify the OIDC issuer, which says where to send the refresh token.
-        provider.setdefault("config", {}).setdefault(
-            "idp-certificate-authority", system.cafile or system.openssl_cafile
-        )
+        provider.setdefault("config", {}).setdefault("idp-certificate-authority", system.cafile or certifi.where())
         config.load_kube_config_from_dict(document, "only", settings, persist_config=False)
     except Exception as error:  # The package passes on the errors of its HTTP and OAuth libraries.
         raise KubeconfigError(f"{target.origin}: the auth-provider failed", cause=str(error), remedy=remedy) from error
