@@ -5,7 +5,7 @@ The preflight checks, scale-in and pause use it before Pulumi changes any Kubern
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.observe import observe
@@ -27,8 +27,6 @@ from valkeyctl.kube.sentinels import SentinelAccess, previous_sentinel_access_of
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.session import REPLY_TIMEOUT_S, kube_client
 from valkeyctl.operations.teardown import recorded_sentinels
-
-SecretReference = Mapping[str, str | None] | None
 
 
 @dataclass(frozen=True)
@@ -57,19 +55,17 @@ class LiveInstance:
         return observe_group(spec, self.discovery(), self.dialer, timeout_s=REPLY_TIMEOUT_S).nodes.values()
 
 
-def find_instance(
-    ref: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0
-) -> LiveInstance | None:
+def find_instance(ref: InstanceRef, *, retry_s: float = 0.0) -> LiveInstance | None:
     """Return the existing instance, or None if it has no workload.
 
     Raises SecretMissingError or another KubeError.
     """
     api = kube_client(ref, retry_s=retry_s)
-    discovery = MemberDiscovery(api, ref.namespace, ref.instance, port)
+    discovery = MemberDiscovery(api, ref.namespace, ref.instance, ref.port)
     sizes = shard_sizes(ref, discovery)
     if not sizes:
         return None
-    resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
+    resolved = read_credentials(api, ref.namespace, ref.credentials, instance=ref.instance)
     dialer = dialer_for(ref.transport, api, ref.namespace, resolved)
     shards = len(sizes)
     # A StatefulSet may have been scaled by hand beyond the supported number of replicas.
@@ -123,22 +119,22 @@ class LiveGroup:
         )
 
 
-def find_group(ref: InstanceRef, *, port: int, credentials: SecretReference, retry_s: float = 0.0) -> LiveGroup | None:
+def find_group(ref: InstanceRef, *, retry_s: float = 0.0) -> LiveGroup | None:
     """Return the existing replication group, or None if its StatefulSet is missing or scaled to zero.
 
     Raises SecretMissingError, UntrustedStatusError or another KubeError.
     """
     api = kube_client(ref, retry_s=retry_s)
-    discovery = MemberDiscovery(api, ref.namespace, ref.instance, port)
+    discovery = MemberDiscovery(api, ref.namespace, ref.instance, ref.port)
     # The StatefulSet may have been scaled by hand beyond the supported number of replicas.
     size = min(1 + MAX_REPLICAS, next(iter(shard_sizes(ref, discovery)), 0))
     if size == 0:
         return None
-    resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
+    resolved = read_credentials(api, ref.namespace, ref.credentials, instance=ref.instance)
     status = read_status(api, ref.namespace, ref.instance)
     recorded = status.desired if status and status.desired else DesiredState(replicas=size - 1)
     spec = replication_spec(recorded, ref.instance, status)
-    members = GroupMembers(ref.namespace, ref.instance, size - 1, port, recorded.cluster_domain, recorded.announced)
+    members = GroupMembers(ref.namespace, ref.instance, size - 1, ref.port, recorded.cluster_domain, recorded.announced)
     return LiveGroup(
         api=api,
         ref=ref,

@@ -41,10 +41,10 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import DesiredStateError
 from valkeyctl.kube.labels import SERVER_CONTAINER
-from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state, write_desired_state
 from valkeyctl.kube.records.status import read_status, write_status
+from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import PulumiOperation
@@ -103,41 +103,22 @@ _PREPARING = "preparing to pause: "
 _CANNOT_PAUSE = "cannot pause without risking data loss"
 
 
-@dataclass(frozen=True)
-class PauseSpec:
-    """The live directives of a paused instance, and the settings to connect to its servers.
-
-    `shards` is a cluster's desired shard count. Shards beyond it own no slots, and Pulumi deletes them at the end of
-    the update.
-    """
-
-    settings: Mapping[str, str]
-    port: int = 6379
-    credentials: Mapping[str, str | None] | None = None
-    shards: int | None = None
-    is_cluster: bool = True
-
-
-def describe_pause(ref: InstanceRef, *, paused: bool, shards: int | None = None, pods_suffix: str = "") -> str:
-    """Return a preview line for a pause or resume, or "" if there is nothing to do or the API server is unreachable.
-
-    `shards` is as for `PauseSpec`. `pods_suffix` is text to insert after the Pod count, naming what else stops or
-    starts.
-    """
+def describe_pause(desired: PreflightInputs) -> str:
+    """Return a preview line for a pause or resume, or "" if there is nothing to do or the API server is unreachable."""
+    if desired.credentials_until_downtime:  # `check` has previewed both.
+        return ""
+    sentinels = desired.sentinels
+    suffix = f" and their {sentinels.replicas} Sentinels" if sentinels is not None and sentinels.own else ""
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        api = kube_client(ref)
-        discovery = MemberDiscovery(api, ref.namespace, ref.instance)
-        if paused:
-            pods = sum(shard_sizes(ref, discovery, shards))
-            return (
-                f"stop {_describe_pods(pods)}{pods_suffix}; the data stays on {_describe_volumes(pods)}" if pods else ""
-            )
-        published = read_published_state(api, ref)
+        if desired.paused:
+            pods = sum(shard_sizes(desired, desired.discovery, desired.shards))
+            return f"stop {_describe_pods(pods)}{suffix}; the data stays on {_describe_volumes(pods)}" if pods else ""
+        published = read_published_state(desired.api, desired)
         if published is not None and published.paused:
             pods = len(published.members)
-            if sum(shard_sizes(ref, discovery, shards)) == pods:
+            if sum(shard_sizes(desired, desired.discovery, desired.shards)) == pods:
                 return "cancel an unfinished pause: no Pod was stopped, and blocked writes resume"
-            return f"start {_describe_pods(pods)}{pods_suffix} with the data on {_describe_volumes(pods)}"
+            return f"start {_describe_pods(pods)}{suffix} with the data on {_describe_volumes(pods)}"
     return ""
 
 
@@ -149,24 +130,34 @@ def _describe_volumes(count: int) -> str:
     return "its volume" if count == 1 else f"their {count} volumes"
 
 
-def pause(ref: InstanceRef, desired: PauseSpec, engine: Engine) -> None:
+def pause_or_resume(change: Change) -> None:
+    """Prepare the members to stop without losing writes if `paused` is set, and otherwise to resume. Idempotent.
+
+    With `allow_downtime`, `Downtime` resumes instead, because the pause may be an unfinished one of its own.
+    """
+    if not change.new.allow_downtime:
+        action = pause if change.new.paused else resume
+        action(change.new, change.engine)
+
+
+def pause(desired: PreflightInputs, engine: Engine) -> None:
     """Prepare all running members to stop in any order without losing a write. Idempotent.
 
     On return, writes are paused for at most `WRITE_PAUSE_S` seconds. Does nothing if the instance has never been Ready.
     Raises BlockedError, after undoing the preparation, and LeaseHeldError, ReconcileInterruptedError or KubeError.
     """
     with ExitStack() as stack:
-        instance = _connect(ref, desired, stack)
-        if instance is None or not instance.members or not holds_data(instance.live.api, ref):
+        instance = _connect(desired, stack)
+        if instance is None or not instance.members or not holds_data(instance.live.api, desired):
             return
         live = instance.live
         # A Pod that its StatefulSet does not select would keep running and accepting writes.
         for step in restore_selector_labels(live.api, read_pod_states(live.discovery, sorted(instance.members))):
             engine.info(step.message)
-        published = read_published_state(live.api, ref)
+        published = read_published_state(live.api, desired)
         in_sync = _await_in_sync(instance, engine, persistent=bool(published and published.persistent))
-        lease = stack.enter_context(hold_update_lease(live.api, ref, engine))
-        _publish_paused(live.api, ref, paused=True)
+        lease = stack.enter_context(hold_update_lease(live.api, desired, engine))
+        _publish_paused(live.api, desired, paused=True)
         try:
             _quiesce(instance, in_sync, desired.settings, PulumiOperation(engine, lease, _PREPARING))
         except ValkeyctlError as error:
@@ -175,12 +166,12 @@ def pause(ref: InstanceRef, desired: PauseSpec, engine: Engine) -> None:
                 unpause_writes(live.dialer, live.discovery())
                 # After an interruption, the Lease may have a new holder.
                 if not isinstance(error, ReconcileInterruptedError):
-                    _publish_paused(live.api, ref, paused=False)
+                    _publish_paused(live.api, desired, paused=False)
             raise
     engine.info(f"paused writes; in-sync replicas have caught up: {_describe_pods(len(instance.members))} can stop")
 
 
-def resume(ref: InstanceRef, desired: PauseSpec, engine: Engine) -> None:
+def resume(ref: InstanceRef, engine: Engine) -> None:
     """Clear the pause flag before the Pods start, so that their agents may reconcile again. Idempotent.
 
     Servers that are still running after an interrupted pause resume accepting writes. Raises LeaseHeldError,
@@ -190,7 +181,7 @@ def resume(ref: InstanceRef, desired: PauseSpec, engine: Engine) -> None:
     if published is None or not published.paused:
         return
     api = kube_client(ref, retry_s=_API_RETRY_S)
-    live = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    live = find_instance(ref, retry_s=_API_RETRY_S)
     with hold_update_lease(api, ref, engine):
         _publish_paused(api, ref, paused=False)
         if live is not None:
@@ -368,16 +359,16 @@ class _PauseTopology(Protocol[ViewT]):
         ...
 
 
-def _connect(ref: InstanceRef, desired: PauseSpec, stack: ExitStack) -> _PauseTopology[Any] | None:
+def _connect(desired: PreflightInputs, stack: ExitStack) -> _PauseTopology[Any] | None:
     """Return the existing instance, or None if it has no StatefulSet. Its connections close with `stack`."""
-    if not desired.is_cluster:
-        group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    if desired.is_replication_group:
+        group = find_group(desired, retry_s=_API_RETRY_S)
         return group and _GroupPause(group, frozenset(group.spec.members), current_strategy(group, stack))
-    cluster = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    cluster = find_instance(desired, retry_s=_API_RETRY_S)
     if cluster is None:
         return None
-    # A shard that is already scaled to zero has no members to stop.
-    sizes = shard_sizes(ref, cluster.discovery, desired.shards)
+    # A shard that is already scaled to zero has no members to stop, and Pulumi deletes those beyond `shards`.
+    sizes = shard_sizes(desired, cluster.discovery, desired.shards)
     members = frozenset(Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(size))
     return _ClusterPause(cluster, members)
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field, fields, replace
 from typing import Any
 
 from valkeyctl.dataplane.auth.users import UserSpec
-from valkeyctl.dataplane.model import Address, ExternalAddress, Migration
+from valkeyctl.dataplane.model import CLIENT_PORT, Address, ExternalAddress, Migration
 from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name, service_host
 from valkeyctl.kube.records.desired_state import (
     COMPUTED,
@@ -15,6 +15,7 @@ from valkeyctl.kube.records.desired_state import (
     DesiredState,
     GroupMembers,
     ReplicationSection,
+    SecretReference,
     SentinelConfig,
     SourceConfig,
 )
@@ -58,7 +59,7 @@ def _normalize(value: Any) -> Any:
 
 @dataclass(frozen=True)
 class InstanceRef:
-    """The location of an instance and the settings to connect to it. The repr omits the kubeconfig."""
+    """The location of an instance and the settings to connect to it and its servers. The repr omits the kubeconfig."""
 
     namespace: str
     instance: str
@@ -66,6 +67,8 @@ class InstanceRef:
     context: str | None = None
     kubeconfig: str | None = field(default=None, repr=False)
     transport: str = "portForward"
+    port: int = CLIENT_PORT
+    credentials: SecretReference | None = field(default=None, hash=False)
 
 
 CONNECTION_KEYS = ("context", "kubeconfig", "transport")
@@ -80,6 +83,8 @@ def instance_ref_of(props: Props) -> InstanceRef:
         context=props.get("context") or None,
         kubeconfig=props.get("kubeconfig") or None,
         transport=str(props.get("transport") or "portForward"),
+        port=int(props.get("port") or CLIENT_PORT),
+        credentials=props.get("credentials"),
     )
 
 
@@ -340,11 +345,6 @@ def parse_switchover(props: Props) -> SwitchoverSpec | None:
         return None
     to = value.get("to", ANY)
     return SwitchoverSpec(None if to in (None, ANY) else int(float(to)), str(value["token"]))
-
-
-def users_of(props: Props) -> tuple[UserSpec, ...]:
-    """Return the `users` property. Raises DecodeError if it has the wrong type."""
-    return decode(tuple[UserSpec, ...], props.get("users") or ())
 
 
 def settings_of(settings: Mapping[str, Mapping[str, str]] | None) -> dict[str, str]:

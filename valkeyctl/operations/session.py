@@ -12,7 +12,7 @@ from typing import Generic, TypeVar
 import valkey
 
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
-from valkeyctl.dataplane.errors import AuthFailedError
+from valkeyctl.dataplane.errors import AuthFailedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.api.client import Api, connect
@@ -151,3 +151,10 @@ def open_session(desired: AssignmentInputs, api: Api, spec_of: Callable[[MemberD
     discovery = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
     dialer = dialer_by_secret(ref.transport, api, ref.namespace, desired.credentials, instance=ref.instance)
     return Session(desired, api, dialer, discovery, spec_of(discovery))
+
+
+def api_server_of(ref: InstanceRef) -> str:
+    """Return the address of the API server, or "" if the connection cannot be resolved."""
+    with suppress(ValkeyctlError):
+        return kube_client(ref).target.server
+    return ""

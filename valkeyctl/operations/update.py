@@ -69,7 +69,7 @@ from valkeyctl.operations.rollout.interim import (
     interim_spec,
     with_temporary_replica,
 )
-from valkeyctl.operations.scale_in.replicas import ReplicaScaleIn, move_primaries
+from valkeyctl.operations.scale_in.replicas import move_primaries
 from valkeyctl.operations.session import API_RETRY_S, AnySession, hold_update_lease, kube_client
 from valkeyctl.operations.topology.external import await_external_addresses, release_node_ports
 from valkeyctl.operations.updater import AnyUpdater, Topology, UpdateContext, health_outputs
@@ -178,9 +178,8 @@ def _run_interim(topology: Topology, context: UpdateContext, *, rolls_out: bool)
             _roll_out(updater, BootstrapPhase(desired, context), context)
             await_aofs(updater.session, reporter.deadline, context)
         if desired.has_temporary_replica:
-            scale_in = ReplicaScaleIn(0, desired.port, desired.credentials, is_cluster=desired.cluster is not None)
             updater.await_dns([Member(shard, 0) for shard in range(desired.shards)])
-            move_primaries(desired.ref, scale_in, updater)
+            move_primaries(desired.ref, 0, updater, is_cluster=desired.cluster is not None)
             first = {f"s{shard}": pod_name(desired.instance, Member(shard, 0)) for shard in range(desired.shards)}
             reporter.write(replace(reporter.status, primaries=first))
     except ValkeyctlError as error:

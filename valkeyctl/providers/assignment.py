@@ -1,9 +1,6 @@
 """The dynamic resources that reconcile an instance: `SlotAssignment` for a cluster, otherwise `PrimaryAssignment`.
 
 `ShardGuard` keeps Pulumi from deleting a shard before `SlotAssignment` has drained it.
-
-Modules that need a Valkey or Kubernetes client are imported on first use, because the program imports this module too
-but never calls a provider.
 """
 
 from __future__ import annotations
@@ -18,15 +15,10 @@ from pulumi import dynamic
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, describe_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.placement.tolerance import tolerance_warning
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.records.compatibility import refuse_newer
 from valkeyctl.operations.output import preview
-from valkeyctl.operations.preflight.immutable import (
-    ROLLOUT_KEYS,
-    current_layout,
-    planned_inputs,
-    refuse_invalid_primary,
-)
 from valkeyctl.operations.props import (
     CONNECTION_KEYS,
     changed,
@@ -37,13 +29,14 @@ from valkeyctl.operations.props import (
     parse_inputs,
 )
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.deferred import client_of, kube, operations
 from valkeyctl.providers.downtime import has_downtime
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
 
 if TYPE_CHECKING:
+    from valkeyctl.kube.records.status import InstanceStatus
     from valkeyctl.operations.updater import Observation, Topology
 
-# ruff: noqa: PLC0415 - see the module docstring
 
 #: Output that records that the instance has been Ready. The status ConfigMap does too, but it can be deleted.
 _FORMED = "formed"
@@ -82,10 +75,6 @@ class AssignmentProvider(Provider):
 
         Only a new namespace or instance name is a replacement. A change between `replica` and `failover` is an update.
         """
-        from valkeyctl.dataplane.placement.tolerance import tolerance_warning
-        from valkeyctl.operations.drift import read_drift, read_drift_with_timeout
-        from valkeyctl.operations.updater import DriftQuery
-
         if not engine().in_refresh:
             _refuse_newer_state(olds)
         replaces = changed(olds, news, ("namespace", "instance"))
@@ -101,13 +90,15 @@ class AssignmentProvider(Provider):
         spec_changed = bool(changed(olds, news, input_keys()))
         allow_data_loss = bool(news.get("allow_data_loss"))
         moving = self.moving_slots(olds, news) if spec_changed else EMPTY
-        query = DriftQuery(_is_formed(olds), _revision(news), moving, spec_changed=spec_changed)
+        drift = operations().drift
+        query = operations().updater.DriftQuery(_is_formed(olds), _revision(news), moving, spec_changed=spec_changed)
         if engine().in_refresh and not spec_changed and requested_urn() in _last_read:
             observed = _last_read.pop(requested_urn())
         elif not spec_changed or allow_data_loss or changed(olds, news, self.rollout_keys):
-            observed = read_drift(self.topology(olds, news), query, was_ready=_is_ready(olds) and not spec_changed)
+            was_ready = _is_ready(olds) and not spec_changed
+            observed = drift.read_drift(self.topology(olds, news), query, was_ready=was_ready)
         elif moving:
-            observed = read_drift_with_timeout(self.topology(olds, news), replace(query, revision=""))
+            observed = drift.read_drift_with_timeout(self.topology(olds, news), replace(query, revision=""))
         else:
             return dynamic.DiffResult(changes=True, replaces=replaces)
         if observed.problem:
@@ -123,26 +114,21 @@ class AssignmentProvider(Provider):
             engine().log_planned("publish the desired state to the agents")
         return dynamic.DiffResult(changes=spec_changed or observed.needs_update(olds), replaces=replaces)
 
-    def on_create(self, props: Props) -> dynamic.CreateResult:
-        """Reconcile the instance. Idempotent: it adopts an existing instance, and completes a partly formed one."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", self.on_update({}, props))
-
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Return the observed state. If no server responds, keep the resource with the phase Unreachable."""
-        from valkeyctl.operations.drift import read_drift
-        from valkeyctl.operations.updater import DriftQuery
-
-        query = DriftQuery(_is_formed(props), _revision(props))
-        observed = read_drift(self.topology(props, props), query, was_ready=_is_ready(props))
+        query = operations().updater.DriftQuery(_is_formed(props), _revision(props))
+        observed = operations().drift.read_drift(self.topology(props, props), query, was_ready=_is_ready(props))
         _last_read[requested_urn()] = observed
         return dynamic.ReadResult(id_, {**props, **observed.outputs})
 
     def on_update(self, olds: Props, news: Props) -> Props:
-        """Reconcile the instance, keeping the last known primary and server version if none is reported."""
-        from valkeyctl.operations.update import update
+        """Reconcile the instance, keeping the last known primary and server version if none is reported.
 
+        Idempotent: it adopts an existing instance, and completes a partly formed one.
+        """
         retained = {key: olds[key] for key in _RETAINED_OUTPUTS if key in olds}
-        return {**retained, **news, **update(self.topology(olds, news), engine(), formed=_is_formed(olds))}
+        outputs = operations().update.update(self.topology(olds, news), engine(), formed=_is_formed(olds))
+        return {**retained, **news, **outputs}
 
     def on_delete(self, props: Props) -> None:
         """Mark the instance as being deleted, which releases its shard guards, and leave any shared Sentinels.
@@ -150,23 +136,22 @@ class AssignmentProvider(Provider):
         Requires only the API server; unreachable Sentinels cause a warning. Raises ChangeRefusedError if another stack
         now owns the instance.
         """
-        from valkeyctl.operations.teardown import begin_deletion
-
         _refuse_newer_state(props)
-        begin_deletion(props, engine(), requested_urn())
+        operations().teardown.begin_deletion(props, engine(), requested_urn())
+
+
+def _read_status(props: Props) -> InstanceStatus | None:
+    """Return the instance's status, or None if it has none or a preview cannot read it."""
+    ref = instance_ref_of(props)
+    if not is_unknown([ref.namespace, ref.context, ref.kubeconfig]):
+        with contextlib.suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
+            return kube().records.status.read_status(client_of(props), ref.namespace, ref.instance)
+    return None
 
 
 def _warn_of_lost_data(olds: Props, news: Props) -> None:
     """Name the backup that has data which the instance has lost. This is part of `check`, which every run calls."""
-    if not olds or not news.get("backup_location"):
-        return
-    from valkeyctl.kube.records.status import read_status
-    from valkeyctl.operations.session import kube_client
-
-    ref, status = instance_ref_of(news), None
-    if not is_unknown([ref.namespace, ref.context, ref.kubeconfig]):
-        with contextlib.suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
-            status = read_status(kube_client(ref), ref.namespace, ref.instance)
+    status = _read_status(news) if olds and news.get("backup_location") else None
     if status and status.empty_restart_warning:
         engine().warn(status.empty_restart_warning)
     if status and status.shrunk_from:
@@ -189,9 +174,7 @@ def _preview_bootstrap(olds: Props, news: Props) -> None:
         pending = ", unless it is complete" if olds else ""
         engine().log_planned(f"run the bootstrap{pending}. Its origin can be checked only when all inputs are known")
         return
-    from valkeyctl.operations.bootstrap.preview import preview_bootstrap
-
-    preview_bootstrap(parse_inputs(news), engine())
+    operations().bootstrap.preview.preview_bootstrap(parse_inputs(news), engine())
 
 
 def _preview_source(olds: Props, news: Props) -> None:
@@ -199,9 +182,7 @@ def _preview_source(olds: Props, news: Props) -> None:
     if not (olds.get("source") or news.get("source")):
         return
     if not is_unknown(news):
-        from valkeyctl.operations.topology.source.preview import preview_source
-
-        preview_source(parse_inputs(news, olds), engine())
+        operations().topology.source.preview.preview_source(parse_inputs(news, olds), engine())
     elif changed(olds, news, ("source",)):
         action = "replicate the source" if news.get("source") else "stop replicating the source, and accept writes"
         engine().log_planned(f"{action}. It can be checked only when all inputs are known")
@@ -227,23 +208,23 @@ def _revision(props: Props) -> str:
 class SlotAssignmentProvider(AssignmentProvider):
     """The provider of SlotAssignment."""
 
-    rollout_keys = ROLLOUT_KEYS
+    rollout_keys = (
+        "workload_revision",
+        "volumes",
+        "primary_ordinals",
+        "spread_primaries",
+        "prefer_ordinal_zero",
+        "automatic_switchover",
+    )
 
     def on_check(self, olds: Props, news: Props) -> Props:
         """Add the planned slot layout to the inputs, so that the preview shows it."""
-        from valkeyctl.kube.records.status import read_status
-        from valkeyctl.operations.session import kube_client
-
-        live = None
-        ref = instance_ref_of(news)
         is_provisional = bool(olds.get(_LAYOUT_FROM_BACKUP))
-        if (is_provisional or not olds.get("layout")) and not is_unknown([ref.namespace, ref.context, ref.kubeconfig]):
-            # Preflight reports an unreachable API server, so that the error appears only once.
-            with contextlib.suppress(ValkeyctlError):
-                live = read_status(kube_client(ref), ref.namespace, ref.instance)
+        live = _read_status(news) if is_provisional or not olds.get("layout") else None
+        immutable = operations().preflight.immutable
         known = {} if is_provisional else olds
-        inputs = planned_inputs(known, news, live)
-        if current_layout(known, live) is None and (is_provisional or _may_take_layout_of_backup(news)):
+        inputs = immutable.planned_inputs(known, news, live)
+        if immutable.current_layout(known, live) is None and (is_provisional or _may_take_layout_of_backup(news)):
             inputs[_LAYOUT_FROM_BACKUP] = True
         _warn_of_lost_data(olds, news)
         _preview_bootstrap(olds, inputs)
@@ -251,10 +232,8 @@ class SlotAssignmentProvider(AssignmentProvider):
 
     def topology(self, olds: Props, news: Props) -> Topology:
         """Return the desired cluster, with what has changed since it was last Ready."""
-        from valkeyctl.operations.topology.cluster import ClusterTopology
-
         new_layout, more_memory = bool(self.moving_slots(olds, news)), preview.has_more_memory(olds, news)
-        return ClusterTopology(
+        return operations().topology.cluster.ClusterTopology(
             replace(parse_inputs(_as_planned(news), olds), layout_changed=new_layout, maxmemory_raised=more_memory)
         )
 
@@ -281,11 +260,10 @@ class SlotAssignmentProvider(AssignmentProvider):
         """Reconcile the cluster, and keep its planned layout. A cluster that was created paused has none yet."""
         if news.get(_LAYOUT_FROM_BACKUP) and olds.get(_PLANNED_LAYOUT):
             # `check` found no status. The layout that the cluster took is also in its outputs.
-            news = planned_inputs(_as_planned(olds), news, None)
+            news = operations().preflight.immutable.planned_inputs(_as_planned(olds), news, None)
         elif news.get(_LAYOUT_FROM_BACKUP) and _may_take_layout_of_backup(news) and not news.get("paused"):
-            from valkeyctl.operations.bootstrap.lifecycle import layout_of_backup
-
-            news = {**news, "layout": describe_layout(layout_of_backup(parse_inputs(news), engine()))}
+            layout = operations().bootstrap.lifecycle.layout_of_backup(parse_inputs(news), engine())
+            news = {**news, "layout": describe_layout(layout)}
         outputs = super().on_update(olds, news)
         return {**outputs, _PLANNED_LAYOUT: news["layout"]} if _is_formed(outputs) else outputs
 
@@ -333,11 +311,7 @@ class PrimaryAssignmentProvider(AssignmentProvider):
     rollout_keys = ("architecture", "replicas", "workload_revision", "volumes", "primary_ordinal", "switchover")
 
     def on_check(self, olds: Props, news: Props) -> Props:
-        """Reject a `primary` or switchover target that is not a member, and log a planned change of the source.
-
-        `Preflight` checks the running instance.
-        """
-        refuse_invalid_primary(news)
+        """Log a planned bootstrap or change of the source. `Preflight` checks the running instance."""
         _warn_of_lost_data(olds, news)
         _preview_bootstrap(olds, news)
         _preview_source(olds, news)
@@ -345,9 +319,7 @@ class PrimaryAssignmentProvider(AssignmentProvider):
 
     def topology(self, olds: Props, news: Props) -> Topology:
         """Return the desired replication group, with the Sentinels that monitored it before."""
-        from valkeyctl.operations.topology.replication import ReplicationTopology
-
-        return ReplicationTopology(parse_inputs(news, olds))
+        return operations().topology.replication.ReplicationTopology(parse_inputs(news, olds))
 
 
 class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignment"):
@@ -383,26 +355,16 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
 class ShardGuardProvider(Provider):
     """The provider of ShardGuard. Pulumi pickles it by reference, so its import path must not change."""
 
-    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Replace the guard if it is for another shard. Update it if the credentials or the connection changed."""
-        replaces = changed(olds, news, ("namespace", "instance", "shard"))
-        differs = changed(olds, news, ("credentials", *CONNECTION_KEYS))
-        return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
+    replace_keys = ("namespace", "instance", "shard")
+    update_keys = ("credentials", *CONNECTION_KEYS)
 
     def on_create(self, props: Props) -> dynamic.CreateResult:
         """Record the inputs. The guard creates no Kubernetes object."""
         return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}/s{int(props['shard'])}", dict(props))
 
-    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
-        """Record the new inputs."""
-        return dict(news)
-
     def on_delete(self, props: Props) -> None:
         """Return if the shard can be deleted safely, and otherwise raise ShardStillNeededError. Read-only."""
-        from valkeyctl.operations.scale_in.shards import require_shard_drained
-
-        credentials = props.get("credentials")
-        require_shard_drained(instance_ref_of(props), int(props["shard"]), credentials, engine())
+        operations().scale_in.shards.require_shard_drained(instance_ref_of(props), int(props["shard"]), engine())
 
 
 class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):

@@ -10,6 +10,7 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.operations.props import changed
 from valkeyctl.providers.pulumi_compat import (
     PulumiCompatError,
     engine,
@@ -70,6 +71,11 @@ class Provider(dynamic.ResourceProvider):
     serialize_as_secret_always: bool = False
     #: Whether an instance has exactly one such resource. If so, it must not exist under two URNs.
     one_per_instance: bool = False
+    #: The inputs that make up the resource's ID.
+    id_keys: tuple[str, ...] = ("namespace", "instance")
+    #: The inputs whose change `on_diff` reports as a replacement, and as an update.
+    replace_keys: tuple[str, ...] = ()
+    update_keys: tuple[str, ...] = ()
 
     def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Validate the inputs and return those to use. Also runs in a preview. A ValkeyctlError fails the check."""
@@ -77,19 +83,20 @@ class Provider(dynamic.ResourceProvider):
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Return whether the resource needs an update or a replacement."""
-        raise NotImplementedError
+        replaces = changed(olds, news, self.replace_keys)
+        return dynamic.DiffResult(changes=bool(replaces or changed(olds, news, self.update_keys)), replaces=replaces)
 
     def on_create(self, props: Props) -> dynamic.CreateResult:
-        """Create the resource, adopting objects that already exist."""
-        raise NotImplementedError
+        """Create the resource as an update from nothing, which adopts objects that already exist."""
+        return dynamic.CreateResult("/".join(str(props[key]) for key in self.id_keys), self.on_update({}, props))
 
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Return the observed state. Must not raise if it is unreachable, because that would make `destroy` fail."""
         return dynamic.ReadResult(id_, props)
 
-    def on_update(self, olds: Props, news: Props) -> Props:
-        """Update the resource and return its outputs."""
-        raise NotImplementedError
+    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
+        """Update the resource and return its outputs. By default, only record the inputs."""
+        return news
 
     def on_delete(self, props: Props) -> None:
         """Delete the resource. Must succeed if it is already gone."""

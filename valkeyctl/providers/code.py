@@ -10,9 +10,10 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, owners
+from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, owners
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.bundle.archive import code_files, digest_of
+from valkeyctl.providers.deferred import client_of, operations
 from valkeyctl.providers.pulumi_compat import engine
 
 if TYPE_CHECKING:
@@ -47,6 +48,8 @@ class PodCodeProvider(Provider):
     The outputs are the inputs and `drifted`: whether the last refresh found the ConfigMap missing or changed.
     """
 
+    id_keys = ("namespace", "family")
+
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed or the ConfigMap has drifted. Only warns if the API request fails."""
         replaces = changed(olds, news, ("namespace", "family"))
@@ -55,10 +58,6 @@ class PodCodeProvider(Provider):
         if drifted := _has_drifted(olds | news):
             engine().log_planned(f"restore ConfigMap {news['config_map']}, which was deleted or changed")
         return dynamic.DiffResult(changes=drifted, replaces=[])
-
-    def on_create(self, props: Props) -> dynamic.CreateResult:
-        """Write the ConfigMap, adopting an existing one that has the same owner."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['family']}", self.on_update({}, props))
 
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Record whether the ConfigMap has drifted. The resource stays in the state, for the sake of older versions."""
@@ -84,12 +83,8 @@ class PodCodeProvider(Provider):
 
 
 def _store(olds: Props, news: Props, *, retry_s: float = 0.0) -> CodeStore:
-    # The program imports this module, and never needs the Kubernetes client.
-    from valkeyctl.operations.pods.code import CodeStore  # noqa: PLC0415
-    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
-    ref = instance_ref_of(news)
-    return CodeStore(kube_client(ref, retry_s=retry_s), ref.namespace, news["family"], owners(olds, news))
+    api = client_of(news, retry_s=retry_s)
+    return operations().pods.code.CodeStore(api, news["namespace"], news["family"], owners(olds, news))
 
 
 def _has_drifted(outputs: Props) -> bool:

@@ -13,9 +13,8 @@ from pulumi import dynamic
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.operations.props import is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.deferred import operations
 from valkeyctl.providers.pulumi_compat import engine
-
-# ruff: noqa: PLC0415 - the program imports this module too, but never calls a provider
 
 #: Whether `Preflight` has planned a downtime in this run, by the instance's owner annotation. The resources that would
 #: preview a rolling update then skip that: none takes place, and they could not connect to the old Pods.
@@ -27,24 +26,18 @@ class DowntimeProvider(Provider):
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:  # noqa: ARG002
         """Report a change unless the existing Pods are known to need none. `Preflight` previews the downtime."""
-        from valkeyctl.operations.downtime import is_pending
-
         if engine().in_refresh:
             return dynamic.DiffResult(changes=False)
         with suppress(ValkeyctlError):  # The update reports the error if it persists.
-            return dynamic.DiffResult(changes=is_unknown(news) or is_pending(news))
+            if not is_unknown(news):
+                desired = operations().change.parse_preflight(news)
+                return dynamic.DiffResult(changes=operations().downtime.is_pending(desired))
         return dynamic.DiffResult(changes=True)
-
-    def on_create(self, props: Props) -> dynamic.CreateResult:
-        """Stop the Pods if the instance exists already; see `on_update`."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", self.on_update({}, props))
 
     def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Stop the Pods if they conflict with the inputs. Resumable. Raises like `stop_and_resume`."""
-        from valkeyctl.operations.downtime import stop_and_resume
-
-        stop_and_resume(news, engine())
-        return dict(news)
+        operations().downtime.stop_and_resume(operations().change.Change.of({}, news, engine()))
+        return news
 
 
 @dataclass(frozen=True, kw_only=True)

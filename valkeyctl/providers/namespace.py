@@ -8,8 +8,12 @@ from typing import TYPE_CHECKING, Any
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, is_unknown
+from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
+from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.labels import sentinel_set_name
+from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.deferred import client_of, kube, operations
 from valkeyctl.providers.pulumi_compat import engine
 
 if TYPE_CHECKING:
@@ -19,13 +23,14 @@ if TYPE_CHECKING:
 class NamespaceProvider(Provider):
     """The provider of Namespace. Pulumi pickles it by reference, so its import path must not change."""
 
+    id_keys = replace_keys = ("namespace",)
+    update_keys = ("owner", *CONNECTION_KEYS)
+
     def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Reject a reference to Sentinels that do not exist, or that this run would delete with their owner.
 
         The referencing instance would have no failover. Raises BlockedError.
         """
-        from valkeyctl.dataplane.errors import BlockedError  # noqa: PLC0415
-
         sentinel_owners = {} if is_unknown(news.get("sentinel_owners")) else news.get("sentinel_owners") or {}
         removed = {instance.instance for instance in _removed_instances(news)} if sentinel_owners else set[str]()
         for name, owner in sorted(sentinel_owners.items()):
@@ -45,26 +50,20 @@ class NamespaceProvider(Provider):
         return news
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Replace the resource if the name changed. Otherwise warn about instances that the run will delete."""
-        replaces = changed(olds, news, ("namespace",))
-        differs = changed(olds, news, ("owner", *CONNECTION_KEYS))
-        if not replaces:
-            _warn_of_deleted_instances(news)
-        return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
+        """Also warn about the data of each instance that was removed from the stack.
 
-    def on_create(self, props: Props) -> dynamic.CreateResult:
-        """Create the namespace, or use the existing one. Idempotent."""
-        return dynamic.CreateResult(str(props["namespace"]), self.on_update({}, props))
+        This resource does so because a preview calls no provider for a deletion, and Pulumi does not mention data.
+        """
+        result = super().on_diff(olds, news)
+        for instance in () if result.replaces else _removed_instances(news):
+            engine().log_planned(instance.describe(), warn=True)
+        return result
 
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
-        from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-        from valkeyctl.kube.api.objects import path_of  # noqa: PLC0415
-        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
         ref = instance_ref_of(props)
         try:
-            existing = kube_client(ref).find(path_of("v1", "namespaces", None, ref.namespace))
+            existing = client_of(props).find(path_of("v1", "namespaces", None, ref.namespace))
         except ValkeyctlError as error:
             engine().warn(str(error))
             return dynamic.ReadResult(id_, props)
@@ -72,61 +71,38 @@ class NamespaceProvider(Provider):
 
     def on_update(self, olds: Props, news: Props) -> Props:
         """Create the namespace if it is missing, and update its owner if the stack was renamed. Idempotent."""
-        from valkeyctl.operations.namespaces import ensure_namespace  # noqa: PLC0415
-        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
         ref = instance_ref_of(news)
         previous = [str(olds["owner"])] if olds.get("owner") else []
-        ensure_namespace(kube_client(ref, retry_s=WRITE_RETRY_S), ref.namespace, ref.owner, engine(), previous=previous)
-        return dict(news)
+        api = client_of(news, retry_s=WRITE_RETRY_S)
+        operations().namespaces.ensure_namespace(api, ref.namespace, ref.owner, engine(), previous=previous)
+        return news
 
     def on_delete(self, props: Props) -> None:
         """Delete the namespace if this stack owns it and nothing in it must be kept. Otherwise log the reason."""
-        from valkeyctl.operations.namespaces import delete_namespace  # noqa: PLC0415
-        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
         ref = instance_ref_of(props)
-        message = delete_namespace(kube_client(ref), ref.namespace, ref.owner, engine())
-        if message:
+        if message := operations().namespaces.delete_namespace(client_of(props), ref.namespace, ref.owner, engine()):
             engine().info(message)
-
-
-def _warn_of_deleted_instances(props: Props) -> None:
-    """Warn about the data of each instance that was removed from the stack.
-
-    This resource does so because a preview calls no provider for a deletion, and Pulumi's output does not mention data.
-    """
-    for instance in _removed_instances(props):
-        engine().log_planned(instance.describe(), warn=True)
 
 
 def _lacks_sentinels(props: Props, owner: str) -> bool:
     """Return whether the Sentinel StatefulSet of `owner` is missing. False if that cannot be determined."""
-    from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-    from valkeyctl.kube.labels import sentinel_set_name  # noqa: PLC0415
-    from valkeyctl.kube.pods.discovery import SentinelDiscovery  # noqa: PLC0415
-    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
     ref = instance_ref_of(props)
     if is_unknown([ref.namespace, ref.context, ref.kubeconfig]):
         return False
     try:
-        return SentinelDiscovery(kube_client(ref), ref.namespace, sentinel_set_name(owner)).workload() is None
+        sentinels = kube().pods.discovery.SentinelDiscovery(client_of(props), ref.namespace, sentinel_set_name(owner))
+        return sentinels.workload() is None
     except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return False
 
 
 def _removed_instances(props: Props) -> list[RemovedInstance]:
     """Return the stack's instances that exist but are no longer declared. Empty if that cannot be determined."""
-    from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-    from valkeyctl.operations.namespaces import removed_instances  # noqa: PLC0415
-    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
     desired, ref = props.get("instances"), instance_ref_of(props)
     if desired is None or is_unknown([desired, ref.namespace, ref.context, ref.kubeconfig]):
         return []
     try:
-        return removed_instances(kube_client(ref), ref.namespace, ref.owner, desired)
+        return operations().namespaces.removed_instances(client_of(props), ref.namespace, ref.owner, desired)
     except ValkeyctlError:  # `Preflight` reports an unreachable API server.
         return []
 

@@ -10,36 +10,34 @@ import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, EXPORTER, INSTANCE_USERS, SENTINEL_SET_USERS
+from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.kube.api.objects import owner_of, path_of
 from valkeyctl.kube.labels import INSTANCE_LABEL, PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, is_unknown, owners
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.deferred import client_of, kube, operations
 from valkeyctl.providers.pulumi_compat import engine
 
 if TYPE_CHECKING:
     from valkeyctl.operations.auth.rotation import PasswordRotation
 
-_UPDATE_KEYS = ("keys", "owner", "labels", "client_secret", "rotate", *CONNECTION_KEYS)
-
 
 class PasswordProvider(Provider):
     """The provider of Password. Pulumi pickles it by reference, so its import path must not change."""
 
+    id_keys = replace_keys = ("namespace", "secret_name")
+    update_keys = ("keys", "owner", "labels", "client_secret", "rotate", *CONNECTION_KEYS)
+
     def on_check(self, olds: Props, news: Props) -> Props:
         """Reject an existing Secret of another owner, as early as the preview."""
-        from valkeyctl.kube.secrets import check_secret_owner  # noqa: PLC0415
-
-        if not is_unknown(news):
-            secret = _read_secret(news)
-            if secret is not None:
-                check_secret_owner(secret, *owners(olds, news))
+        if not is_unknown(news) and (secret := _read_secret(news)) is not None:
+            kube().secrets.check_secret_owner(secret, *owners(olds, news))
         return news
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed or the Secret is not up to date. Only warns if the API request fails."""
-        from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-
-        replaces = changed(olds, news, ("namespace", "secret_name"))
-        differs = bool(changed(olds, news, _UPDATE_KEYS))
+        replaces = changed(olds, news, self.replace_keys)
+        differs = bool(changed(olds, news, self.update_keys))
         if not replaces and not is_unknown(news):
             try:
                 differs |= self.is_outdated(_read_secret(news), news)
@@ -49,18 +47,10 @@ class PasswordProvider(Provider):
 
     def is_outdated(self, secret: dict[str, Any] | None, props: Props) -> bool:
         """Return whether the Secret lacks a password."""
-        from valkeyctl.kube.secrets import has_key  # noqa: PLC0415
-
-        return not all(has_key(secret, key) for key in props["keys"])
-
-    def on_create(self, props: Props) -> dynamic.CreateResult:
-        """Generate the password unless it exists; see `on_update`."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['secret_name']}", self.on_update({}, props))
+        return not all(kube().secrets.has_key(secret, key) for key in props["keys"])
 
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
-        from valkeyctl.dataplane.errors import ValkeyctlError  # noqa: PLC0415
-
         try:
             secret = _read_secret(props)
         except ValkeyctlError as error:
@@ -75,37 +65,29 @@ class PasswordProvider(Provider):
         that the Secret no longer contains.
         """
         _generate_missing(olds, news)
-        return dict(news)
+        return news
 
     def on_delete(self, props: Props) -> None:
         """Delete the Secret unless it has another owner. Idempotent."""
-        from valkeyctl.kube.api.objects import owner_of, path_of  # noqa: PLC0415
-        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
-        ref = instance_ref_of(props)
         secret = _read_secret(props)
-        if secret is not None and owner_of(secret) == ref.owner:
-            path = path_of("v1", "secrets", ref.namespace, str(props["secret_name"]))
-            kube_client(ref).delete(path, uid=str(secret["metadata"]["uid"]))
+        if secret is not None and owner_of(secret) == props["owner"]:
+            client_of(props).delete(_path_of(props), uid=str(secret["metadata"]["uid"]))
+
+
+def _path_of(props: Props) -> str:
+    return path_of("v1", "secrets", props["namespace"], props["secret_name"])
 
 
 def _read_secret(props: Props) -> dict[str, Any] | None:
-    from valkeyctl.kube.api.objects import path_of  # noqa: PLC0415
-    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
-    ref = instance_ref_of(props)
-    return kube_client(ref).find(path_of("v1", "secrets", ref.namespace, str(props["secret_name"])))
+    return client_of(props).find(_path_of(props))
 
 
 def _generate_missing(olds: Props, news: Props) -> bool:
     """Generate the passwords that the Secret lacks, and return whether there were any."""
-    from valkeyctl.kube.secrets import ensure_passwords  # noqa: PLC0415
-    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
     ref = instance_ref_of(news)
     labels = {str(key): str(value) for key, value in (news.get("labels") or {}).items()}
-    return ensure_passwords(
-        kube_client(ref, retry_s=WRITE_RETRY_S),
+    return kube().secrets.ensure_passwords(
+        client_of(news, retry_s=WRITE_RETRY_S),
         ref.namespace,
         str(news["secret_name"]),
         keys=news["keys"],
@@ -147,12 +129,10 @@ class SystemPasswordsProvider(PasswordProvider):
 
     def is_outdated(self, secret: dict[str, Any] | None, props: Props) -> bool:
         """Return whether the Secret lacks a password or a rotation is due, and log the planned change."""
-        from valkeyctl.operations.auth.rotation import is_rotation_due  # noqa: PLC0415
-
         if super().is_outdated(secret, props):
             engine().log_planned(f"generate the missing passwords of Secret {props['secret_name']}")
             return True
-        if due := is_rotation_due(secret, props.get("rotate")):
+        if due := operations().auth.rotation.is_rotation_due(secret, props.get("rotate")):
             system_users = SENTINEL_SET_USERS if props.get("sentinels") else INSTANCE_USERS
             users = [*([DEFAULT] if props.get("client_secret") else []), *system_users]
             # The Sentinels' `default` is not the user that applications authenticate as.
@@ -169,16 +149,13 @@ class SystemPasswordsProvider(PasswordProvider):
         if _generate_missing(olds, news):
             rotation.adopt_regenerated()
         rotation.rotate(news.get("rotate"))
-        return dict(news)
+        return news
 
 
 def _rotation_of(props: Props) -> PasswordRotation:
-    from valkeyctl.operations.auth.rotation import PasswordRotation  # noqa: PLC0415
-    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
     ref = instance_ref_of(props)
-    return PasswordRotation(
-        kube_client(ref, retry_s=WRITE_RETRY_S),
+    return operations().auth.rotation.PasswordRotation(
+        client_of(props, retry_s=WRITE_RETRY_S),
         ref.transport,
         ref.namespace,
         target=str(props["target"]),

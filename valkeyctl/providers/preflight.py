@@ -7,21 +7,21 @@ import json
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.pods.mutations import with_mutations
-from valkeyctl.operations.output.preview import describe_changes
-from valkeyctl.operations.preflight.immutable import refuse_access_change, refuse_move
-from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown, owners
+from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, urns, with_secret_outputs
+from valkeyctl.providers.deferred import operations
 from valkeyctl.providers.downtime import has_downtime
 from valkeyctl.providers.pulumi_compat import OutputState, engine, output_of, requested_urn, state_of
-from valkeyctl.providers.replace_guard import refuse_kubernetes_cluster_change, refuse_replaced_provider
+
+if TYPE_CHECKING:
+    from valkeyctl.operations.change import Change
 
 T = TypeVar("T")
 
@@ -49,199 +49,72 @@ _UPDATE_KEYS = (
     "restricted_endpoints",
     *CONNECTION_KEYS,
 )
-#: Output of an instance with servers: whether a refresh has found it lost, and so removed its objects from the state.
-_LOST = "lost"
-_RECREATE_LOST = "recreate the instance, whose data is gone. To restore it, see docs/how-to/restore.md"
 
 
 class PreflightProvider(Provider):
-    """The provider of Preflight. Pulumi pickles it by reference, so its import path must not change."""
+    """The provider of Preflight. Pulumi pickles it by reference, so its import path must not change.
+
+    `CHAIN` in `operations/preflight/chain.py` lists what each call does.
+    """
 
     one_per_instance = True
 
     def on_check(self, olds: Props, news: Props) -> Props:
-        """Reject unsupported or unsafe changes, as early as the preview.
+        """Reject unsupported or unsafe changes, as early as the preview, and add what the checks observe.
 
-        These include a new namespace or name, downgrades, objects of other owners, and changes that the running
-        instance does not allow. If a later resource rejected them, they would already be partly applied.
+        Those are inputs rather than only outputs, because Pulumi previews the outputs as equal to the checked inputs.
         Checks that need the Kubernetes cluster are skipped while an input is unknown.
         """
-        from valkeyctl.operations.auth import secret_distribution  # noqa: PLC0415
-        from valkeyctl.operations.preflight import checks, desired, orphans, pod_templates, source, storage, users  # noqa: PLC0415
-        from valkeyctl.operations.preflight.admission import check_restricted_endpoints, find_mutations  # noqa: PLC0415
-        from valkeyctl.operations.preflight.conflicts import DOWNTIME_KEY, as_pause, check_conflicts  # noqa: PLC0415
-        from valkeyctl.operations.preflight.memory import check_lower_memory  # noqa: PLC0415
-
-        refuse_move(olds, news)
-        refuse_replaced_provider(olds, news)
-        checks.check_workload_kind(olds, news)
-        refuse_access_change(olds, news)
-        inputs = {**news, "former_owners": owners(olds, news)[1:]}
-        inputs.pop("provider_id", None)
-        inputs.pop("job_templates", None)
-        if not is_unknown({key: value for key, value in inputs.items() if key != "former_owners"}):
-            found = checks.refuse_foreign_objects(inputs)
-            if olds and not found:
-                refuse_kubernetes_cluster_change(olds, inputs)
-            running = checks.running_pods(inputs)
-            checks.check_issuer_change(inputs, running)
-            inputs |= check_conflicts(olds, inputs, engine())  # Before the checks that `allow_data_loss` can override.
-            has_downtime[news["owner"]] = DOWNTIME_KEY in inputs
-            if desired.has_servers(inputs):
-                checks.check_architecture(inputs)  # Before the volume checks, whose fix would not help.
-            # Before the checks that treat orphaned Pods as missing.
-            orphans.refuse_orphan_removal(olds, as_pause(inputs), engine())
-            if not olds:
-                checks.check_existing_volumes(inputs, found)
-                if not urns.is_in_state(requested_urn()):
-                    checks.warn_of_adoption(inputs, found, engine())
-            checks.check_volumes(olds, as_pause(inputs), found, running, engine())
-            if desired.has_servers(inputs):
-                source.check_source(olds, inputs)
-                checks.refuse_unsafe_changes(olds, as_pause(inputs), running)
-                checks.check_version_change(olds, inputs)
-                if (olds or running) and (line := check_lower_memory(olds, as_pause(inputs))):
-                    engine().log_planned(line, warn=True)
-            checks.check_certificate(inputs, engine(), planning=True)
-            users.check_user_secrets(inputs, engine(), planning=True)
-            secret_distribution.check(olds, inputs, engine(), planning=True)
-            checks.warn_of_missing_classes(olds, inputs, engine())
-            pod_templates.check_pod_templates(olds, inputs, engine())
-            # Inputs rather than only outputs, because Pulumi previews the outputs as equal to the checked inputs.
-            observed = {
-                "larger_claims": storage.larger_claims(instance_ref_of(inputs), inputs, desired.objects_of(inputs)),
-                "mutations": find_mutations(olds, news),
-                "restricted_endpoints": check_restricted_endpoints(inputs),
-            }
-            inputs |= {key: value for key, value in observed.items() if value}
+        change = _change(olds, news)
+        observed = operations().preflight.chain.check(change)
+        if observed is None:
+            observed = {key: olds[key] for key in ("mutations", "restricted_endpoints") if key in olds}
         else:
-            inputs |= {key: olds[key] for key in ("mutations", "restricted_endpoints") if key in olds}
-        return inputs
+            has_downtime[change.new.owner] = change.new.credentials_until_downtime is not None
+        inputs = {key: value for key, value in news.items() if key not in ("provider_id", "job_templates")}
+        return {**inputs, "former_owners": list(change.new.former_owners), **observed}
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed, or a resize, scale-in, pause or resume is pending. Log the steps.
 
         A new namespace or instance name is a replacement. An unknown one is not: `check` refuses it if it differs.
         """
-        from valkeyctl.operations.preflight import desired, steps  # noqa: PLC0415
-
         replaces = [key for key in changed(olds, news, ("namespace", "instance")) if not is_unknown(news[key])]
         differs = bool(changed(olds, news, (*_UPDATE_KEYS, "namespace")))
         if not replaces and not is_unknown(news):
-            changes, pending = list[str](), steps.preview_volumes(olds, news)
-            if desired.has_servers(news):
-                changes += describe_changes(olds, news)
-                pending += [*steps.preview_scale_in(news), *steps.preview_pause(news)]
-                if _LOST in olds and steps.is_lost(news):
-                    engine().log_planned(_RECREATE_LOST, warn=True)
-                    differs = True
-            for line in (*changes, *pending):
-                engine().log_planned(line)
-            differs |= bool(pending)
+            differs |= operations().preflight.preview.preview(_change(olds, news))
         return dynamic.DiffResult(changes=bool(replaces or differs), replaces=replaces)
-
-    def on_create(self, props: Props) -> dynamic.CreateResult:
-        """Repeat the ownership and certificate checks, and prepare for the first write.
-
-        Another writer may have created objects since `check`. This waits for terminating objects, and dry-runs the
-        settings before they reach a ConfigMap. Existing objects are not in Pulumi's state unless this is a replacement
-        (`pulumi up --replace`), so their old field managers are released.
-        """
-        from valkeyctl.operations.auth import secret_distribution  # noqa: PLC0415
-        from valkeyctl.operations.preflight import checks, desired, steps, users  # noqa: PLC0415
-
-        found = checks.refuse_foreign_objects(props)
-        users.check_user_secrets(props, engine())
-        secret_distribution.check({}, props, engine())
-        checks.check_certificate(props, engine())
-        steps.wait_for_terminating(props, found, engine())
-        if not urns.is_in_state(requested_urn()):
-            steps.release_field_managers(props, found)
-        if desired.has_servers(props):
-            checks.check_architecture(props)
-        steps.dry_run_config({}, props, engine())
-        steps.dry_run_sentinel_image({}, props, engine())
-        steps.resize_claims({}, props, engine())
-        if desired.has_servers(props):
-            steps.ensure_shared_objects(props)
-            steps.pause_or_resume(props, engine())
-            props = {**props, _LOST: False}
-        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", dict(props))
 
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Record whether the instance is lost."""
-        from valkeyctl.operations.preflight import steps  # noqa: PLC0415
+        if (outputs := operations().change.parse_preflight(props)).lost is not None:
+            props = {**props, "lost": operations().preflight.steps.is_lost(outputs)}
+        return dynamic.ReadResult(id_, props)
 
-        return dynamic.ReadResult(id_, {**props, _LOST: steps.is_lost(props)} if _LOST in props else props)
+    def on_create(self, props: Props) -> dynamic.CreateResult:
+        """Repeat the ownership and certificate checks, and prepare the objects for the first write."""
+        chain, change = operations().preflight.chain, _change({}, props)
+        chain.run(chain.CREATE, change)
+        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", _outputs(props, change))
 
     def on_update(self, olds: Props, news: Props) -> Props:
-        """Repeat the checks of `on_create`, and prepare the servers for a scale-in, pause or resume.
-
-        Switchovers away from members to be removed, and the preparation for a pause, must happen here: the workloads
-        are updated next, and they stop Pods regardless of role.
-        """
-        from valkeyctl.operations.auth import secret_distribution  # noqa: PLC0415
-        from valkeyctl.operations.preflight import checks, desired, steps, trial, users, volumes  # noqa: PLC0415
-        from valkeyctl.operations.preflight.conflicts import as_pause  # noqa: PLC0415
-
-        if olds.get(_LOST) is False and steps.is_lost(news):
-            raise ChangeRefusedError(
-                "cannot recreate the lost instance",
-                where=news["instance"],
-                cause="its objects are gone, but Pulumi's state still has them",
-                remedy="Run `pulumi up --refresh`. See docs/how-to/restore.md#recover-a-lost-namespace.",
-            )
-        found = checks.refuse_foreign_objects(news)
-        users.check_user_secrets(news, engine())
-        secret_distribution.check(olds, news, engine())
-        checks.check_certificate(news, engine())
-        steps.wait_for_terminating(news, found, engine())
-        steps.delete_replaced_budgets(olds, news)
-        steps.dry_run_config(olds, as_pause(news), engine())
-        steps.dry_run_sentinel_image(olds, news, engine())
-        steps.check_capacity(as_pause(news), engine())
-        plans = volumes.plan_volumes(olds, news)
-        trial.run_trials(olds, news, plans, engine())
-        if desired.has_servers(news):
-            steps.ensure_shared_objects(news)
-            steps.prepare_scale_in(news, engine())
-        # After the steps that can take long, because only a saved update lets a revert remove the marks.
-        volumes.mark_outdated(plans, news)
-        steps.resize_claims(olds, news, engine())
-        if not desired.has_servers(news):
-            return dict(news)
-        steps.pause_or_resume(news, engine())
-        secret_distribution.release(olds, news, engine())
-        return {**news, _LOST: False}
+        """Repeat the checks of `on_create`, and prepare the servers for a scale-in, pause or resume."""
+        chain, change = operations().preflight.chain, _change(olds, news)
+        chain.run(chain.UPDATE, change)
+        return _outputs(news, change)
 
     def on_delete(self, props: Props) -> None:
-        """Delete what remains of the instance after all its other resources are gone. Idempotent.
+        """Delete what remains of the instance after all its other resources are gone, except for PVCs. Idempotent."""
+        chain = operations().preflight.chain
+        chain.run(chain.DELETE, _change({}, props))
 
-        That includes the status and desired-state ConfigMaps, the Lease, orphaned Pods, and objects that an interrupted
-        Pulumi run created without recording them in its state.
 
-        PVCs are never deleted here, because they may be retained. They are annotated with the state that a recreated
-        instance needs, such as the last primaries.
-        """
-        from valkeyctl.kube.ownership import delete_owned  # noqa: PLC0415
-        from valkeyctl.kube.records.status import delete_runtime_objects  # noqa: PLC0415
-        from valkeyctl.operations.auth import secret_distribution  # noqa: PLC0415
-        from valkeyctl.operations.preflight import desired, orphans  # noqa: PLC0415
-        from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-        from valkeyctl.operations.teardown import save_retained_state  # noqa: PLC0415
+def _outputs(news: Props, change: Change) -> Props:
+    return {**news, "lost": False} if change.new.has_servers else news
 
-        secret_distribution.delete(props, engine())
-        ref = instance_ref_of(props)
-        api, owner_ids = kube_client(ref), owners({}, props)
-        leftovers = {item for item in desired.objects_of(props) if item.kind != "PersistentVolumeClaim"}
-        if desired.has_servers(props):
-            leftovers |= desired.workloads_of(api, ref)
-        for item in delete_owned(api, ref.namespace, leftovers, owner_ids):
-            engine().info(f"deleted {item.kind} {item.name}, left over from an interrupted update")
-        orphans.delete_orphans(props, engine())
-        if desired.has_servers(props):
-            save_retained_state(api, ref.namespace, ref.instance, ref.owner, desired.claims_of(props))
-            delete_runtime_objects(api, ref.namespace, ref.instance, owner_ids)
+
+def _change(olds: Props, news: Props) -> Change:
+    return operations().change.Change.of(olds, news, engine(), is_in_state=urns.is_in_state(requested_urn()))
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -257,7 +130,7 @@ class PreflightArgs:
             with the defaults. If it changes, or no running server can test the live settings, a temporary server
             tests the image and all settings.
         dry_run_placement: Scheduling fields of the Pod of that temporary server. A change causes no dry run.
-        tls: The argument of `check_certificates`, or None without TLS.
+        tls: The encoded `TlsInputs`, or None without TLS.
     """
 
     owner: pulumi.Input[str]

@@ -5,32 +5,21 @@ from __future__ import annotations
 import pulumi
 from pulumi import dynamic
 
-from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of
+from valkeyctl.operations.props import CONNECTION_KEYS, instance_ref_of
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.deferred import operations
 from valkeyctl.providers.pulumi_compat import engine
 
 
 class PrerequisiteGuardProvider(Provider):
     """The provider of PrerequisiteGuard. Pulumi pickles it by reference, so its import path must not change."""
 
-    def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
-        """Replace the guard if it is for another instance. Update it if the connection changed."""
-        replaces = changed(olds, news, ("namespace", "instance"))
-        return dynamic.DiffResult(changes=bool(replaces or changed(olds, news, CONNECTION_KEYS)), replaces=replaces)
-
-    def on_create(self, props: Props) -> dynamic.CreateResult:
-        """Record the inputs. The guard creates no Kubernetes object."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", dict(props))
-
-    def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
-        """Record the new inputs."""
-        return dict(news)
+    replace_keys = ("namespace", "instance")
+    update_keys = CONNECTION_KEYS
 
     def on_delete(self, props: Props) -> None:
         """Wait for the Pods of a destroyed instance to stop, as long as they make progress. Read-only."""
-        from valkeyctl.operations.teardown import wait_for_pods_to_stop  # noqa: PLC0415 - the program never needs it
-
-        wait_for_pods_to_stop(instance_ref_of(props), engine())
+        operations().teardown.wait_for_pods_to_stop(instance_ref_of(props), engine())
 
 
 class PrerequisiteGuard(dynamic.Resource, module="valkey", name="PrerequisiteGuard"):

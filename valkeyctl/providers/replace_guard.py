@@ -1,14 +1,13 @@
-"""Guards against deleting objects that the program still declares under another URN or Kubernetes provider."""
+"""What a delete needs to know of the same run: the current connections, and the objects that are still declared."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from contextlib import suppress
 from typing import Any
 
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.kube.api.errors import ApiError
 from valkeyctl.operations.props import CONNECTION_KEYS, InstanceRef, Props, instance_ref_of, is_unknown
+from valkeyctl.providers.deferred import operations
 
 UNAUTHORIZED = 401
 
@@ -45,8 +44,8 @@ class KnownConnections:
         if not known or own in known or not _credentials_rejected(own):
             return props
         replacement = self._successors.get(own)
-        if replacement is None and (server := server_of(own)):
-            replacement = next((candidate for candidate in reversed(known) if server_of(candidate) == server), None)
+        if replacement is None and (server := _server_of(own)):
+            replacement = next((candidate for candidate in reversed(known) if _server_of(candidate) == server), None)
         return props if replacement is None else {**props, **dict(zip(CONNECTION_KEYS, replacement, strict=True))}
 
 
@@ -55,21 +54,14 @@ def connection_key(props: Props) -> ConnectionKey:
     return tuple(props.get(key) or None for key in CONNECTION_KEYS)
 
 
-def server_of(connection: ConnectionKey) -> str:
-    """Return the address of the connection's API server, or "" if the connection cannot be resolved."""
-    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
-    with suppress(ValkeyctlError):
-        return kube_client(_location(connection)).target.server
-    return ""
+def _server_of(connection: ConnectionKey) -> str:
+    return operations().session.api_server_of(_location(connection))
 
 
 def _credentials_rejected(connection: ConnectionKey) -> bool:
     """Return whether the connection is unusable: the API server returns 401, or a non-API error occurs."""
-    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
     try:
-        kube_client(_location(connection)).get("/version")
+        operations().session.kube_client(_location(connection)).get("/version")
     except ApiError as error:
         return error.status == UNAUTHORIZED
     except ValkeyctlError:  # For example, a credential plugin has failed.
@@ -184,74 +176,6 @@ def _names(props: Props) -> tuple[str, ...]:
 def _identity(kind: str, urn: str, props: Props) -> _Identity:
     """Return the resource's identity, or an empty tuple if any part of it is unknown."""
     connection, names = connection_key(props), _names(props)
-    if not urn or is_unknown([*connection, *names]) or not (server := server_of(connection)):
+    if not urn or is_unknown([*connection, *names]) or not (server := _server_of(connection)):
         return ()
     return (kind, server, *names)
-
-
-def refuse_replaced_provider(olds: Props, news: Props) -> None:
-    """Raise ChangeRefusedError if a new API server address or CA would make Pulumi replace the program's provider.
-
-    Pulumi would then replace all of that provider's resources, which often include the instance's namespace. If the
-    create adopts the existing namespace, the following delete removes it by name, with the instance and its PVCs.
-    """
-    # A provider ID that is unknown in a preview reveals the replacement. After the preview it cannot be detected.
-    if not is_unknown(news.get("provider_id")) or is_unknown([news.get("kubeconfig"), news.get("context")]):
-        return
-    before, after = _cluster(olds), _cluster(news)
-    if before and after and before != after:
-        raise ChangeRefusedError(
-            "cannot change the API server address or CA of the program's Kubernetes provider",
-            cause="Pulumi would treat it as another cluster, and replace the provider and all of its resources, which "
-            "may include the instance's namespace",
-            where=str(news.get("instance") or ""),
-            remedy="Restore the previous kubeconfig, set a constant `cluster_identifier` on the provider, and run "
-            "`pulumi up`. If the previous address is unreachable, add `--refresh=false --target "
-            "'**pulumi:providers:kubernetes**'`. After that, a kubeconfig change replaces nothing.",
-        )
-
-
-def refuse_kubernetes_cluster_change(olds: Props, news: Props) -> None:
-    """Reject a move to another Kubernetes cluster while objects of the instance remain in the previous one.
-
-    Call it if the new connection finds no objects. If both connections reach the same API server, the objects were
-    deleted manually, and the check passes.
-    """
-    from valkeyctl.kube.ownership import find_objects  # noqa: PLC0415
-    from valkeyctl.operations.preflight.desired import objects_of  # noqa: PLC0415
-    from valkeyctl.operations.session import kube_client  # noqa: PLC0415
-
-    before, after = connection_key(olds), connection_key(news)
-    if before == after or (previous := server_of(before)) == server_of(after):
-        return
-    ref, objects_remain = instance_ref_of(olds), True
-    if previous:
-        # If the previous cluster does not respond, assume that the objects still exist.
-        with suppress(ValkeyctlError):
-            objects_remain = bool(find_objects(kube_client(ref), ref.namespace, objects_of(olds)))
-    if not objects_remain:
-        return
-    keys = [key for key in ("context", "kubeconfig") if olds.get(key) != news.get(key)]
-    raise ChangeRefusedError(
-        "cannot move the instance to another Kubernetes cluster",
-        cause="the new connection finds none of its objects, so Pulumi would create an empty instance there and leave "
-        "the existing one running unmanaged",
-        where=" and ".join(f"kubernetes.{key}" for key in keys),
-        remedy="Revert the change. To move the instance, create a new stack for the other Kubernetes cluster and copy "
-        "the data. If the previous cluster no longer exists, see "
-        "docs/how-to/restore.md#recover-a-lost-kubernetes-cluster.",
-    )
-
-
-def _cluster(props: Props) -> Mapping[str, Any] | None:
-    """Return the cluster entry of an explicit kubeconfig, or None if it is invalid.
-
-    Also return None for the default kubeconfig, which the Kubernetes provider does not compare.
-    """
-    from valkeyctl.kube.api.errors import KubeconfigError  # noqa: PLC0415
-    from valkeyctl.kube.api.kubeconfig import resolve  # noqa: PLC0415
-
-    if props.get("kubeconfig"):
-        with suppress(KubeconfigError):
-            return resolve(props["kubeconfig"], props.get("context") or None).cluster
-    return None

@@ -10,6 +10,7 @@ from pulumi import dynamic
 
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.deferred import operations
 from valkeyctl.providers.downtime import has_downtime
 from valkeyctl.providers.pulumi_compat import engine
 
@@ -46,35 +47,29 @@ DECLARED_KEYS = (*(field.name for field in fields(SentinelMonitorArgs)), *CONNEC
 class SentinelMonitorProvider(Provider):
     """The provider of SentinelMonitor. Pulumi pickles it by reference, so its import path must not change."""
 
+    id_keys = ("namespace", "set_name")
     one_per_instance = True
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed or a Pod is outdated, and log the planned steps."""
-        from valkeyctl.operations.rollout.sentinels import preview_sentinel_rollout  # noqa: PLC0415
-
         replaces = changed(olds, news, ("namespace", "set_name"))
         if replaces or is_unknown([news.get(key) for key in DECLARED_KEYS]) or has_downtime.get(news["owner"]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
         spec_changed = bool(changed(olds, news, DECLARED_KEYS))
-        lines = [] if olds.get("paused") else preview_sentinel_rollout(news)  # `Preflight` previews a resume.
+        # `Preflight` previews a resume.
+        lines = [] if olds.get("paused") else operations().rollout.sentinels.preview_sentinel_rollout(news)
         for line in lines:
             engine().log_planned(line)
         return dynamic.DiffResult(changes=spec_changed or bool(lines), replaces=replaces)
 
-    def on_create(self, props: Props) -> dynamic.CreateResult:
-        """Wait until every Sentinel responds and runs the current template; see `on_update`."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['set_name']}", self.on_update({}, props))
-
     def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
-        """Replace outdated Pods one at a time, each while the others have a quorum for every monitored name.
+        """Wait until every Sentinel responds and runs the current template. Idempotent and resumable.
 
-        Idempotent and resumable. Raises BlockedError, DeadlineExceededError, ReconcileInterruptedError,
-        SecretMissingError, or API errors.
+        Outdated Pods are replaced one at a time, each while the others have a quorum for every monitored name. Raises
+        BlockedError, DeadlineExceededError, ReconcileInterruptedError, SecretMissingError, or API errors.
         """
-        from valkeyctl.operations.rollout.sentinels import roll_out_sentinels  # noqa: PLC0415
-
-        roll_out_sentinels(news, engine())
-        return dict(news)
+        operations().rollout.sentinels.roll_out_sentinels(news, engine())
+        return news
 
 
 class SentinelMonitor(dynamic.Resource, module="valkey", name="SentinelMonitor"):

@@ -12,12 +12,13 @@ from pulumi import dynamic
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.deferred import client_of, operations
 from valkeyctl.providers.pulumi_compat import engine
 
 if TYPE_CHECKING:
-    from valkeyctl.operations.backup.upgrade import PendingUpgrade, UpgradeTarget
+    from valkeyctl.kube.api.client import Api
+    from valkeyctl.operations.backup.upgrade import PendingUpgrade
 
-# ruff: noqa: PLC0415 - the program imports this module too, but never calls a provider
 
 _UPDATE_KEYS = ("namespace", "instance", "image", *CONNECTION_KEYS)
 
@@ -30,10 +31,8 @@ class UpgradeBackupProvider(Provider):
 
         `diff` cannot log it, because it is skipped when the same update adds `backup` and changes the version.
         """
-        from valkeyctl.operations.backup.upgrade import require_backup_possible
-
         if upgrade := _planned_upgrade(news):
-            require_backup_possible(
+            operations().backup.upgrade.require_backup_possible(
                 instance_ref_of(news),
                 upgrade,
                 shards=int(news["shards"]),
@@ -47,37 +46,25 @@ class UpgradeBackupProvider(Provider):
         """Report a change if the image changed, or an earlier update stopped before the upgrade began."""
         return dynamic.DiffResult(changes=bool(changed(olds, news, _UPDATE_KEYS) or _planned_upgrade(news)))
 
-    def on_create(self, props: Props) -> dynamic.CreateResult:
-        """Take a backup if the instance exists already and has another version; see `on_update`."""
-        return dynamic.CreateResult(f"{props['namespace']}/{props['instance']}", self.on_update({}, props))
-
     def on_update(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Take a backup if an upgrade is about to begin. Resumable. Raises like `back_up_before`."""
-        from valkeyctl.operations.backup.upgrade import back_up_before, pending_upgrade
-        from valkeyctl.operations.session import API_RETRY_S, kube_client
-
-        ref = instance_ref_of(news)
-        api = kube_client(ref, retry_s=API_RETRY_S)
-        if upgrade := pending_upgrade(api, ref, _target_of(news)):
-            back_up_before(upgrade, api, ref, engine(), stall_timeout_s=float(news["timeout_s"]))
-        return dict(news)
+        api = client_of(news, retry_s=operations().session.API_RETRY_S)
+        ref, timeout_s = instance_ref_of(news), float(news["timeout_s"])
+        if upgrade := _pending_upgrade(api, news):
+            operations().backup.upgrade.back_up_before(upgrade, api, ref, engine(), stall_timeout_s=timeout_s)
+        return news
 
 
-def _target_of(props: Props) -> UpgradeTarget:
-    from valkeyctl.operations.backup.upgrade import UpgradeTarget
-
-    return UpgradeTarget(str(props["image"]), str(props.get("version") or ""))
+def _pending_upgrade(api: Api, props: Props) -> PendingUpgrade | None:
+    target = operations().backup.upgrade.UpgradeTarget(str(props["image"]), str(props.get("version") or ""))
+    return operations().backup.upgrade.pending_upgrade(api, instance_ref_of(props), target)
 
 
 def _planned_upgrade(props: Props) -> PendingUpgrade | None:
     """Return the pending upgrade, or None if there is none or a preview cannot determine it."""
-    from valkeyctl.operations.backup.upgrade import pending_upgrade
-    from valkeyctl.operations.session import kube_client
-
     if not is_unknown(props):
-        ref = instance_ref_of(props)
         with suppress(KubeError):  # Preflight reports an unreachable API server, so that the error appears only once.
-            return pending_upgrade(kube_client(ref), ref, _target_of(props))
+            return _pending_upgrade(client_of(props), props)
     return None
 
 

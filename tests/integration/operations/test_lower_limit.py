@@ -12,6 +12,7 @@ from tests.dataplane.test_capacity import fill
 from tests.integration.operations.test_rollout import RolloutEnv, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, with_memory_limit
+from tests.unit.operations.changes import change
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member
@@ -65,7 +66,7 @@ def test_data_that_cannot_shrink_is_refused_and_keeps_its_pods(env: RolloutEnv) 
     olds = env.inputs()
     templates = json.dumps([("sessions-s0", "", with_memory_limit({}, spec=LIMIT, actual="32Mi"))])
     with pytest.raises(ChangeRefusedError, match=r"shard 0 would need about 4\d MB \(`maxmemory` is about 23 MB\)"):
-        check_lower_memory(olds, {**olds, "pod_templates": templates, "settings": {"maxmemory": MAXMEMORY}})
+        check_lower_memory(change(olds, {**olds, "pod_templates": templates, "settings": {"maxmemory": MAXMEMORY}}))
     # The data may also grow between the check and the rollout.
     with pytest.raises(UpdateFailedError, match="`volatile-lru` has no key to evict"):
         env.update(**apply_live(env, "volatile-lru"))

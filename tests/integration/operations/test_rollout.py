@@ -28,8 +28,8 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.operations.output.progress import ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pods import watch as pod_watch
 from valkeyctl.operations.pods.repair import scale_down_drained_shards
-from valkeyctl.operations.preflight import steps as preflight_steps
 from valkeyctl.operations.rollout import evict
+from valkeyctl.operations.scale_in import replicas as scale_in
 from valkeyctl.operations.topology import cluster as cluster_topology
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
@@ -559,7 +559,7 @@ def test_scale_in_fails_if_statefulsets_cannot_be_read(
     two_replicas: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     two_replicas.update(primary_ordinals={"1": 2.0})
-    monkeypatch.setattr(preflight_steps, "WRITE_RETRY_S", 0.5)
+    monkeypatch.setattr(scale_in, "WRITE_RETRY_S", 0.5)
     two_replicas.fake.fault = lambda method, path: 503 if method == "GET" and "/statefulsets" in path else None
     with pytest.raises(KubeError):
         PreflightProvider().update(
@@ -571,7 +571,6 @@ def test_scale_in_is_blocked_without_remaining_in_sync_replica(
     two_replicas: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from valkeyctl.dataplane.errors import BlockedError  # noqa: PLC0415
-    from valkeyctl.operations.scale_in import replicas as scale_in  # noqa: PLC0415
 
     two_replicas.update(primary_ordinals={"1": 2.0})
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 2.0)

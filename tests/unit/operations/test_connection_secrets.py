@@ -12,6 +12,7 @@ from valkey.connection import parse_url
 from tests.unit.agent.fakes import fake_local, make_environment
 from tests.unit.components.args.test_scheduling import program
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.operations.changes import change
 from valkeyctl.agent.config import credential_sync as agent
 from valkeyctl.dataplane.auth.acl import password_hash
 from valkeyctl.dataplane.auth.system_secret import decode_data
@@ -50,12 +51,14 @@ class World:
     def props(self, architecture: str = "failover", **spec: Any) -> dict[str, Any]:
         kind = "SlotAssignment" if architecture == "cluster" else "PrimaryAssignment"
         inputs = program(architecture, **spec)[f"{kind} sessions"].inputs
+        # They also serve as the inputs of `Preflight`, where `settings` has another shape.
+        inputs = {**inputs, "settings": None}
         return {**inputs, "kubeconfig": self.fake.kubeconfig, "context": None, "layout": {"s0": "0-16383"}}
 
     def up(self, olds: dict[str, Any], news: dict[str, Any]) -> AssignmentInputs:
         desired = parse_inputs(news)
-        secret_distribution.check(olds, news, self.engine)
-        secret_distribution.release(olds, news, self.engine)
+        secret_distribution.check(change(olds, news, self.engine))
+        secret_distribution.release(change(olds, news, self.engine))
         secret_distribution.write(desired, kube_client(desired.ref), self.engine)
         return desired
 
@@ -153,8 +156,8 @@ def test_drift_is_reported_and_repaired(world: World) -> None:
 
 def test_copies_are_previewed_and_deleted(world: World) -> None:
     both, one, none = world.props(**COPIED, users=[USER]), world.props(**COPIED), world.props()
-    secret_distribution.check(none, one, world.engine, planning=True)
-    secret_distribution.check(one, none, world.engine, planning=True)
+    secret_distribution.check(change(none, one, world.engine, planning=True))
+    secret_distribution.check(change(one, none, world.engine, planning=True))
     assert [call.args[0] for call in world.engine.log_planned.mock_calls] == [
         f"{verb} connection Secret shop/{SECRET}" for verb in ("write", "delete")
     ]
@@ -163,7 +166,7 @@ def test_copies_are_previewed_and_deleted(world: World) -> None:
     assert world.in_shop() == [f"{kind}/{SECRET}" for kind in ("rolebindings", "roles", "secrets")]
     renamed = {**one, "owner": "acme/valkey/renamed/sessions"}
     world.up(one, renamed)
-    secret_distribution.delete(renamed, world.engine)
+    secret_distribution.delete(change({}, renamed, world.engine))
     assert world.in_shop() == []
     assert path(SECRET) not in world.fake.objects
 
@@ -172,10 +175,10 @@ def test_secret_of_another_owner_is_neither_written_nor_deleted(world: World) ->
     props = world.props(**COPIED)
     theirs = world.fake.put(path(SECRET, "shop"), {"metadata": {"annotations": {OWNER_ANNOTATION: "other"}}})
     with pytest.raises(OwnershipError, match="belongs to other"):
-        secret_distribution.check({}, props, world.engine, planning=True)
+        secret_distribution.check(change({}, props, world.engine, planning=True))
     world.up(props, props)
     assert "belongs to other" in world.engine.warn.call_args.args[0]
-    secret_distribution.delete(props, world.engine)
+    secret_distribution.delete(change({}, props, world.engine))
     assert world.fake.objects[path(SECRET, "shop")] is theirs
     assert world.in_shop() == [f"secrets/{SECRET}"]
 
@@ -197,17 +200,19 @@ def test_tls_reaches_the_secrets_before_the_rollout(world: World) -> None:
 
 def test_errors_name_their_cause(world: World) -> None:
     missing = world.props(connectionSecret={"namespaces": ["typo"]})
-    secret_distribution.check({}, missing, world.engine, planning=True)
+    secret_distribution.check(change({}, missing, world.engine, planning=True))
     assert "typo" in world.engine.warn.call_args.args[0]
     with pytest.raises(KubeError, match="namespace does not exist"):
         world.up({}, missing)
     world.put("logins", {"current": f"#{password_hash(b'new')}"})
     with pytest.raises(KubeError, match="only a hash"):
-        secret_distribution.check({}, world.props(users=[USER]), world.engine, planning=True)
+        secret_distribution.check(change({}, world.props(users=[USER]), world.engine, planning=True))
     world.fake.fault = lambda _method, target: 403 if "/shop" in target else None
     with pytest.raises(KubeError, match=r"grant-permissions\.md"):
-        secret_distribution.check({}, world.props(**COPIED), world.engine, planning=True)
-    secret_distribution.delete(world.props(**COPIED), world.engine)  # A deleted namespace must not block a destroy.
+        secret_distribution.check(change({}, world.props(**COPIED), world.engine, planning=True))
+    secret_distribution.delete(
+        change({}, world.props(**COPIED), world.engine)
+    )  # A deleted namespace must not block a destroy.
 
 
 @pytest.fixture

@@ -7,6 +7,7 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import DEPLOYMENTS, PODS, Object, deployment, deployment_pod, store
+from tests.unit.operations.changes import change
 from tests.unit.providers.test_providers import props
 from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import Member
@@ -15,7 +16,7 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.operations.live_instance import shard_sizes
 from valkeyctl.operations.pods.repair import restore_replica_counts
-from valkeyctl.operations.preflight.checks import check_workload_kind
+from valkeyctl.operations.preflight.immutable import refuse_workload_kind_change
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout import evict
 from valkeyctl.operations.rollout.evict import EvictionRefusal, Evictor
@@ -88,14 +89,14 @@ def inputs(fake: FakeApi, kind: str) -> dict[str, Any]:
 
 @pytest.mark.parametrize(("before", "after"), [("StatefulSet", "Deployment"), ("Deployment", "StatefulSet")])
 def test_workload_type_is_immutable(fake: FakeApi, before: str, after: str) -> None:
-    check_workload_kind(inputs(fake, before), inputs(fake, before))
+    refuse_workload_kind_change(change(inputs(fake, before), inputs(fake, before)))
     with pytest.raises(ChangeRefusedError, match=f"`workloadType` from {before} to {after}"):
-        check_workload_kind(inputs(fake, before), inputs(fake, after))
+        refuse_workload_kind_change(change(inputs(fake, before), inputs(fake, after)))
 
 
 def test_workload_type_is_immutable_after_a_lost_state_but_not_after_a_destroy(fake: FakeApi) -> None:
     store(fake, deployment(0))
     with pytest.raises(ChangeRefusedError, match="from Deployment to StatefulSet"):
-        check_workload_kind({}, inputs(fake, "StatefulSet"))
+        refuse_workload_kind_change(change({}, inputs(fake, "StatefulSet")))
     fake.objects[DEPLOYMENT]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    check_workload_kind({}, inputs(fake, "StatefulSet"))
+    refuse_workload_kind_change(change({}, inputs(fake, "StatefulSet")))

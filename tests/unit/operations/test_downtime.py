@@ -154,7 +154,7 @@ def test_interrupted_stop_is_completed(fake: FakeApi, api: Api, monkeypatch: pyt
     publish(api, replace(STATE, credentials={**OPERATOR, "tls": "old"}))
     used: list[str] = []
 
-    def pause(_ref: object, spec: Any, _engine: object) -> None:
+    def pause(spec: Any, _engine: object) -> None:
         used.append(spec.credentials["tls"])
         publish(api, replace(STATE, credentials={**OPERATOR, "tls": "old"}, paused=True))
 

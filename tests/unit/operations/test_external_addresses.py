@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.unit.operations.changes import change
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Address, Member
@@ -106,7 +107,7 @@ def test_unusable_address_fails_the_update(props: dict[str, Any], second: dict[s
 )
 def test_monitored_addresses_cannot_change(olds: dict[str, Any], news: dict[str, Any], fact: str) -> None:
     with pytest.raises(ChangeRefusedError, match=fact):
-        refuse_access_change(olds, news)
+        refuse_access_change(change(olds, news))
 
 
 @pytest.mark.parametrize(
@@ -121,7 +122,7 @@ def test_monitored_addresses_cannot_change(olds: dict[str, Any], news: dict[str,
     ],
 )
 def test_other_access_changes_are_allowed(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    refuse_access_change(olds, news)
+    refuse_access_change(change(olds, news))
 
 
 def test_preview_names_the_effect_of_other_announced_addresses() -> None:

@@ -6,7 +6,9 @@ from typing import Any
 import pytest
 from pulumi.runtime import rpc
 
-from valkeyctl.operations.output.preview import describe_changes, describe_config_changes, describe_sentinel_changes
+from tests.unit.operations.changes import change
+from valkeyctl.operations.output.preview import describe_config_changes, describe_sentinel_changes
+from valkeyctl.operations.preflight.preview import describe_changes
 
 
 def sized(replicas: Any, shards: Any = 3.0, **more: Any) -> dict[str, Any]:
@@ -25,7 +27,7 @@ def sized(replicas: Any, shards: Any = 3.0, **more: Any) -> dict[str, Any]:
     ],
 )
 def test_added_replicas_are_reported(olds: dict[str, Any], news: dict[str, Any], expected: str) -> None:
-    (line,) = (line for line in describe_changes(olds, news) if line.startswith("add "))
+    (line,) = (line for line in describe_changes(change(olds, news)) if line.startswith("add "))
     assert expected in line
 
 
@@ -41,7 +43,7 @@ def test_added_replicas_are_reported(olds: dict[str, Any], news: dict[str, Any],
     ids=["new", "fewer", "more shards", "unknown", "paused"],
 )
 def test_nothing_is_reported_without_added_replicas(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    assert list(describe_changes(olds, news)) == []
+    assert list(describe_changes(change(olds, news))) == []
 
 
 @pytest.mark.parametrize(
@@ -73,7 +75,7 @@ def test_nothing_is_reported_without_added_replicas(olds: dict[str, Any], news: 
 def test_version_architecture_and_shard_removal_are_reported(
     olds: dict[str, Any], news: dict[str, Any], expected: str
 ) -> None:
-    (line,) = describe_changes(olds, news)
+    (line,) = describe_changes(change(olds, news))
     assert re.fullmatch(expected, line)
 
 
@@ -88,7 +90,7 @@ def test_version_architecture_and_shard_removal_are_reported(
     ids=["unchanged", "new version unknown", "old version unknown", "unknown"],
 )
 def test_unchanged_or_unknown_values_are_not_reported(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    assert list(describe_changes(olds, news)) == []
+    assert list(describe_changes(change(olds, news))) == []
 
 
 def with_settings(live: Any = None, restart: Any = None, **more: Any) -> dict[str, Any]:

@@ -2,10 +2,11 @@
 
 from typing import Any
 
+from tests.unit.operations.changes import change
 from valkey_components import ClusterArgs
 from valkey_components.args.users import user_specs
 from valkeyctl.kube.records.serialization import encode
-from valkeyctl.operations.output.preview import describe_changes
+from valkeyctl.operations.preflight.preview import describe_changes
 
 APP = {"name": "app", "commands": {"allow": ["get", "set"]}}
 
@@ -15,7 +16,7 @@ def preview(before: list[dict[str, Any]], after: list[dict[str, Any]]) -> list[s
         {"users": encode(user_specs("sessions", ClusterArgs.model_validate({"users": users}).users))}
         for users in (before, after)
     )
-    return list(describe_changes(olds, news))
+    return list(describe_changes(change(olds, news)))
 
 
 def test_added_changed_and_removed_users_are_listed() -> None:

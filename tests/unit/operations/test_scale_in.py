@@ -26,5 +26,5 @@ def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, m
     monkeypatch.setattr(scale_in, "find_instance", lambda *_a, **_k: found)
     monkeypatch.setattr(scale_in, "reconcile_cluster", lambda *_a, deadline_s, **_k: deadlines.append(deadline_s))
     unused: Any = None
-    scale_in.move_primaries(unused, scale_in.ReplicaScaleIn(replicas=1), unused)
+    scale_in.move_primaries(unused, 1, unused, is_cluster=True)
     assert deadlines == [scale_in.SCALE_IN_TIMEOUT_S + extra * EXTRA_SWITCHOVER_S]

@@ -212,7 +212,7 @@ def instance_ref(fake: FakeApi) -> InstanceRef:
 
 def run_guard(ref: InstanceRef) -> None:
     """Run the deletion guard of shard 2 once, without retries."""
-    require_shard_drained(ref, 2, None, SILENT, timeout_s=0)
+    require_shard_drained(ref, 2, SILENT, timeout_s=0)
 
 
 def put_formed_status(fake: FakeApi, **data: str) -> None:
@@ -237,10 +237,10 @@ def test_guard_retries_unreachable_shard_and_reports_it(fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s2", workload(2))
     lines: list[str] = []
     with pytest.raises(ShardStillNeededError, match="s2-0, s2-1 did not respond"):
-        require_shard_drained(instance_ref(fake), 2, None, SILENT, timeout_s=1)
+        require_shard_drained(instance_ref(fake), 2, SILENT, timeout_s=1)
 
     operation = ProgressLog(lambda: put_formed_status(fake, destroying="true"), messages=lines)
-    require_shard_drained(instance_ref(fake), 2, None, operation)  # each retry reads the status again
+    require_shard_drained(instance_ref(fake), 2, operation)  # each retry reads the status again
     assert lines == ["waiting for up to 30 s: shard s2 may still hold data: s2-0, s2-1 did not respond"]
 
 
@@ -270,7 +270,8 @@ def test_deletion_is_allowed_while_instance_is_destroyed(fake: FakeApi) -> None:
 
 def test_deletion_is_allowed_without_statefulset(fake: FakeApi) -> None:
     put_formed_status(fake)
-    require_shard_drained(instance_ref(fake), 2, {"secretName": "gone", "key": "password"}, ProgressLog(pytest.fail))
+    ref = replace(instance_ref(fake), credentials={"secretName": "gone", "key": "password"})
+    require_shard_drained(ref, 2, ProgressLog(pytest.fail))
     assert all(method == "GET" for method, _ in fake.seen)
 
 

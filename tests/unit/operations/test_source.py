@@ -11,6 +11,7 @@ import pytest
 from tests.desired_states import group_state
 from tests.unit.dataplane.replication.test_plan_rules import DOWN, change, formed, gone
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.operations import changes
 from tests.unit.operations.test_rollout_plan_replication import A, B, C, next_step, pods
 from tests.unit.providers.test_providers import OWNER, props
 from valkeyctl.agent.source.report import SourceProblem, SourceReport
@@ -25,7 +26,7 @@ from valkeyctl.dataplane.view import Phase, ReplicaLink, Role
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
 from valkeyctl.kube.records.source import SourceRecord
-from valkeyctl.operations.preflight.source import check_source
+from valkeyctl.operations.preflight.checks import check_source
 from valkeyctl.operations.props import parse_inputs
 from valkeyctl.operations.rollout.model import Replace
 from valkeyctl.operations.topology.source.preview import LiveSource, describe_changes
@@ -101,28 +102,28 @@ def inputs(fake: FakeApi, **more: Any) -> dict[str, Any]:
 
 def test_source_is_refused_after_the_cutover_even_if_pulumi_did_not_record_that(fake: FakeApi, api: Api) -> None:
     spec = inputs(fake, source=SOURCE)
-    check_source({}, spec)
+    check_source(changes.change({}, spec))
     publish(api, has_source=True)
-    check_source(spec, spec)
+    check_source(changes.change(spec, spec))
     publish(api, has_source=False)
     with pytest.raises(ChangeRefusedError, match="only a new, empty instance can replicate old:6379"):
-        check_source(spec, spec)
+        check_source(changes.change(spec, spec))
 
 
 @pytest.mark.parametrize("more", [{"paused": True}, {"architecture": "failover"}])
 def test_cutover_cannot_be_combined_with(fake: FakeApi, api: Api, more: dict[str, Any]) -> None:
     publish(api, has_source=True)
-    check_source(inputs(fake, source=SOURCE), inputs(fake))
+    check_source(changes.change(inputs(fake, source=SOURCE), inputs(fake)))
     with pytest.raises(ChangeRefusedError, match=f"cannot change `{next(iter(more))}`"):
-        check_source(inputs(fake, source=SOURCE), inputs(fake, **more))
+        check_source(changes.change(inputs(fake, source=SOURCE), inputs(fake, **more)))
 
 
 @pytest.mark.parametrize("more", [{"replicas": 2.0}, {"workload_revision": "new"}, {"architecture": "failover"}])
 def test_fence_must_be_an_update_of_its_own(fake: FakeApi, api: Api, more: dict[str, Any]) -> None:
     publish(api, has_source=False)
-    check_source(inputs(fake), inputs(fake, source=STANDBY))
+    check_source(changes.change(inputs(fake), inputs(fake, source=STANDBY)))
     with pytest.raises(ChangeRefusedError, match="in the update that makes the instance a standby"):
-        check_source(inputs(fake), inputs(fake, source=STANDBY, **more))
+        check_source(changes.change(inputs(fake), inputs(fake, source=STANDBY, **more)))
 
 
 FENCED = SourceRecord(replication_id="id", offset=100, was_primary=True, awaits_promotion=True)

@@ -8,10 +8,11 @@ from pulumi.runtime import rpc
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
+from tests.unit.operations.changes import change
 from tests.unit.providers.test_providers import OBJECTS, OTHER, SECRET, props
 from valkeyctl.dataplane.errors import ChangeRefusedError
+from valkeyctl.operations.preflight.immutable import refuse_replaced_provider
 from valkeyctl.providers.preflight import PreflightProvider
-from valkeyctl.providers.replace_guard import refuse_replaced_provider
 
 
 def kubeconfig(server: str = "https://one", token: str = "first") -> str:  # noqa: S107 - not a real token
@@ -30,7 +31,7 @@ MOVED = kubeconfig("https://two")
 
 def test_new_api_server_address_is_refused() -> None:
     with pytest.raises(ChangeRefusedError, match="cluster_identifier"):
-        refuse_replaced_provider(inputs(), inputs(MOVED))
+        refuse_replaced_provider(change(inputs(), inputs(MOVED)))
 
 
 @pytest.mark.parametrize(
@@ -45,7 +46,7 @@ def test_new_api_server_address_is_refused() -> None:
     ],
 )
 def test_change_that_replaces_nothing_is_accepted(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    refuse_replaced_provider(olds, news)
+    refuse_replaced_provider(change(olds, news))
 
 
 def test_unknown_provider_id_does_not_skip_preflight_checks(fake: FakeApi) -> None:

@@ -24,19 +24,15 @@ from valkeyctl.kube.labels import OWNER_ANNOTATION, agent_name, connection_secre
 from valkeyctl.kube.ownership import PLURALS
 from valkeyctl.kube.pods.discovery import is_ready
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, DesiredState
-from valkeyctl.kube.records.serialization import decode
 from valkeyctl.kube.sentinels import sentinel_access_of
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
+from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import (
     WRITE_RETRY_S,
     AssignmentInputs,
     InstanceRef,
-    Props,
-    changed,
     endpoint_outputs,
-    instance_ref_of,
-    owners,
 )
 from valkeyctl.operations.session import kube_client
 
@@ -103,13 +99,8 @@ def _grants(ref: InstanceRef, specs: Sequence[ConnectionSecretSpec]) -> dict[Tar
     return grants
 
 
-def _specs_of(props: Props) -> tuple[ConnectionSecretSpec, ...]:
-    return decode(tuple[ConnectionSecretSpec, ...], props.get("connection_secrets") or ())
-
-
-def _targets_of(props: Props) -> list[Target]:
-    ref, specs = instance_ref_of(props), _specs_of(props)
-    return [*_secrets(ref, specs), *_grants(ref, specs)]
+def _targets_of(inputs: PreflightInputs) -> list[Target]:
+    return [*_secrets(inputs, inputs.connection_secrets), *_grants(inputs, inputs.connection_secrets)]
 
 
 def _missing_namespace(namespace: str) -> KubeError:
@@ -136,49 +127,54 @@ def _explaining(target: Target) -> Generator[None]:
         ) from error
 
 
-def check(olds: Props, news: Props, engine: Engine, *, planning: bool = False) -> None:
+def check(change: Change) -> None:
     """Raise KubeError if the changed connection Secrets in the inputs of `Preflight` cannot be written. Read-only.
 
-    With `planning`, log the changes, and only warn of a missing namespace, because the run may still create it.
+    In `check`, log the changes, and only warn of a missing namespace, because the run may still create it.
     """
-    if not changed(olds, news, ("connection_secrets",)):
+    old, new, engine = change.old, change.new, change.engine
+    if old.connection_secrets == new.connection_secrets:
         return
-    ref, before, after = instance_ref_of(news), _targets_of(olds), _targets_of(news)
-    api = kube_client(ref)
-    for namespace in sorted({target.namespace for target in after} - {ref.namespace}):
+    api, before, after = new.api, _targets_of(old), _targets_of(new)
+    for namespace in sorted({target.namespace for target in after} - {new.namespace}):
         with suppress(ApiForbiddenError):  # The deployer need not be allowed to read the namespace itself.
             if api.find(path_of("v1", "namespaces", None, namespace)) is None:
-                if not planning:
+                if not change.is_planning:
                     raise _missing_namespace(namespace)
                 engine.warn(str(_missing_namespace(namespace)))
     for target in after:
         with _explaining(target):
-            target.find(api, owners(olds, news))
-    for spec in _specs_of(news):
+            target.find(api, new.owners)
+    for spec in new.connection_secrets:
         if spec.password_secret:
-            source = api.find(path_of("v1", "secrets", ref.namespace, spec.password_secret))
+            source = api.find(path_of("v1", "secrets", new.namespace, spec.password_secret))
             first_value(spec, decode_data(source), spec.password_keys)
-    for target in dict.fromkeys((*after, *before)) if planning else ():
+    for target in dict.fromkeys((*after, *before)) if change.is_planning else ():
         if target.kind == "Secret" and target not in after:
             engine.log_planned(f"delete connection {target}")
-        elif target.kind == "Secret" and target not in before and (olds or target.namespace != ref.namespace):
+        elif (
+            target.kind == "Secret"
+            and target not in before
+            and (not change.is_new or target.namespace != new.namespace)
+        ):
             engine.log_planned(f"write connection {target}")
 
 
-def release(olds: Props, news: Props, engine: Engine) -> None:
-    """Delete the objects that `news` no longer has, and pass the others to a renamed stack. Idempotent."""
-    api, owner_ids = kube_client(instance_ref_of(news), retry_s=WRITE_RETRY_S), owners(olds, news)
-    targets = _targets_of(news)
-    _delete(api, [target for target in _targets_of(olds) if target not in targets], owner_ids, engine)
-    for target in targets if changed(olds, news, ("owner",)) else ():
+def release(change: Change) -> None:
+    """Delete the objects that `new` no longer has, and pass the others to a renamed stack. Idempotent."""
+    old, new = change.old, change.new
+    api, owner_ids = kube_client(new, retry_s=WRITE_RETRY_S), new.owners
+    targets = _targets_of(new)
+    _delete(api, [target for target in _targets_of(old) if target not in targets], owner_ids, change.engine)
+    for target in targets if old.owner != new.owner else ():
         with _explaining(target):
             if target.find(api, owner_ids) is not None:
                 api.merge(target.path, {"metadata": {"annotations": {OWNER_ANNOTATION: owner_ids[0]}}})
 
 
-def delete(props: Props, engine: Engine) -> None:
+def delete(change: Change) -> None:
     """Delete all connection Secrets in the outputs of `Preflight`, and the agents' access to them. Idempotent."""
-    _delete(kube_client(instance_ref_of(props)), _targets_of(props), owners({}, props), engine)
+    _delete(change.new.api, _targets_of(change.new), change.new.owners, change.engine)
 
 
 def _delete(api: Api, targets: Sequence[Target], owner_ids: Sequence[str], engine: Engine) -> None:

@@ -1,6 +1,6 @@
-"""The backup that `pulumi up` takes before it changes the Valkey version of an instance's workloads.
+"""The backup Jobs of `pulumi up`: the test of a destination, and the backup before the Valkey version changes.
 
-The workloads and Pods decide whether one is due, not Pulumi's state. An update that resumes or reverts an upgrade
+The workloads and Pods decide whether a backup is due, not Pulumi's state. An update that resumes or reverts an upgrade
 therefore takes no second backup, and one that was killed before the upgrade began still takes the first.
 """
 
@@ -10,7 +10,7 @@ import time
 from dataclasses import dataclass
 from hashlib import sha256
 
-from valkeyctl.dataplane.errors import ChangeRefusedError
+from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.model import member_of_host
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
@@ -18,13 +18,14 @@ from valkeyctl.kube.labels import SERVER_CONTAINER, VERSION_LABEL, backup_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, replicas_of, shard_of, template_of
 from valkeyctl.kube.records.status import read_status
-from valkeyctl.operations.backup.commands import describe_contents, require_template
+from valkeyctl.operations.backup.commands import Backups, describe_contents, require_template
 from valkeyctl.operations.backup.diagnosis import JobError
 from valkeyctl.operations.backup.runner import run_job
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import format_duration
 from valkeyctl.operations.pods.jobs import job_from
 from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.session import API_RETRY_S, kube_client
 
 #: On the Job: a hash of the target image and of the Pods that were backed up.
 UPGRADE_ANNOTATION = "valkeyctl/upgrade"
@@ -128,3 +129,16 @@ def back_up_before(
         raise
     contents = describe_contents(result["keys"], result["sizeBytes"])
     engine.info(f"created backup {result['name']}: {contents} ({format_duration(time.monotonic() - started_at)})")
+
+
+def try_destination(ref: InstanceRef, engine: Engine) -> None:
+    """Test the destination during `pulumi up`, and log the result. Raises like `Backups.check_destination`."""
+    started_at = time.monotonic()
+    backups = Backups(kube_client(ref, retry_s=API_RETRY_S), ref.namespace, ref.instance, engine)
+    try:
+        location = backups.check_destination()["location"]
+    except ValkeyctlError as error:
+        error.where = ref.instance
+        error.remedy = f"{error.remedy}\nThen run `pulumi up` again. Until then, backups fail too.".lstrip()
+        raise
+    engine.info(f"tested the backup destination {location} ({format_duration(time.monotonic() - started_at)})")

@@ -89,7 +89,7 @@ def _count_keys(desired: AssignmentInputs) -> int:
     """Return the number of keys, counting the fullest reachable member of each shard."""
     by_shard: dict[int, int] = {}
     with suppress(ValkeyctlError):
-        live = find_instance(desired.ref, port=desired.port, credentials=desired.credentials)
+        live = find_instance(desired.ref)
         if live is None:
             return 0
         with ConnectionPool(live.dialer, timeout_s=REPLY_TIMEOUT_S) as pool:

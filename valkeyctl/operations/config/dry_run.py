@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
-from dataclasses import dataclass, field, replace
-from typing import Any
+from dataclasses import replace
 
 from valkeyctl.dataplane.auth.acl import render_users
 from valkeyctl.dataplane.auth.users import UserSpec
@@ -19,13 +18,11 @@ from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.settings import changed_settings, directive, loadmodule_directive, parse_config_get
 from valkeyctl.kube.api.portforward import dialer_for
-from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.auth.user_check import RulesRejectedError, rules_rejected, try_rules
+from valkeyctl.operations.change import Change, PreflightInputs, StartInputs
 from valkeyctl.operations.config.dry_run_job import ACL_ERROR, DryRun, run_dry_run_job
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.session import kube_client
 
 DRY_RUN_REPLY_TIMEOUT_S = 2.0
 MAX_TEST_CANDIDATES = 4
@@ -38,67 +35,42 @@ class ConfigRejectedError(ValkeyctlError):
     """A server rejected a desired directive, or the image is unsupported. No configuration was written."""
 
 
-@dataclass(frozen=True)
-class ConfigUnderTest:
-    """The directives to test, and the settings needed to test them.
-
-    Attributes:
-        live: The directives that will be applied to running servers.
-        version: The desired version, such as "9.1.2". Only a server of the same minor version is used for the test.
-        image: The image for the dry-run Job, or "" to skip the Job.
-        at_start: The directives that need a restart.
-        modules: The path and the arguments of each module.
-        lacks_modules: Whether the dry-run Job cannot load the instance's modules. It then skips the users.
-        cluster: Whether the dry-run server runs in cluster mode.
-        placement: See `DryRun`.
-        users: The users whose rules must be tested.
-        replaces_pods: Whether the update replaces the Pods. The new servers may know commands that the running ones
-            reject, so only the dry-run Job tests the users.
-    """
-
-    live: Mapping[str, str]
-    version: str
-    port: int
-    credentials: Mapping[str, str | None] | None
-    image: str = ""
-    at_start: Mapping[str, str] = field(default_factory=dict[str, str])
-    modules: Sequence[Sequence[str]] = ()
-    lacks_modules: bool = False
-    cluster: bool = True
-    users: Sequence[UserSpec] = ()
-    replaces_pods: bool = False
-    placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
-
-
-def dry_run(ref: InstanceRef, desired: ConfigUnderTest, *, live: bool, at_start: bool, engine: Engine) -> None:
-    """Test the desired directives and users. Raises ConfigRejectedError or RulesRejectedError.
+def dry_run_config(change: Change) -> None:
+    """Test the directives and users if they or the image changed. Raises ConfigRejectedError or RulesRejectedError.
 
     If the dry-run Job cannot run, that is logged and the update continues.
-
-    Args:
-        live: Whether the live directives have changed.
-        at_start: Whether the restart-only directives or the image have changed.
     """
-    users = () if desired.replaces_pods else desired.users
-    pending = live or bool(users)
-    checked = pending and _test_on_running_server(ref, desired, desired.live if live else {}, users)
-    if desired.image and (at_start or (pending and not checked) or (desired.users and desired.replaces_pods)):
-        _test_in_job(ref, desired, engine)
+    old, new = change.old, change.as_pause
+    settings = new.settings if new.settings != old.settings else {}
+    restarts = new.start is not None and new.start != old.start
+    users = [user for user in new.users if restarts or user not in old.users]
+    # The new servers may know commands that the running ones reject, so only the Job can test the users for them.
+    replaces_pods = new.workload_revision != old.workload_revision
+    live_users = () if replaces_pods else users
+    is_untested = bool(settings or live_users) and not _test_on_running_server(new, settings, live_users)
+    if new.start is not None and (restarts or is_untested or (users and replaces_pods)):
+        _test_in_job(new, new.start, users, change.engine)
 
 
-def _test_on_running_server(
-    ref: InstanceRef, desired: ConfigUnderTest, settings: Mapping[str, str], users: Sequence[UserSpec]
-) -> bool:
+def dry_run_sentinel_image(change: Change) -> None:
+    """Test the image of the instance's own Sentinels if it changed. Raises ConfigRejectedError."""
+    new = change.new
+    if new.sentinel_image and new.sentinel_image != change.old.sentinel_image:
+        defaults = replace(new, settings={}, dry_run_placement=new.sentinel_placement)
+        _test_in_job(defaults, StartInputs(new.sentinel_image), (), change.engine)
+
+
+def _test_on_running_server(new: PreflightInputs, settings: Mapping[str, str], users: Sequence[UserSpec]) -> bool:
     """Test live directives and users on a running server, and return whether a suitable server completed the test.
 
     The test reverts its changes immediately. If that fails, the server's agent reverts them within seconds.
     """
-    api = kube_client(ref)
+    api = new.api
     try:
-        credentials = read_credentials(api, ref.namespace, desired.credentials, instance=ref.instance)
-        endpoints = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)()
-        dialer = dialer_for(ref.transport, api, ref.namespace, credentials)
-        test_server = _pick_test_server(dialer, list(endpoints.values()), desired.version)
+        credentials = read_credentials(api, new.namespace, new.credentials, instance=new.instance)
+        endpoints = new.discovery()
+        dialer = dialer_for(new.transport, api, new.namespace, credentials)
+        test_server = _pick_test_server(dialer, list(endpoints.values()), new.version)
         if test_server is None:
             return False
         with closing(Client(test_server, dialer, DRY_RUN_REPLY_TIMEOUT_S)) as session:
@@ -112,29 +84,29 @@ def _test_on_running_server(
     return True
 
 
-def _test_in_job(ref: InstanceRef, desired: ConfigUnderTest, engine: Engine) -> None:
-    directives = {"cluster-enabled": "yes" if desired.cluster else "no", **desired.at_start, **desired.live}
+def _test_in_job(new: PreflightInputs, start: StartInputs, users: Sequence[UserSpec], engine: Engine) -> None:
+    directives = {"cluster-enabled": "no" if new.is_replication_group else "yes", **start.settings, **new.settings}
     lines = (
-        *map(loadmodule_directive, desired.modules),
+        *map(loadmodule_directive, start.modules),
         *(directive(name, value) for name, value in directives.items()),
     )
     text = "".join(f"{line}\n" for line in lines)
-    users = () if desired.lacks_modules else desired.users
+    users = () if start.lacks_modules else users
     # Rename the users, because the script needs the server's own `default` to stop it.
     acl = render_users(replace(user, name=f"user-{index}").to_user() for index, user in enumerate(users))
-    job = DryRun(ref.namespace, ref.instance, ref.owner, desired.image, text, desired.placement, acl)
-    outcome = run_dry_run_job(kube_client(ref), job, engine)
+    job = DryRun(new.namespace, new.instance, new.owner, start.image, text, new.dry_run_placement, acl)
+    outcome = run_dry_run_job(new.api, job, engine)
     if outcome.image_problem:
         raise ConfigRejectedError(
-            f"image {desired.image} is not a supported Valkey; no Pod was changed",
+            f"image {start.image} is not a supported Valkey; no Pod was changed",
             cause=outcome.image_problem,
             remedy="Set `version`, or an `image` with Valkey 8.0 or later, valkey-cli and a POSIX shell.",
         )
     if error := ACL_ERROR.search(outcome.refusal):
         raise rules_rejected(users[int(error["line"]) - 1], error["cause"])
     if outcome.refusal:
-        keys = "`config` or `modules`" if desired.modules else "`config`"
-        raise _refused(f"a temporary server with image {desired.image}", outcome.refusal, keys=keys)
+        keys = "`config` or `modules`" if start.modules else "`config`"
+        raise _refused(f"a temporary server with image {start.image}", outcome.refusal, keys=keys)
     if outcome.skip_reason:
         engine.info(f"skipped the config dry run: {outcome.skip_reason}")
 
@@ -165,15 +137,11 @@ def _try_settings(session: Client, settings: Mapping[str, str]) -> None:
 def _pick_test_server(dialer: Dialer, endpoints: list[Endpoint], version: str) -> Endpoint | None:
     """Return a reachable member of the desired minor version. Prefer a replica, because it takes no client writes."""
     primary: Endpoint | None = None
-    for endpoint in sorted(endpoints, key=lambda candidate: (-candidate.member.ordinal, candidate.member.shard))[
-        :MAX_TEST_CANDIDATES
-    ]:
+    candidates = sorted(endpoints, key=lambda candidate: (-candidate.member.ordinal, candidate.member.shard))
+    for endpoint in candidates[:MAX_TEST_CANDIDATES]:
         try:
-            session = Client(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)
-            try:
+            with closing(Client(endpoint, dialer, DRY_RUN_REPLY_TIMEOUT_S)) as session:
                 reply = session.execute([("INFO", "server", "replication")])[0]
-            finally:
-                session.close()
         except ValkeyctlError:
             continue
         info = reply.decode(errors="replace") if isinstance(reply, bytes) else ""

@@ -1,24 +1,16 @@
-"""The lines that `pulumi preview` prints about changes to data, slots, directives and users. Pure."""
+"""The lines that `pulumi preview` prints about changes to slots, directives and addresses. Pure."""
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 
-from valkeyctl.dataplane.auth.acl import DEFAULT
-from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, moved
-from valkeyctl.dataplane.info import minor_version_tuple
-from valkeyctl.dataplane.model import Member, join_names, one_line
+from valkeyctl.dataplane.model import Member, join_names
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
-from valkeyctl.kube.labels import FAILOVER, REPLICA
 from valkeyctl.kube.records.desired_state import layout_of
-from valkeyctl.operations.props import Props, is_unknown, settings_of, users_of
+from valkeyctl.operations.props import Props, is_unknown, settings_of
 
-_RULE = re.compile(r"\(.*?\)(?= |$)|\S+")
-"""An ACL rule, or a selector with its rules."""
-_MAX_RULE_LENGTH = 60
 _VERSION_DEPENDENT_DIRECTIVE = "shutdown-on-sigterm"
 """A directive that the component sets according to the Valkey version. Its changes are not the user's, and are hidden.
 """
@@ -29,24 +21,6 @@ _SENTINEL_CONFIG_KEYS = {
     "parallel_syncs": "parallelSyncs",
 }
 """The Sentinel monitoring parameters: property name to stack config key."""
-_TOPOLOGY_CHANGE_EFFECTS = {
-    (REPLICA, FAILOVER): "Sentinels start monitoring it",
-    (FAILOVER, REPLICA): "Sentinels stop monitoring it, so Sentinel clients must use the `-rw` Service",
-}
-"""The in-place topology changes, as (from, to), and their effect on clients."""
-
-
-def describe_changes(olds: Props, news: Props) -> Iterator[str]:
-    """Yield one preview line per change that the `Preflight` inputs show. Yield nothing for a new instance."""
-    if olds:
-        describers = (
-            _describe_topology_change,
-            _describe_version_change,
-            _describe_added_replicas,
-            _describe_removed_shards,
-        )
-        yield from filter(None, (describe(olds, news) for describe in describers))
-        yield from _describe_user_changes(olds, news)
 
 
 def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
@@ -124,92 +98,6 @@ def _announced_addresses(props: Props) -> str:
     if str(Member(0, 0)) not in (access.get("services") or ()):
         return "the addresses of the Pods"
     return f"the {access['type']} Services" + (f" in {access['domain']}" if access.get("domain") else "")
-
-
-def _describe_user_changes(olds: Props, news: Props) -> Iterator[str]:
-    """Yield a line for each user that is added, changed or removed. The records contain no password and no hash."""
-    before, after = ({user.name: user for user in users_of(props)} for props in (olds, news))
-    for name in sorted(before.keys() | after.keys()):
-        old, new = before.get(name), after.get(name)
-        if new is None:
-            yield f"remove user {name}, and close its connections"
-        elif old is None:
-            rules = " ".join(one_line(rule, _MAX_RULE_LENGTH) for rule in _RULE.findall(new.rules))
-            yield f"add user {name}: {_describe_login(new)}; rules: {one_line(rules) or 'none'}"
-        elif old != new:
-            changes = "; ".join(_describe_user_change(old, new))
-            effect = ", and close its connections" if old.enabled and not new.enabled else ""
-            yield f"change user {name}{effect}: {changes}"
-
-
-def _describe_login(user: UserSpec) -> str:
-    if not user.enabled:
-        return "disabled"
-    if user.nopass:
-        return "any password (nopass)"
-    if user.secret is not None:
-        return f"password from Secret {user.secret} ({', '.join(user.keys)})"
-    return "password from `auth`" if user.name == DEFAULT else "no valid password (resetpass)"
-
-
-def _describe_user_change(old: UserSpec, new: UserSpec) -> Iterator[str]:
-    if _describe_login(old) != _describe_login(new):
-        yield f"{_describe_login(old)} -> {_describe_login(new)}"
-    before, after = (_RULE.findall(user.rules) for user in (old, new))
-    for verb, rules, others in (("remove", before, after), ("add", after, before)):
-        if differing := [one_line(rule, _MAX_RULE_LENGTH) for rule in rules if rule not in others]:
-            yield f"{verb} {'rule' if len(differing) == 1 else 'rules'} {' '.join(differing)}"
-    if before != after and set(before) == set(after):
-        yield "reorder the rules"
-
-
-def _describe_topology_change(olds: Props, news: Props) -> str:
-    old, new = str(olds.get("architecture")), str(news.get("architecture"))
-    effect = _TOPOLOGY_CHANGE_EFFECTS.get((old, new))
-    return (
-        f"change the architecture from `{old}` to `{new}`, keeping the data, volumes and Services: {effect}"
-        if effect
-        else ""
-    )
-
-
-def _describe_version_change(olds: Props, news: Props) -> str:
-    """Describe a version change if both versions are known. See also `nodes_blocking_downgrade`."""
-    old, new = (str(props.get("version") or "") for props in (olds, news))
-    before, after = minor_version_tuple(old), minor_version_tuple(new)
-    if before is None or after is None or old == new:
-        return ""
-    if after <= before:
-        return f"change Valkey from {old} to {new}"
-    subject = "a server" if news.get("storage") is not None else "a primary"
-    return f"upgrade Valkey from {old} to {new}, keeping the data: no rollback once {subject} runs it"
-
-
-def _describe_removed_shards(olds: Props, news: Props) -> str:
-    """Describe the shards to delete. The `SlotAssignment` previews the migration of their slots."""
-    old, new = olds.get("shards"), news.get("shards")
-    if old is None or new is None or is_unknown([old, new]) or int(new) >= int(old):
-        return ""
-    leaving = join_names([f"s{shard}" for shard in range(int(new), int(old))])
-    volumes = "; `reclaimPolicy` decides whether their PVCs are kept" if news.get("storage") else ""
-    return f"delete the Pods of {leaving} after all their slots and keys have migrated{volumes}"
-
-
-def _describe_added_replicas(olds: Props, news: Props) -> str:
-    """Describe the replicas added to existing shards. Added and removed shards are previewed with their slots."""
-    old_count, new_count = olds.get("replicas"), news.get("replicas")
-    shards = (olds.get("shards") or 1, news.get("shards") or 1)
-    if old_count is None or new_count is None or is_unknown([old_count, new_count, *shards]) or news.get("paused"):
-        return ""
-    added = [
-        Member(shard, ordinal)
-        for ordinal in range(int(old_count) + 1, int(new_count) + 1)
-        for shard in range(int(min(shards)))
-    ]
-    if not added:
-        return ""
-    noun = "replicas" if len(added) > 1 else "replica"
-    return f"add {noun} {join_names([str(member) for member in added])} (full sync from the primary)"
 
 
 def planned_moves(olds: Props, news: Props) -> SlotSet:

@@ -5,8 +5,7 @@ See docs/platforms.md and ADR 0006.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
@@ -17,35 +16,31 @@ from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import WorkloadKind, primary_service_name, replicas_service_name
 from valkeyctl.kube.pods.mutations import mutable_fields, with_mutations
-from valkeyctl.operations.preflight import desired
-from valkeyctl.operations.preflight.pod_templates import PodTemplate, may_create
-from valkeyctl.operations.props import Props, instance_ref_of, is_unknown
-from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.change import Change, PodTemplate, PreflightInputs
+from valkeyctl.operations.preflight.pod_templates import may_create
 
 _CRON_JOB = "CronJob"
 
 
-def find_mutations(olds: Props, news: Props) -> dict[str, Any]:
+def find_mutations(change: Change) -> dict[str, Any]:
     """Dry-run a workload with each Pod template, and return the changed values, for `with_mutations`. Read-only.
 
     If the API server rejects a dry run, the previous result for that workload is kept. Raises ApiUnreachableError.
     """
-    ref, found = instance_ref_of(news), dict[str, Any]()
-    for kind, pod in _templates(news):
+    new, found = change.new, dict[str, Any]()
+    for kind, pod in _templates(new):
         try:
-            found |= _mutations_of(kube_client(ref), ref.namespace, kind, pod)
+            found |= _mutations_of(new.api, new.namespace, kind, pod)
         except ApiError:
-            previous: Mapping[str, Any] = olds.get("mutations") or {}
-            found |= {key: value for key, value in previous.items() if key.startswith(f"{pod.workload}/")}
+            found |= {key: value for key, value in change.old.mutations.items() if key.startswith(f"{pod.workload}/")}
     return found
 
 
-def _templates(props: Props) -> Iterator[tuple[str, PodTemplate]]:
+def _templates(new: PreflightInputs) -> Iterator[tuple[str, PodTemplate]]:
     """Yield each Pod template with the kind of its workload. Sentinels, which come last, always have a StatefulSet."""
-    for index, entry in enumerate(json.loads(props.get("pod_templates") or "[]")):
-        yield WorkloadKind.STATEFULSET if index else desired.workload_kind_of(props), PodTemplate(*entry)
-    if not is_unknown(jobs := props.get("job_templates")):
-        yield from ((_CRON_JOB, PodTemplate(*entry)) for entry in json.loads(jobs or "[]"))
+    for index, pod in enumerate(new.pod_templates):
+        yield WorkloadKind.STATEFULSET if index else new.workload_kind, pod
+    yield from ((_CRON_JOB, pod) for pod in new.job_templates)
 
 
 def _mutations_of(api: Api, namespace: str, kind: str, pod: PodTemplate) -> dict[str, Any]:
@@ -86,7 +81,7 @@ def _is_same(declared: object, admitted: object) -> bool:
     return declared == admitted
 
 
-def check_restricted_endpoints(props: Props) -> bool:
+def check_restricted_endpoints(new: PreflightInputs) -> bool:
     """Return whether the instance's agents need `create` on `endpointslices/restricted`. Read-only.
 
     OpenShift's admission plugin `network.openshift.io/RestrictedEndpointsAdmission` requires that permission to create
@@ -94,16 +89,15 @@ def check_restricted_endpoints(props: Props) -> bool:
 
     Raises ChangeRefusedError if the deployer lacks the permission, and KubeError.
     """
-    ref = instance_ref_of(props)
-    if not desired.is_replication_group(props) or kube_client(ref).find("/apis/security.openshift.io") is None:
+    if not new.is_replication_group or new.api.find("/apis/security.openshift.io") is None:
         return False
     restricted = {"group": "discovery.k8s.io", "resource": "endpointslices", "subresource": "restricted"}
-    for name in (primary_service_name(ref.instance), replicas_service_name(ref.instance)):
-        if not may_create(kube_client(ref), namespace=ref.namespace, name=name, **restricted):
+    for name in (primary_service_name(new.instance), replicas_service_name(new.instance)):
+        if not may_create(new.api, namespace=new.namespace, name=name, **restricted):
             raise ChangeRefusedError(
                 f"OpenShift would reject the EndpointSlice {name}",
-                where=ref.instance,
-                cause=f"the deployer lacks `create` on `endpointslices/restricted` in the namespace {ref.namespace}",
+                where=new.instance,
+                cause=f"the deployer lacks `create` on `endpointslices/restricted` in the namespace {new.namespace}",
                 remedy="Ask a cluster administrator to grant the Role in docs/platforms.md#openshift.",
             )
     return True

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pluralize
@@ -23,19 +22,13 @@ from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.storage import has_claim
 from valkeyctl.kube.secrets import is_pod_running, mounted_certificates, read_certificates
 from valkeyctl.operations.auth.pods import servers_using
-from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.pause import read_published_state
-from valkeyctl.operations.preflight.desired import has_servers, sentinels_of
-from valkeyctl.operations.preflight.tls import CONFIG_PATH, trust_problem
-from valkeyctl.operations.props import Props, changed, instance_ref_of
-from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.preflight.storage import volume_sets
+from valkeyctl.operations.preflight.tls import CONFIG_PATH, check_certificates, trust_problem, wait_until_issued
 
-#: The input that `Preflight` computes for an update with downtime: the credentials that the running servers accept.
-DOWNTIME_KEY = "credentials_until_downtime"
 #: The first release whose agents keep the shutdown directives of a pause that the ConfigMap does not have.
 _MIN_RELEASE = "0.2"
-#: The inputs that must not change together with the downtime, and their config paths. `refuse_unsafe` has the others.
-_FIXED_INPUTS = {"storage": "persistence", "sentinel_storage": "sentinel.persistence", "version": "version"}
 _CONSENT_REMEDY = "Set `allowDowntime: true` for this `pulumi up`, which then stops all Pods and starts them again."
 _NEW_SET_REMEDY = (
     "Revert the change, and create a new set of Sentinels with the new setting. Apply `paused: true` to each instance, "
@@ -78,36 +71,35 @@ class ExistingPods:
         return {**(desired or {}), "tls": max(secrets, key=secrets.count, default="")}
 
 
-def read_existing_pods(props: Props) -> ExistingPods:
+def read_existing_pods(new: PreflightInputs) -> ExistingPods:
     """Return the running Pods. Raises KubeError.
 
     With `allow_downtime`, Pods that are about to run count too, and so do those that an unfinished pause is stopping.
     """
-    ref, sentinels = instance_ref_of(props), sentinels_of(props)
-    api, consent = kube_client(ref), bool(props.get("allow_downtime"))
-    published = read_published_state(api, ref) if consent else None
+    api, sentinels, consent = new.api, new.sentinels, new.allow_downtime
+    published = read_published_state(api, new) if consent else None
 
     def counts(pod: Object) -> bool:
         return (not terminating(pod) or bool(published and published.paused)) if consent else is_pod_running(pod)
 
-    if not has_servers(props):
-        members = SentinelDiscovery(api, ref.namespace, ref.instance).pods()
+    if not new.has_servers:
+        members = SentinelDiscovery(api, new.namespace, new.instance).pods()
         return ExistingPods((), shared_sentinels=list(filter(is_pod_running, members)))
-    listed = api.items(path_of("v1", "pods", ref.namespace), {"labelSelector": selector(ref.instance)})
+    listed = api.items(path_of("v1", "pods", new.namespace), {"labelSelector": selector(new.instance)})
     servers = list(filter(counts, listed))
     if sentinels is None or not sentinels.set_name:
         return ExistingPods(servers)
-    members = SentinelDiscovery(api, ref.namespace, sentinels.set_name).pods()
+    members = SentinelDiscovery(api, new.namespace, sentinels.set_name).pods()
     if sentinels.own:
         return ExistingPods(servers, own_sentinels=list(filter(counts, members)))
     return ExistingPods(servers, shared_sentinels=list(filter(is_pod_running, members)))
 
 
-def find_conflict(props: Props, pods: ExistingPods) -> Conflict | None:
+def find_conflict(new: PreflightInputs, pods: ExistingPods) -> Conflict | None:
     """Return the first change that conflicts with `pods`, or None. Raises like `trust_problem`, or KubeError."""
     # The owner of a shared set checks its certificate.
-    mounted = set(map(mounted_certificates, pods.own if has_servers(props) else pods.shared_sentinels))
-    secret, domain = str((props.get("tls") or {}).get("secretName") or ""), props.get("cluster_domain")
+    mounted = set(map(mounted_certificates, pods.own if new.has_servers else pods.shared_sentinels))
+    secret, domain = new.tls.secret_name if new.tls else "", new.cluster_domain
     if any(bool(old_secret) != bool(secret) for old_secret in mounted):
         change = "enable TLS" if secret else "disable TLS"
         return Conflict(change, "networking.tls", "Pods with and without TLS cannot connect to each other")
@@ -119,20 +111,20 @@ def find_conflict(props: Props, pods: ExistingPods) -> Conflict | None:
                 f"servers and Sentinels identify each other by their host names, and Pod {pod['metadata']['name']} "
                 f"has {current or 'no domain'}",
             )
-    return next(filter(None, (_untrusted_ca(props, old, secret) for old in sorted(mounted - {secret}))), None)
+    return next(filter(None, (_untrusted_ca(new, old, secret) for old in sorted(mounted - {secret}))), None)
 
 
-def _untrusted_ca(props: Props, old_secret: str, secret: str) -> Conflict | None:
+def _untrusted_ca(new: PreflightInputs, old_secret: str, secret: str) -> Conflict | None:
     """Compare two certificate Secrets. Other checks report a missing one."""
-    ref, change = instance_ref_of(props), f"switch to the certificate in Secret '{secret}'"
+    change = f"switch to the certificate in Secret '{secret}'"
     try:
-        desired = read_certificates(kube_client(ref), ref.namespace, secret)
+        desired = read_certificates(new.api, new.namespace, secret)
     except SecretMissingError:
         # The update may create it, and a preview must not omit a downtime that would follow.
         unknown = Conflict(f"{change}, unless its CA is trusted", CONFIG_PATH, "the Secret does not exist yet")
-        return unknown if props.get("allow_downtime") else None
+        return unknown if new.allow_downtime else None
     with suppress(SecretMissingError):
-        current = read_certificates(kube_client(ref), ref.namespace, old_secret)
+        current = read_certificates(new.api, new.namespace, old_secret)
         if problem := trust_problem(current, desired, old_secret):
             return Conflict(
                 change,
@@ -144,37 +136,33 @@ def _untrusted_ca(props: Props, old_secret: str, secret: str) -> Conflict | None
     return None
 
 
-def check_conflicts(olds: Props, news: Props, engine: Engine) -> dict[str, Any]:
-    """Preview the downtime that the inputs of `Preflight` need, and return `DOWNTIME_KEY` if they need one. Read-only.
+def plan_downtime(change: Change) -> None:
+    """Preview the downtime that the change needs, if any, and set `credentials_until_downtime` for it. Read-only.
 
     Raises like `find_conflict` and `require_downtime`.
     """
-    pods = read_existing_pods(news)
-    conflict = find_conflict(news, pods)
+    new = change.new
+    pods = read_existing_pods(new)
+    conflict = find_conflict(new, pods)
     if conflict is None:
-        return {}
-    require_downtime(olds, news, pods, conflict)
-    engine.log_planned(
+        return
+    require_downtime(change, pods, conflict)
+    change.engine.log_planned(
         f"accept DOWNTIME because `allowDowntime` is set: pause and resume the instance to {conflict.change}. "
         f"No client is served during the restart of its {pluralize(len(pods.own), 'Pod')} and the loading of the data",
         warn=True,
     )
-    return {DOWNTIME_KEY: pods.credentials(news.get("credentials"))}
+    change.new = replace(new, credentials_until_downtime=pods.credentials(new.credentials))
 
 
-def require_downtime(olds: Props, news: Props, pods: ExistingPods, conflict: Conflict) -> None:
+def require_downtime(change: Change, pods: ExistingPods, conflict: Conflict) -> None:
     """Raise ChangeRefusedError unless the update can and may pause and resume the instance. Also raises KubeError."""
-    remedy = next(_obstacles(olds, news, pods), "")
-    if remedy or not news.get("allow_downtime"):
-        raise refusal(conflict, pods, remedy or _CONSENT_REMEDY)
+    remedy = next(_obstacles(change, pods), "")
+    if remedy or not change.new.allow_downtime:
+        raise _refusal(conflict, pods, remedy or _CONSENT_REMEDY)
 
 
-def as_pause(props: Props) -> Props:
-    """Return the inputs of `Preflight` as those of a pause of the running servers, if the update has a downtime."""
-    return {**props, "paused": True, "credentials": props[DOWNTIME_KEY]} if props.get(DOWNTIME_KEY) else props
-
-
-def refusal(conflict: Conflict, pods: ExistingPods, remedy: str = _CONSENT_REMEDY) -> ChangeRefusedError:
+def _refusal(conflict: Conflict, pods: ExistingPods, remedy: str = _CONSENT_REMEDY) -> ChangeRefusedError:
     """Return the error for a conflict that the update may not resolve with a downtime."""
     group = "the servers" if pods.servers else "the instance's Sentinels" if pods.own else "the Sentinels"
     return ChangeRefusedError(
@@ -185,24 +173,24 @@ def refusal(conflict: Conflict, pods: ExistingPods, remedy: str = _CONSENT_REMED
     )
 
 
-def _obstacles(olds: Props, news: Props, pods: ExistingPods) -> Iterator[str]:
+def _obstacles(change: Change, pods: ExistingPods) -> Iterator[str]:
     """Yield the remedy for each reason why this update cannot pause and resume the instance."""
-    ref = instance_ref_of(news)
-    published = read_published_state(kube_client(ref), ref)
-    if not pods.own or _shares_sentinels(news, published):
+    new = change.new
+    published = read_published_state(new.api, new)
+    if not pods.own or _shares_sentinels(new, published):
         yield _NEW_SET_REMEDY
-    if news.get("paused"):
+    if new.paused:
         yield "Apply `paused: true` first, and this change in a later `pulumi up`."
-    if news.get("source") or (published and published.source):
+    if new.source or (published and published.source):
         yield "Promote the standby, or cut over from `bootstrap.source`, and make this change in a later `pulumi up`."
     is_persistent = (published is None or published.persistent) and all(map(has_claim, pods.servers))
-    if not (is_persistent and news.get("persistent")):
+    if not (is_persistent and new.persistent):
         yield (
             "All Pods must stop for this change, and would lose their data. Add `persistence` first, in an earlier "
             "`pulumi up`, and keep `appendonly` or `save` enabled. If the instance was never Ready, remove it from the "
             "program for one `pulumi up` instead."
         )
-    for path in _fixed_changes(olds, news, published):
+    for path in _fixed_changes(change, published):
         yield f"All Pods must stop for this change. Change `{path}` in a separate `pulumi up`."
     if published and is_newer(_MIN_RELEASE, published.release):
         yield "Run `pulumi up` without this change first, to upgrade the agents to this release."
@@ -214,18 +202,40 @@ def _obstacles(olds: Props, news: Props, pods: ExistingPods) -> Iterator[str]:
         )
 
 
-def _shares_sentinels(news: Props, published: DesiredState | None) -> bool:
+def _shares_sentinels(new: PreflightInputs, published: DesiredState | None) -> bool:
     """Return whether the instance uses the Sentinels of another owner, or other instances use its own."""
-    ref, desired = instance_ref_of(news), sentinels_of(news)
+    desired = new.sentinels
     if any(config and not config.own for config in (desired, published and published.sentinel_config)):
         return True
-    monitored = servers_using(kube_client(ref), ref.namespace, desired.set_name) if desired and desired.set_name else ()
-    return any(pod["metadata"]["labels"][INSTANCE_LABEL] != ref.instance for pod in monitored)
+    monitored = servers_using(new.api, new.namespace, desired.set_name) if desired and desired.set_name else ()
+    return any(pod["metadata"]["labels"][INSTANCE_LABEL] != new.instance for pod in monitored)
 
 
-def _fixed_changes(olds: Props, news: Props, published: DesiredState | None) -> Iterator[str]:
-    """Yield the config path of each change that needs running servers, or that could keep all Pods from starting."""
-    yield from (_FIXED_INPUTS[key] for key in (changed(olds, news, _FIXED_INPUTS) if olds else ()))
-    before, after = published and published.sentinel_config, sentinels_of(news)
+def _fixed_changes(change: Change, published: DesiredState | None) -> Iterator[str]:
+    """Yield the config path of each change that needs running servers, or that could keep all Pods from starting.
+
+    `refuse_unsafe` has the others.
+    """
+    if not change.is_new:
+        yield from (volumes.where for volumes in volume_sets(change) if volumes.before != volumes.after)
+        if change.old.version != change.new.version:
+            yield "version"
+    before, after = published and published.sentinel_config, change.new.sentinels
     if before and after and before.replicas != after.replicas:
         yield "sentinel.replicas"
+
+
+def await_issued_certificate(change: Change) -> None:
+    """Wait for cert-manager, and run the checks that `Preflight` runs for an existing Secret. Read-only.
+
+    Raises CertificateNotIssuedError, ChangeRefusedError, SecretMissingError, or API errors.
+    """
+    new, tls = change.new, change.new.tls
+    if tls is None:
+        return
+    wait_until_issued(new, tls.secret_name, change.engine, timeout_s=new.timeout_s)
+    check_certificates(change, tls)
+    if not new.allow_downtime:  # Otherwise `Downtime` stops the Pods that do not trust the CA.
+        pods = read_existing_pods(new)
+        if conflict := find_conflict(replace(new, cluster_domain=tls.cluster_domain), pods):
+            raise _refusal(conflict, pods)

@@ -1,36 +1,41 @@
-"""The planned slot layout, and the refusal of changes that cannot be made in place. Pure."""
+"""The planned slot layout, and the refusal of changes that cannot be made in place. Read-only."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from valkeyctl.dataplane.cluster.slots.layout import Layout, describe_layout, planned_layout
-from valkeyctl.dataplane.errors import ChangeRefusedError, InvalidSlotsError
+from valkeyctl.dataplane.errors import ChangeRefusedError, InvalidSlotsError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import Member, pluralize
-from valkeyctl.kube.labels import CLUSTER, FAILOVER, REPLICA
-from valkeyctl.kube.records.desired_state import layout_of
+from valkeyctl.kube.api.errors import KubeconfigError
+from valkeyctl.kube.api.kubeconfig import resolve
+from valkeyctl.kube.api.objects import Object, owner_of, terminating
+from valkeyctl.kube.labels import (
+    CLUSTER,
+    COMPONENT_LABEL,
+    FAILOVER,
+    REPLICA,
+    WorkloadKind,
+    selector,
+)
+from valkeyctl.kube.ownership import ObjectRef, find_objects
+from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of
+from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, published_architecture
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.props import Props, is_unknown, parse_switchover
-
-# These functions run in `check`, before any write. They use only the old inputs, the new inputs and the last status.
-#
-# Every refusal that depends on the existing instance comes from `Preflight`, its first resource, because Pulumi writes
-# the other resources as soon as that one has passed.
+from valkeyctl.operations.change import Change, PreflightInputs
+from valkeyctl.operations.props import (
+    Props,
+    is_unknown,
+)
+from valkeyctl.operations.session import api_server_of
+from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION
 
 _RECREATED_EMPTY = "Pulumi would delete the instance with its data and create an empty one"
 _CHANGE_BEFORE_PAUSE_REMEDY = "Apply this change first, and pause the instance in a later `pulumi up`."
-
-#: The inputs whose change causes switchovers or Pod replacements. A preview queries the servers to list those.
-ROLLOUT_KEYS = (
-    "workload_revision",
-    "volumes",
-    "primary_ordinals",
-    "spread_primaries",
-    "prefer_ordinal_zero",
-    "automatic_switchover",
-)
 
 
 def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dict[str, Any]:
@@ -38,10 +43,12 @@ def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dic
 
     The inputs are returned unchanged while `shards` or `slots` is unknown.
     """
-    inputs = dict(news)
     if is_unknown(news.get("shards")) or is_unknown(news.get("slots")):
-        return inputs
-    shards, slots = int(news["shards"]), news.get("slots")
+        return dict(news)
+    return {**news, "layout": _plan_layout(int(news["shards"]), news.get("slots"), current_layout(olds, live))}
+
+
+def _plan_layout(shards: int, slots: Mapping[str, str] | None, previous: Layout | None) -> Mapping[str, str]:
     explicit = layout_of(slots) if slots else None
     if explicit is not None and len(explicit) != shards:
         raise InvalidSlotsError(
@@ -49,9 +56,7 @@ def planned_inputs(olds: Props, news: Props, live: InstanceStatus | None) -> dic
             where="slots",
             remedy="Add one entry for each shard, or omit `slots`.",
         )
-    previous = current_layout(olds, live)
-    inputs["layout"] = describe_layout(planned_layout(shards, previous, explicit))
-    return inputs
+    return describe_layout(planned_layout(shards, previous, explicit))
 
 
 def current_layout(olds: Props, live: InstanceStatus | None) -> Layout | None:
@@ -70,22 +75,23 @@ def current_layout(olds: Props, live: InstanceStatus | None) -> Layout | None:
     return None
 
 
-def refuse_unsafe(olds: Props, news: Props, live: InstanceStatus | None, *, runs: bool = True) -> None:
-    """Refuse changes that are unsafe for the existing instance. Raises ChangeRefusedError or InvalidSlotsError.
+def refuse_unsafe(change: Change, live: InstanceStatus | None, *, runs: bool = True) -> None:
+    """Refuse changes that are unsafe for the existing instance. Pure. Raises ChangeRefusedError or InvalidSlotsError.
 
-    `olds` and `news` are fully known inputs of `Preflight`. `runs` is whether Pods are running, and so may hold data.
+    `runs` is whether Pods are running, and so may hold data.
     """
-    before = _effective_olds(olds, live)
+    old, new, before = change.old, change.as_pause, _as_applied(change, live)
+    was_paused = before is not None and before.paused
     # A pause replaces no running Pod: servers save their data when they stop and load it when they resume. An instance
     # that was never Ready is exempt too; its rollout still needs `allowDataLoss` to discard a copy.
-    involves_pause = before.get("paused") or news.get("paused")
-    if runs and not involves_pause and (live is None or live.formed):
-        _refuse_lost_copies(olds, news)
-    _refuse_resize_around_pause(before, news, live)
-    if before.get("paused"):
-        _refuse_discarding_aof(olds, news)
-    if news.get("paused") and not before.get("paused"):
-        _refuse_enabling_aof(olds, news)
+    if runs and not (was_paused or new.paused) and (live is None or live.formed):
+        _refuse_lost_copies(old, new)
+    if before is not None and (was_paused or new.paused):
+        _refuse_resize_around_pause(before, new, live)
+    if was_paused:
+        _refuse_discarding_aof(old, new)
+    elif new.paused:
+        _refuse_enabling_aof(old, new)
 
 
 def refuse_fewer_shards(shards: int, kept: Mapping[str, str]) -> None:
@@ -109,18 +115,17 @@ def refuse_fewer_shards(shards: int, kept: Mapping[str, str]) -> None:
     )
 
 
-def refuse_access_change(olds: Props, news: Props) -> None:
+def refuse_access_change(change: Change) -> None:
     """Raise ChangeRefusedError if a running group would lose the addresses that its failover depends on.
 
     Pulumi changes the Services before the members and Sentinels learn the new addresses. The Sentinels would meanwhile
     fail over a primary that still accepts writes.
     """
-    if is_unknown(news.get("access")):
+    old, new = change.old, change.new
+    before, after = _monitored_addresses(old), _monitored_addresses(new)
+    if not after or old.paused:
         return
-    before, after = _monitored_addresses(olds), _monitored_addresses(news)
-    if not after or olds.get("paused"):
-        return
-    if olds.get("architecture") == REPLICA:
+    if old.architecture == REPLICA:
         raise ChangeRefusedError(
             "cannot expose the Sentinels in the update that creates them",
             where="networking.access.sentinels",
@@ -136,31 +141,25 @@ def refuse_access_change(olds: Props, news: Props) -> None:
         )
 
 
-def _monitored_addresses(props: Props) -> Mapping[str, tuple[object, ...]]:
+def _monitored_addresses(inputs: PreflightInputs) -> Mapping[str, tuple[object, ...]]:
     """Return, for each server that Sentinels monitor at an external address, the inputs that determine that address."""
-    access: Props = props.get("access") or {}
-    if props.get("architecture") != FAILOVER or not access:
+    if inputs.architecture != FAILOVER or (access := inputs.access) is None:
         return {}
-    members = (str(Member(0, ordinal)) for ordinal in range(int(props["replicas"]) + 1))
-    ports: Props = access.get("ports") or {}
+    members = (str(Member(0, ordinal)) for ordinal in range(inputs.replicas + 1))
     return {
-        member: (
-            access["type"],
-            access.get("domain") or "",
-            ports.get(member) if access["type"] == "NodePort" else None,
-        )
+        member: (access.type, access.domain, access.ports.get(member) if access.type == "NodePort" else None)
         for member in members
-        if member in access["services"]
+        if member in access.services
     }
 
 
-def _refuse_lost_copies(olds: Props, news: Props) -> None:
+def _refuse_lost_copies(old: PreflightInputs, new: PreflightInputs) -> None:
     """Refuse to replace Pods that hold the only copy of their data in memory, unless `allowDataLoss` is set."""
-    before, after = olds.get("workload_revision"), news.get("workload_revision")
+    before, after = old.workload_revision, new.workload_revision
     # Persistence that this update enables does not count: a server may be replaced before it has written anything.
-    persisted = news.get("persistent") and olds.get("persistent", True)
-    has_replica = news.get("replicas") or news.get("may_add_replica")
-    if not before or before == after or persisted or has_replica or news.get("allow_data_loss"):
+    persisted = new.persistent and old.persistent is not False
+    has_replica = new.replicas or new.may_add_replica
+    if not before or before == after or persisted or has_replica or new.allow_data_loss:
         return
     raise ChangeRefusedError(
         "this change replaces all Pods and would lose all data",
@@ -171,38 +170,36 @@ def _refuse_lost_copies(olds: Props, news: Props) -> None:
     )
 
 
-def _effective_olds(olds: Props, live: InstanceStatus | None) -> Props:
-    """Return the old inputs as corrected by the status. The inputs may stem from an update that did not finish."""
+def _as_applied(change: Change, live: InstanceStatus | None) -> PreflightInputs | None:
+    """Return any old inputs as corrected by the status. The inputs may stem from an update that did not finish."""
     if live is None or live.destroying or live.desired is None:
-        return olds
-    desired = live.desired
-    return {
-        "paused": desired.paused or olds.get("paused"),
-        "architecture": desired.architecture,
-        "shards": desired.shards,
-        "replicas": desired.replicas,
-        "version": live.server_version or olds.get("version"),
-    }
+        return None if change.is_new else change.old
+    return replace(
+        change.old,
+        paused=live.desired.paused or change.old.paused,
+        architecture=live.desired.architecture,
+        shards=live.desired.shards,
+        replicas=live.desired.replicas,
+        version=live.server_version or change.old.version,
+    )
 
 
-def _refuse_resize_around_pause(before: Props, news: Props, live: InstanceStatus | None) -> None:
+def _refuse_resize_around_pause(before: PreflightInputs, new: PreflightInputs, live: InstanceStatus | None) -> None:
     """Refuse changes that need running servers while an instance is paused, is being paused, or is being resumed.
 
     Slots cannot migrate and replicas cannot synchronize then. A version change would start all servers on the new
     version at once, with no way back. All other changes take effect when the Pods resume.
     """
-    if not before or not (before.get("paused") or news.get("paused")):
-        return
     if live is not None and live.desired is not None and live.desired.has_temporary_replica:
         raise ChangeRefusedError(
             "cannot pause the instance while a rollout has temporary replicas",
             remedy="Finish or revert that rollout first, and pause the instance in a later `pulumi up`.",
         )
-    change = next(_structural_changes(before, news, live), None)
+    change = next(_structural_changes(before, new, live), None)
     if change is None:
         return
     where, description = change
-    was_paused, is_paused = bool(before.get("paused")), bool(news.get("paused"))
+    was_paused, is_paused = before.paused, new.paused
     when = (
         "while the instance is paused"
         if was_paused and is_paused
@@ -218,10 +215,9 @@ def _refuse_resize_around_pause(before: Props, news: Props, live: InstanceStatus
     )
 
 
-def _refuse_enabling_aof(olds: Props, news: Props) -> None:
+def _refuse_enabling_aof(old: PreflightInputs, new: PreflightInputs) -> None:
     """Refuse to enable `appendonly` in the update that pauses. The servers would stop before they have an AOF."""
-    before, after = ((props.get("settings") or {}).get("appendonly") for props in (olds, news))
-    if (before, after) == ("no", "yes"):
+    if (old.settings.get("appendonly"), new.settings.get("appendonly")) == ("no", "yes"):
         raise ChangeRefusedError(
             "cannot enable `appendonly` in the update that pauses the instance",
             where="config.appendonly",
@@ -230,10 +226,10 @@ def _refuse_enabling_aof(olds: Props, news: Props) -> None:
         )
 
 
-def _refuse_discarding_aof(olds: Props, news: Props) -> None:
+def _refuse_discarding_aof(old: PreflightInputs, new: PreflightInputs) -> None:
     """Refuse to disable persistence while paused: the data is only in the AOFs, and the servers would start empty."""
-    has_aof = (olds.get("settings") or {}).get("appendonly") == "yes"
-    if has_aof and news.get("persistent") is False and not news.get("allow_data_loss"):
+    has_aof = old.settings.get("appendonly") == "yes"
+    if has_aof and new.persistent is False and not new.allow_data_loss:
         raise ChangeRefusedError(
             "cannot disable both `appendonly` and `save` while the instance is paused",
             where="config.appendonly",
@@ -243,40 +239,33 @@ def _refuse_discarding_aof(olds: Props, news: Props) -> None:
         )
 
 
-def _structural_changes(before: Props, news: Props, live: InstanceStatus | None) -> Iterator[tuple[str, str]]:
+def _structural_changes(
+    before: PreflightInputs, new: PreflightInputs, live: InstanceStatus | None
+) -> Iterator[tuple[str, str]]:
     """Yield (config path, description) for each change of topology, shards, replicas, layout or minor version."""
-    for key, after in (
-        ("architecture", news.get("architecture") or CLUSTER),
-        ("shards", news.get("shards")),
-        ("replicas", news.get("replicas")),
+    for key, previous, desired in (
+        ("architecture", before.architecture, new.architecture),
+        ("shards", before.shards, new.shards),
+        ("replicas", before.replicas, new.replicas),
     ):
-        if None not in (before.get(key), after) and before[key] != after:
-            yield key, f"`{key}` from {_format_value(before[key])} to {_format_value(after)}"
+        if None not in (previous, desired) and previous != desired:
+            yield key, f"`{key}` from {previous} to {desired}"
     layout = current_layout({}, live)
-    if (
-        layout is not None
-        and news.get("shards")
-        and planned_inputs({}, news, live)["layout"] != describe_layout(layout)
-    ):
+    if layout is not None and new.shards and _plan_layout(new.shards, new.slots, layout) != describe_layout(layout):
         yield "slots", "the slot layout"
-    versions = [minor_version_tuple(str(props.get("version") or "")) for props in (before, news)]
+    versions = minor_version_tuple(before.version), minor_version_tuple(new.version)
     if None not in versions and versions[0] != versions[1]:
-        yield "version", f"the version from {before['version']} to {news['version']}"
+        yield "version", f"the version from {before.version} to {new.version}"
 
 
-def _format_value(value: object) -> str:
-    """Format a value for a message. Pulumi passes integers as floats."""
-    return str(int(value)) if isinstance(value, float) else str(value)
-
-
-def refuse_move(olds: Props, news: Props) -> None:
+def refuse_move(change: Change) -> None:
     """Raise ChangeRefusedError if an existing instance's namespace or name changes: an empty one would replace it.
 
     The name changes when a program renames the component with an alias. Without an alias, as with a rename in the stack
     config, Pulumi passes no old inputs and this check does not apply.
     """
-    before, after = olds.get("namespace"), news.get("namespace")
-    if _differ(before, after):
+    before, after = change.old.namespace, change.new.namespace
+    if before and after and before != after:
         raise ChangeRefusedError(
             f"cannot move the instance from namespace {before} to {after}",
             where="kubernetes.namespace",
@@ -284,41 +273,141 @@ def refuse_move(olds: Props, news: Props) -> None:
             remedy="Revert the change. To move the instance, create a new stack with the other namespace and copy the "
             "data. To discard the data, run `pulumi destroy` first.",
         )
-    before, after = olds.get("instance"), news.get("instance")
-    if _differ(before, after):
+    before, after = change.old.instance, change.new.instance
+    if before and after and before != after:
         raise ChangeRefusedError(
             f"cannot rename the instance from {before} to {after}",
-            where=str(after),
+            where=after,
             cause=_RECREATED_EMPTY,
             remedy=f"Rename the component back to {before} and remove the alias. To use another name, create a new "
             "instance, copy the data, and then remove this one.",
         )
 
 
-def _differ(before: object, after: object) -> bool:
-    return bool(before and after) and not is_unknown([before, after]) and before != after
+def workloads_of_other_kind(new: PreflightInputs) -> dict[ObjectRef, Object]:
+    """Return the instance's existing server workloads that are not of the desired kind. Raises API errors."""
+    return {
+        ObjectRef("apps/v1", kind, name_of(item)): item
+        for kind in WorkloadKind
+        if new.has_servers and kind is not new.workload_kind
+        for item in list_workloads(new.api, kind, new.namespace, selector(new.instance))
+    }
 
 
-def refuse_invalid_primary(news: Props) -> None:
-    """Raise ChangeRefusedError if `primary` and `switchover` are both set, or one names a member that will not exist.
-
-    The components validate this too. This check covers programs that use the resource directly.
-    """
-    if is_unknown([news.get(key) for key in ("replicas", "primary_ordinal", "switchover")]):
-        return
-    replicas, pinned, switchover = int(news["replicas"]), news.get("primary_ordinal"), parse_switchover(news)
-    if pinned is not None and switchover is not None:
+def refuse_workload_kind_change(change: Change) -> None:
+    """Reject a change of `workloadType`. Existing workloads count too, because Pulumi's state may have been lost."""
+    new = change.new
+    before, after = change.old.workload_kind, new.workload_kind
+    if change.is_new:
+        existing = () if new.unknown else workloads_of_other_kind(new).values()
+        before = next((kind_of(item) for item in existing if not terminating(item)), after)
+    if before is not after:
         raise ChangeRefusedError(
-            "`primary` and `switchover` are mutually exclusive",
-            where="switchover",
-            cause="`primary` pins the primary, which would undo the switchover",
-            remedy="Remove one of the two keys.",
+            f"cannot change `workloadType` from {before} to {after}",
+            where="workloadType",
+            cause=f"it is immutable: the {before}s would be deleted with all their data",
+            remedy=f"Restore `workloadType: {before}`. To use {after}s, create a new instance, switch the applications "
+            f"over, and then remove {new.instance}.",
         )
-    for where, ordinal in (("primary", pinned), ("switchover.to", switchover.to if switchover else None)):
-        if ordinal is not None and not 0 <= int(ordinal) <= replicas:
+
+
+def refuse_topology_change(change: Change) -> None:
+    """Refuse a change between cluster and replication, for a running instance or for its retained PVCs.
+
+    Changes between `replica` and `failover` are allowed, because both use the same data and objects.
+    """
+    new, architecture = change.new, change.new.architecture
+    status = new.read_status()
+    if status is not None and not status.destroying:
+        config_map = new.api.find(desired_state_path(new.namespace, new.instance))
+        before = published_architecture(config_map) if config_map and owner_of(config_map) in new.owners else ""
+        if _is_incompatible(before, architecture):
             raise ChangeRefusedError(
-                f"there is no member {int(ordinal)}",
-                where=where,
-                cause=f"with {pluralize(replicas, 'replica')}, the ordinals are 0 to {replicas}",
-                remedy=f"Set `{where}` to an ordinal in that range.",
+                f"cannot change {new.instance} from {before} to {architecture}",
+                where="architecture",
+                cause=_incompatibility_reason(before),
+                remedy=f"Restore `architecture: {before}`. To migrate, create a new instance with `architecture: "
+                f"{architecture}`, copy the data, switch the applications over, and then remove {new.instance}.",
             )
+        return
+    retained = {
+        claim.name: str((item["metadata"].get("labels") or {}).get(COMPONENT_LABEL) or "")
+        for claim, item in find_objects(new.api, new.namespace, new.claims).items()
+        if status is not None or RETAINED_STATE_ANNOTATION in (item["metadata"].get("annotations") or {})
+    }
+    incompatible = sorted(name for name, before in retained.items() if _is_incompatible(before, architecture))
+    if incompatible:
+        before = retained[incompatible[0]]
+        raise ChangeRefusedError(
+            f"cannot create {new.instance} as a {architecture} instance on the retained PVCs of a {before} instance",
+            where="architecture",
+            cause=_incompatibility_reason(before),
+            remedy=f"Restore `architecture: {before}`, or rename the new instance. To discard the retained data, run "
+            f"`kubectl -n {new.namespace} delete pvc {' '.join(incompatible)}`.",
+        )
+
+
+def _is_incompatible(before: str, architecture: str) -> bool:
+    return bool(before) and (before == CLUSTER) != (architecture == CLUSTER)
+
+
+def _incompatibility_reason(before: str) -> str:
+    if before == CLUSTER:
+        return "a cluster's keys are sharded by hash slot, and a replication group has no slots"
+    return "a standalone server cannot join a cluster with its data, and clients must be cluster-aware"
+
+
+def refuse_replaced_provider(change: Change) -> None:
+    """Raise ChangeRefusedError if a new API server address or CA would make Pulumi replace the program's provider.
+
+    Pulumi would then replace all of that provider's resources, which often include the instance's namespace. If the
+    create adopts the existing namespace, the following delete removes it by name, with the instance and its PVCs.
+    """
+    # A provider ID that is unknown in a preview reveals the replacement. After the preview it cannot be detected.
+    if "provider_id" not in change.new.unknown or change.new.unknown & {"kubeconfig", "context"}:
+        return
+    before, after = _cluster(change.old), _cluster(change.new)
+    if before and after and before != after:
+        raise ChangeRefusedError(
+            "cannot change the API server address or CA of the program's Kubernetes provider",
+            cause="Pulumi would treat it as another cluster, and replace the provider and all of its resources, which "
+            "may include the instance's namespace",
+            where=change.new.instance,
+            remedy="Restore the previous kubeconfig, set a constant `cluster_identifier` on the provider, and run "
+            "`pulumi up`. If the previous address is unreachable, add `--refresh=false --target "
+            "'**pulumi:providers:kubernetes**'`. After that, a kubeconfig change replaces nothing.",
+        )
+
+
+def refuse_kubernetes_cluster_change(change: Change) -> None:
+    """Reject a move to another Kubernetes cluster while objects of the instance remain in the previous one.
+
+    If both connections reach the same API server and find no objects, they were deleted manually, and the check passes.
+    """
+    old, new = change.old, change.new
+    if change.is_new or change.found or (previous := api_server_of(old)) == api_server_of(new):
+        return
+    with suppress(ValkeyctlError):  # If the previous cluster does not respond, assume that the objects still exist.
+        if previous and not find_objects(old.api, old.namespace, old.objects):
+            return
+    differs = {"context": old.context != new.context, "kubeconfig": old.kubeconfig != new.kubeconfig}
+    raise ChangeRefusedError(
+        "cannot move the instance to another Kubernetes cluster",
+        cause="the new connection finds none of its objects, so Pulumi would create an empty instance there and leave "
+        "the existing one running unmanaged",
+        where=" and ".join(f"kubernetes.{key}" for key in differs if differs[key]),
+        remedy="Revert the change. To move the instance, create a new stack for the other Kubernetes cluster and copy "
+        "the data. If the previous cluster no longer exists, see "
+        "docs/how-to/restore.md#recover-a-lost-kubernetes-cluster.",
+    )
+
+
+def _cluster(inputs: PreflightInputs) -> Mapping[str, Any] | None:
+    """Return the cluster entry of an explicit kubeconfig, or None if it is invalid.
+
+    Also return None for the default kubeconfig, which the Kubernetes provider does not compare.
+    """
+    if inputs.kubeconfig:
+        with suppress(KubeconfigError):
+            return resolve(inputs.kubeconfig, inputs.context).cluster
+    return None

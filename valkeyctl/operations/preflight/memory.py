@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -18,14 +17,12 @@ from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
-from valkeyctl.dataplane.model import CLIENT_PORT, Member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower, limits_of, maxmemory_of, read_limits
 from valkeyctl.operations.memory.servers import read_servers
-from valkeyctl.operations.preflight.desired import settings_of, shards_of
-from valkeyctl.operations.preflight.pod_templates import PodTemplate
-from valkeyctl.operations.props import Props, instance_ref_of
 
 _NOT_CHECKED = "lower the memory without checking that the data fits: "
 
@@ -44,46 +41,46 @@ class MemorySpec:
     eviction_blocker: str = ""
 
 
-def check_lower_memory(olds: Props, news: Props) -> str:
-    """Check the data against a lower limit or `maxmemory` in the inputs of `Preflight`. Read-only.
+def check_lower_memory(change: Change) -> None:
+    """Check the data against a lower limit or `maxmemory`. Read-only.
 
-    Returns a preview line if keys will be evicted or the data cannot be measured, and otherwise "". Raises
-    ChangeRefusedError if the data does not fit.
+    Warns if keys will be evicted or the data cannot be measured. Raises ChangeRefusedError if the data does not fit.
     """
-    old, new = _memory_spec(olds), _memory_spec(news)
+    if (not change.is_new or change.running) and (line := _measure(change)):
+        change.engine.log_planned(line, warn=True)
+
+
+def _measure(change: Change) -> str:
+    old, new = _memory_spec(change.old), _memory_spec(change.as_pause)
     if not is_lower(new.limit, old.limit) and not is_lower(new.maxmemory, old.maxmemory):
         return ""
-    if olds.get("paused"):
+    if change.old.paused:
         return f"{_NOT_CHECKED}the instance is paused. A server cannot start with more data than its limit"
     try:
-        live = find_instance(
-            instance_ref_of(news), port=int(news.get("port") or CLIENT_PORT), credentials=news.get("credentials")
-        )
+        live = find_instance(change.as_pause)
         if live is None:
             return ""
         limits = read_limits(live.discovery)
         with ConnectionPool(live.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
             servers = read_servers(pool, live.discovery())
     except ValkeyctlError as error:
-        return f"{_NOT_CHECKED}{error.problem}" if olds else ""
+        return f"{_NOT_CHECKED}{error.problem}" if not change.is_new else ""
     # A replica stands in for a primary that does not respond.
     by_role = sorted(servers.items(), key=lambda item: item[1].is_primary)
     measured = {member.shard: (member, server.memory) for member, server in by_role}
-    adds_shards = (shards_of(news) or 1) > live.spec.shards
+    adds_shards = (change.new.shards or 1) > live.spec.shards
     line = evaluate(new, dict(measured.values()), limits, adds_shards=adds_shards)
     silent = [f"s{shard}" for shard in range(live.spec.shards) if shard not in measured]
-    return line or (f"{_NOT_CHECKED}no server of {', '.join(silent)} responds" if silent and olds else "")
+    return line or (f"{_NOT_CHECKED}no server of {', '.join(silent)} responds" if silent and not change.is_new else "")
 
 
-def _memory_spec(props: Props) -> MemorySpec:
-    settings = settings_of(props)
-    templates = [PodTemplate(*entry).template for entry in json.loads(props.get("pod_templates") or "[]")]
-    blocker = "an instance that replicates a source evicts no keys" if props.get("source") else ""
+def _memory_spec(inputs: PreflightInputs) -> MemorySpec:
+    blocker = "an instance that replicates a source evicts no keys" if inputs.source else ""
     return MemorySpec(
-        limits_of(dict(templates[0])).actual if templates else None,
-        maxmemory_of(settings),
-        settings.get(MAXMEMORY_POLICY) or DEFAULT_POLICY,
-        "an update that pauses the instance evicts no keys" if props.get("paused") else blocker,
+        limits_of(dict(inputs.pod_templates[0].template)).actual if inputs.pod_templates else None,
+        maxmemory_of(inputs.settings),
+        inputs.settings.get(MAXMEMORY_POLICY) or DEFAULT_POLICY,
+        "an update that pauses the instance evicts no keys" if inputs.paused else blocker,
     )
 
 

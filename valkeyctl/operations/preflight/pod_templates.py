@@ -6,24 +6,20 @@ policies apply only to Pods. Pulumi's own dry run of the StatefulSet therefore d
 
 from __future__ import annotations
 
-import json
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
-from typing import Any, NamedTuple, cast
+from typing import Any, cast
 
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiForbiddenError, ApiInvalidError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.pods.diagnosis import Rejection, quota_advice, rejection_of
+from valkeyctl.operations.change import Change, PodTemplate
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import Props, changed, instance_ref_of
-from valkeyctl.operations.session import kube_client
 
 _DRY_RUN = "?dryRun=All&fieldValidation=Strict"
-#: The inputs whose change makes Kubernetes create Pods.
-_TRIGGERS = ("pod_templates", "replicas", "shards", "paused")
 #: Path in a Pod → the spec key that is passed through to it.
 _SPEC_KEYS = {
     "metadata.labels": "podLabels",
@@ -47,36 +43,24 @@ class PodRejectedError(ValkeyctlError):
     """The API server would reject the instance's Pods. Nothing was written."""
 
 
-class PodTemplate(NamedTuple):
-    """The Pod template of the StatefulSet `workload`, in API format. `key` is the parent of its spec keys, or ""."""
-
-    workload: str
-    key: str
-    template: Mapping[str, Any]
-
-    def spec_key(self, name: str) -> str:
-        """Return the full path of one of the template's spec keys, such as `sentinel.volumes`."""
-        return f"{self.key}.{name}" if self.key else name
-
-
-def check_pod_templates(olds: Props, news: Props, engine: Engine) -> None:
+def check_pod_templates(change: Change) -> None:
     """Dry-run a Pod from each template in the `pod_templates` input, if the update will create Pods. Read-only.
 
     An unchanged instance is not checked, so that a new admission policy does not block a switchover or a repair.
     Raises PodRejectedError, or ApiUnreachableError.
     """
-    if not news.get("pod_templates") or not changed(olds, news, _TRIGGERS):
+    old, new, engine = change.old, change.new, change.engine
+    before, after = ((one.pod_templates, one.replicas, one.shards, one.paused) for one in (old, new))
+    if before == after:
         return
-    ref = instance_ref_of(news)
-    templates = [PodTemplate(*entry) for entry in json.loads(news["pod_templates"])]
     rejected: list[tuple[PodTemplate, ApiError]] = []
-    for pod in templates:
-        error = _dry_run(kube_client(ref), ref.namespace, pod, engine)
+    for pod in new.pod_templates:
+        error = _dry_run(new.api, new.namespace, pod, engine)
         if error is None:
             continue
         if rejection_of(error.cause) is not Rejection.QUOTA_FULL:
             rejected.append((pod, error))
-        elif not olds:
+        elif change.is_new:
             # The same update may raise the quota. An existing instance gets no warning, because its Pods are counted.
             engine.warn(
                 f"no Pod of {pod.workload} can be created until the quota is raised or `{pod.spec_key('resources')}` "
@@ -85,7 +69,7 @@ def check_pod_templates(olds: Props, news: Props, engine: Engine) -> None:
     if rejected:
         raise PodRejectedError(
             f"Kubernetes would reject the Pods of {' and '.join(pod.workload for pod, _ in rejected)}",
-            where=ref.instance,
+            where=new.instance,
             cause="; ".join(dict.fromkeys(_with_spec_keys(error.cause, pod) for pod, error in rejected)),
             remedy=" ".join(_remedies([error for _, error in rejected])),
         )

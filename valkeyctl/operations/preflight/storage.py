@@ -8,37 +8,62 @@ size in the spec is a minimum: a PVC that a user or an autoscaler has expanded k
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from typing import Any
+from collections import Counter
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import replace
+from typing import NamedTuple
 
 from valkeyctl.dataplane.errors import ChangeRefusedError
-from valkeyctl.dataplane.model import member_of_host
+from valkeyctl.dataplane.model import member_of_host, pluralize
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiInvalidError
-from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.api.quantity import quantity
-from valkeyctl.kube.labels import sentinel_set_name, workload_name
+from valkeyctl.kube.labels import (
+    sentinel_set_name,
+    workload_name,
+)
 from valkeyctl.kube.ownership import PLURALS, ObjectRef
 from valkeyctl.kube.pods.volumes import Claim, read_claims
-from valkeyctl.kube.records.storage import Storage, storage_from
-from valkeyctl.operations.preflight.desired import claims_of
-from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
+from valkeyctl.kube.records.storage import Storage
+from valkeyctl.operations.change import Change, PreflightInputs
+from valkeyctl.operations.props import WRITE_RETRY_S
 from valkeyctl.operations.session import kube_client
 
-#: For each kind of storage: input key, stack config path, owner (for messages), and whether it is the Sentinels'.
-STORAGES = (
-    ("storage", "persistence", "the servers", False),
-    ("sentinel_storage", "sentinel.persistence", "the Sentinels", True),
-)
 _CLAIM, _SET = "PersistentVolumeClaim", "StatefulSet"
 #: Rejections by RBAC or by a webhook without dry-run support. They say nothing about the change itself.
 _DRY_RUN_UNAVAILABLE = re.compile("cannot patch resource|support dry run")
+_DEFAULT_CLASS_ANNOTATIONS = (
+    "storageclass.kubernetes.io/is-default-class",
+    "storageclass.beta.kubernetes.io/is-default-class",
+)
 
 
-def _read_claims(ref: InstanceRef, objects: Collection[ObjectRef], *, for_sentinels: bool) -> list[Claim]:
+class VolumeSet(NamedTuple):
+    """The previous and the desired volumes of the servers, or of the instance's own Sentinels.
+
+    `where` is their spec key. `before` and `after` are None if there are no such Sentinels.
+    """
+
+    where: str
+    for_sentinels: bool
+    before: Storage | None
+    after: Storage | None
+
+
+def volume_sets(change: Change) -> tuple[VolumeSet, VolumeSet]:
+    """Return the volumes of the servers and those of the Sentinels."""
+    old, new = change.old, change.new
+    return (
+        VolumeSet("persistence", for_sentinels=False, before=old.storage, after=new.storage),
+        VolumeSet("sentinel.persistence", for_sentinels=True, before=old.sentinel_storage, after=new.sentinel_storage),
+    )
+
+
+def _read_claims(new: PreflightInputs, objects: Collection[ObjectRef], *, for_sentinels: bool) -> list[Claim]:
     """Return the PVCs among `objects` that exist and are not terminating. Raises KubeError."""
-    wanted = set(_paths(ref, objects, _CLAIM, for_sentinels=for_sentinels))
-    claims = read_claims(kube_client(ref), ref.namespace).values() if wanted else ()
+    wanted = set(_paths(new, objects, _CLAIM, for_sentinels=for_sentinels))
+    claims = read_claims(new.api, new.namespace).values() if wanted else ()
     return [claim for claim in claims if claim.path in wanted and not claim.terminating]
 
 
@@ -51,52 +76,65 @@ def _to_resize(claims: Sequence[Claim], before: Storage, after: Storage) -> list
     return [claim for claim in claims if quantity(claim.size) < new or new < quantity(claim.size) <= old]
 
 
-def pending_resizes(ref: InstanceRef, olds: Props, news: Props, objects: Collection[ObjectRef]) -> dict[Claim, str]:
+def pending_resizes(change: Change) -> dict[Claim, str]:
     """Return the PVCs that the update must resize, each with its new size. Read-only. Raises KubeError.
 
     An unbound PVC cannot be resized, so it is left to a later update. An outdated one is replaced instead.
     """
     return {
-        claim: str(after["size"])
-        for key, _, _, for_sentinels in STORAGES
-        if (after := news.get(key))
+        claim: after.size
+        for _, for_sentinels, before, after in volume_sets(change)
+        if after and after.size
         for claim in _to_resize(
-            _read_claims(ref, objects, for_sentinels=for_sentinels),
-            storage_from(olds.get(key) or after),
-            storage_from(after),
+            _read_claims(change.new, change.new.objects, for_sentinels=for_sentinels),
+            before if before and before.size else after,
+            after,
         )
         if not claim.pending and not claim.outdated
     }
 
 
-def larger_claims(ref: InstanceRef, news: Props, objects: Collection[ObjectRef]) -> dict[str, str]:
+def larger_claims(change: Change) -> dict[str, str]:
     """Return the size of each existing PVC that is larger than the spec, by name. Read-only. Raises KubeError."""
     return {
         claim.name: claim.size
-        for key, _, _, for_sentinels in STORAGES
-        if (desired := news.get(key))
-        for claim in _read_claims(ref, objects, for_sentinels=for_sentinels)
-        if quantity(claim.size) > quantity(desired["size"])
+        for _, for_sentinels, _, desired in volume_sets(change)
+        if desired and desired.size
+        for claim in _read_claims(change.new, change.new.objects, for_sentinels=for_sentinels)
+        if quantity(claim.size) > quantity(desired.size)
     }
 
 
-def resize(api: Api, claim: Claim, size: str) -> None:
-    """Request a new size for a PVC, without waiting for the volume to grow. Idempotent. Raises KubeError."""
-    api.merge(claim.path, {"spec": _size_spec(size)})
+def resize_claims(change: Change) -> None:
+    """Request the size in the spec for the `pending_resizes`, without waiting for the volumes to grow. Idempotent."""
+    resizes = pending_resizes(change)
+    for claim, size in resizes.items():
+        kube_client(change.new, retry_s=WRITE_RETRY_S).merge(claim.path, {"spec": _size_spec(size)})
+    for line in describe_resizes(resizes):
+        change.engine.info(f"resized {line}")
 
 
-def resizes_in_place(props: Props, claims: Sequence[Claim], before: Storage, after: Storage, where: str) -> bool:
+def describe_resizes(resizes: Mapping[Claim, str]) -> list[str]:
+    """Return a phrase such as "3 PVCs from 1Gi to 2Gi" for each pair of sizes."""
+    counts = Counter((claim.size, size) for claim, size in resizes.items())
+    return [f"{pluralize(count, 'PVC')} from {old} to {new}" for (old, new), count in counts.items()]
+
+
+def resizes_in_place(
+    new: PreflightInputs, claims: Sequence[Claim], before: Storage, after: Storage, where: str
+) -> bool:
     """Return whether a dry run shows that the PVCs accept the size of `after`. Otherwise they must be replaced.
 
     The PVCs may never have had the size in `before`, so an apparent shrink can be valid. Raises ChangeRefusedError if
     bound PVCs cannot grow as desired, or KubeError.
     """
-    claims = [claim for claim in claims if claim.name in claims_of(props)]
+    declared = new.names_of(_CLAIM)
+    claims = [claim for claim in claims if claim.name in declared]
     resized = _to_resize(claims, before, after)
     if any(claim.pending for claim in resized) or any(claim.outdated for claim in claims):
         return False
     grows = quantity(after.size) > quantity(before.size)
-    refusal = _dry_run_resize(kube_client(instance_ref_of(props)), resized, after.size, grows=grows)
+    refusal = _dry_run_resize(new.api, resized, after.size, grows=grows)
     if refusal and grows:
         raise ChangeRefusedError(
             f"cannot expand the volumes from {before.size} to {after.size}",
@@ -107,16 +145,20 @@ def resizes_in_place(props: Props, claims: Sequence[Claim], before: Storage, aft
     return not refusal
 
 
-def refuse_mismatch_with_existing(ref: InstanceRef, news: Props, existing_objects: Collection[ObjectRef]) -> None:
-    """Refuse storage that differs from the StatefulSets and PVCs in `existing_objects`, which Pulumi's state lacks.
+def refuse_mismatch_with_existing(change: Change) -> None:
+    """Refuse storage that differs from the existing StatefulSets and PVCs, if Pulumi's state lacks them.
 
     Pulumi would apply them as new objects, and fail partway through. Raises ChangeRefusedError or KubeError.
     """
-    api = kube_client(ref)
+    if not change.is_new:
+        return
+    # Ignore terminating objects, such as after a recent destroy: `create` waits until they are gone.
+    new, existing_objects = change.new, [key for key, item in change.found.items() if not terminating(item)]
+    api = new.api
     outdated: list[str] = []
-    for key, where, used_by, for_sentinels in STORAGES:
-        desired = news.get(key) or None
-        for path in _paths(ref, existing_objects, _SET, for_sentinels=for_sentinels):
+    for where, for_sentinels, _, after in volume_sets(change):
+        desired, used_by = after if after and after.size else None, "the Sentinels" if for_sentinels else "the servers"
+        for path in _paths(new, existing_objects, _SET, for_sentinels=for_sentinels):
             templates = api.get(path)["spec"].get("volumeClaimTemplates")
             if bool(templates) != bool(desired):
                 raise ChangeRefusedError(
@@ -134,34 +176,34 @@ def refuse_mismatch_with_existing(ref: InstanceRef, news: Props, existing_object
             ):
                 outdated.append(path.rpartition("/")[2])
         if desired:
-            claims = _read_claims(ref, existing_objects, for_sentinels=for_sentinels)
-            _refuse_mismatched_claims(ref, claims, desired, where)
+            claims = _read_claims(new, existing_objects, for_sentinels=for_sentinels)
+            _refuse_mismatched_claims(new, claims, desired, where)
     if outdated:
         raise ChangeRefusedError(
             f"cannot adopt StatefulSet {', '.join(outdated)}, which is not in Pulumi's state",
             cause="its volumeClaimTemplates are immutable, and have another size or StorageClass than the spec",
             where="persistence",
-            remedy=f"Run `kubectl -n {ref.namespace} delete sts {' '.join(outdated)} --cascade=orphan`, which keeps "
+            remedy=f"Run `kubectl -n {new.namespace} delete sts {' '.join(outdated)} --cascade=orphan`, which keeps "
             "all Pods and PVCs, and then `pulumi up` to recreate the StatefulSet.",
         )
 
 
-def refuse_without_last_primaries(ref: InstanceRef, replicas: int, last: Mapping[str, str]) -> None:
+def refuse_without_last_primaries(new: PreflightInputs, last: Mapping[str, str]) -> None:
     """Refuse to recreate an instance without the member whose retained PVC has the newest data.
 
     `last` maps each shard to the Pod of its last primary, such as `{"s0": "sessions-s0-1"}`. No member waits for one
     that is not desired, so an older copy would become primary, or none could be elected. Shards that still have a
     StatefulSet are exempt, because a switchover precedes their scale-in. Raises ChangeRefusedError or KubeError.
     """
-    api = kube_client(ref)
+    api, replicas = new.api, new.replicas
     for pod in last.values():
-        member = member_of_host(ref.instance, pod)
+        member = member_of_host(new.instance, pod)
         if member is None or member.ordinal <= replicas:
             continue
-        claim, workload = f"data-{pod}", workload_name(ref.instance, member.shard)
-        if api.find(path_of("apps/v1", "statefulsets", ref.namespace, workload)) is not None:
+        claim, workload = f"data-{pod}", workload_name(new.instance, member.shard)
+        if api.find(path_of("apps/v1", "statefulsets", new.namespace, workload)) is not None:
             continue
-        if api.find(path_of("v1", PLURALS[_CLAIM], ref.namespace, claim)) is None:
+        if api.find(path_of("v1", PLURALS[_CLAIM], new.namespace, claim)) is None:
             continue
         raise ChangeRefusedError(
             f"cannot recreate the instance with `replicas: {replicas}`: an older copy of the data would become primary",
@@ -172,17 +214,15 @@ def refuse_without_last_primaries(ref: InstanceRef, replicas: int, last: Mapping
         )
 
 
-def _refuse_mismatched_claims(
-    ref: InstanceRef, claims: Sequence[Claim], desired: Mapping[str, Any], where: str
-) -> None:
+def _refuse_mismatched_claims(new: PreflightInputs, claims: Sequence[Claim], desired: Storage, where: str) -> None:
     for claim in claims:
-        size = max(claim.size, desired["size"], key=quantity)
-        if refusal := _dry_run_patch(kube_client(ref), claim.path, _spec({**desired, "size": size})):
+        size = max(claim.size, desired.size, key=quantity)
+        if refusal := _dry_run_patch(new.api, claim.path, _spec(replace(desired, size=size))):
             raise ChangeRefusedError(
                 "an existing PVC of this instance cannot be changed to match the spec",
                 where=where,
                 cause=refusal,
-                remedy=f"Set the size and StorageClass that `kubectl -n {ref.namespace} get pvc` shows.",
+                remedy=f"Set the size and StorageClass that `kubectl -n {new.namespace} get pvc` shows.",
             )
 
 
@@ -213,61 +253,50 @@ def _dry_run_patch(api: Api, path: str, spec: Object, *, if_unavailable: str = "
     return ""
 
 
-def _paths(ref: InstanceRef, existing_objects: Collection[ObjectRef], kind: str, *, for_sentinels: bool) -> list[str]:
+def _paths(new: PreflightInputs, objects: Collection[ObjectRef], kind: str, *, for_sentinels: bool) -> list[str]:
     """Return the API paths of the objects of one kind, for either the instance's own Sentinels or its servers."""
-    sentinel_set = sentinel_set_name(ref.instance)
-    names = sorted(
-        obj.name for obj in existing_objects if obj.kind == kind and (sentinel_set in obj.name) is for_sentinels
-    )
+    sentinel_set = sentinel_set_name(new.instance)
+    names = sorted(obj.name for obj in objects if obj.kind == kind and (sentinel_set in obj.name) is for_sentinels)
     version = "v1" if kind == _CLAIM else "apps/v1"
-    return [path_of(version, PLURALS[kind], ref.namespace, name) for name in names]
+    return [path_of(version, PLURALS[kind], new.namespace, name) for name in names]
 
 
 def _size_spec(size: str) -> Object:
     return {"resources": {"requests": {"storage": size}}}
 
 
-def _spec(desired: Mapping[str, Any]) -> Object:
-    class_name = desired.get("storageClassName")
-    return {**_size_spec(desired["size"]), **({"storageClassName": class_name} if class_name else {})}
+def _spec(desired: Storage) -> Object:
+    class_name = desired.storage_class
+    return {**_size_spec(desired.size), **({"storageClassName": class_name} if class_name else {})}
 
 
-def _desired_claim_template(desired: Mapping[str, Any], template: Object) -> Object:
+def _desired_claim_template(desired: Storage, template: Object) -> Object:
     """Return a claim template with the desired size and StorageClass. An unset class is removed from it."""
     kept = {key: value for key, value in template["spec"].items() if key != "storageClassName"}
     return {**template, "spec": {**kept, **_spec(desired)}}
 
 
-_DEFAULT_CLASS_ANNOTATIONS = (
-    "storageclass.kubernetes.io/is-default-class",
-    "storageclass.beta.kubernetes.io/is-default-class",
-)
-
-
-def missing_classes(api: Api, olds: Props, news: Props) -> Iterator[str]:
-    """Yield a warning for each missing StorageClass that new volumes need. Read-only.
-
-    Takes the properties of a `Preflight`. Yields nothing if RBAC forbids listing StorageClasses. Raises KubeError.
+def warn_of_missing_classes(change: Change) -> None:
+    """Warn of each missing StorageClass that new volumes need, unless RBAC forbids listing them. Read-only.
 
     This is only a warning: PersistentVolumes may have been created by hand with a class name that has no StorageClass,
     or the same program may create the class later.
     """
-    new = {
-        where: news[key]
-        for key, where, *_ in STORAGES
-        if news.get(key)
-        and (not olds.get(key) or olds[key].get("storageClassName") != news[key].get("storageClassName"))
+    needed = {
+        where: after.storage_class or ""
+        for where, _, before, after in volume_sets(change)
+        if after and after.size and not (before and before.size and before.storage_class == after.storage_class)
     }
-    if not new:
+    if not needed:
         return
     try:
-        classes = api.items(path_of("storage.k8s.io/v1", "storageclasses"))
+        classes = change.new.api.items(path_of("storage.k8s.io/v1", "storageclasses"))
     except ApiForbiddenError:
         return
     names = ", ".join(sorted(str(obj["metadata"]["name"]) for obj in classes)) or "none"
-    for where, storage in new.items():
-        if missing := missing_class(str(storage.get("storageClassName") or ""), classes):
-            yield (
+    for where, name in needed.items():
+        if missing := missing_class(name, classes):
+            change.engine.warn(
                 f"{where}.storageClassName: the Kubernetes cluster has no {missing} (available: {names}). Unless "
                 "matching PersistentVolumes were created manually, the PVCs will stay Pending and `pulumi up` will "
                 "time out."

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
@@ -18,20 +18,17 @@ from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import DATA_VOLUME, SHARD_LABEL
 from valkeyctl.kube.pods.diagnosis import Rejection, rejection_of
-from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import creation_error, pod_state_of
 from valkeyctl.kube.pods.volumes import claim_name, read_claims
 from valkeyctl.kube.pods.workloads import revision_of
-from valkeyctl.kube.records.status import read_status
-from valkeyctl.kube.records.storage import Storage, storage_from
+from valkeyctl.kube.records.storage import Storage
+from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.pods.jobs import TemporaryJobs
 from valkeyctl.operations.pods.watch import stuck_timeout_s
-from valkeyctl.operations.preflight.desired import claims_of, shards_of
-from valkeyctl.operations.preflight.pod_templates import PodTemplate
 from valkeyctl.operations.preflight.tls import check_certificates
-from valkeyctl.operations.preflight.volumes import VolumePlan
-from valkeyctl.operations.props import WRITE_RETRY_S, Props, instance_ref_of
+from valkeyctl.operations.preflight.volumes import plan_volumes
+from valkeyctl.operations.props import WRITE_RETRY_S
 from valkeyctl.operations.rollout.interim import IN_PLACE_REMEDY, has_temporary_replica
 from valkeyctl.operations.session import kube_client
 
@@ -42,44 +39,43 @@ _ADMISSION_FIELDS = ("securityContext", "imagePullSecrets", "nodeSelector", "tol
 _SMALL = {"cpu": "50m", "memory": "32Mi"}
 
 
-def temporary_replicas(olds: Props, news: Props, plans: Sequence[VolumePlan]) -> list[Member]:
+def temporary_replicas(change: Change) -> list[Member]:
     """Return the temporary replicas that the update will add. Read-only.
 
     Raises ChangeRefusedError if one would start on a retained PVC.
     """
-    if not news.get("may_add_replica"):
+    old, new = change.old, change.new
+    if not new.may_add_replica:
         return []
-    ref = instance_ref_of(news)
-    api = kube_client(ref)
-    status = read_status(api, ref.namespace, ref.instance)
+    status = new.read_status()
     if status is None or not status.formed or has_temporary_replica(status):
         return []
-    discovery = MemberDiscovery(api, ref.namespace, ref.instance)
+    discovery = new.discovery
     running = {endpoint.pod for member, endpoint in discovery().items() if member.ordinal == 0}
     revisions = {revision_of(pod) for pod in discovery.pods() if pod["metadata"]["name"] in running}
-    replaces_volumes = running and any(plan.holds_data and plan.provisions for plan in plans)
-    if revisions <= {news.get("workload_revision")} and not replaces_volumes:
+    replaces_volumes = running and any(plan.holds_data and plan.provisions for plan in plan_volumes(change))
+    if revisions <= {new.workload_revision} and not replaces_volumes:
         return []
-    members = [Member(shard, 1) for shard in range(shards_of(news) or 1)]
-    claims = read_claims(api, ref.namespace) if olds.get("storage") or news.get("storage") else {}
+    members = [Member(shard, 1) for shard in range(new.shards or 1)]
+    claims = read_claims(new.api, new.namespace) if old.storage.size or new.storage.size else {}
     # The PVC of a replica that this update removes is not stale.
-    names = {claim_name(pod_name(ref.instance, member)) for member in members} - set(claims_of(olds))
+    names = {claim_name(pod_name(new.instance, member)) for member in members} - {claim.name for claim in old.claims}
     if stale := sorted(name for name in names if name in claims and not claims[name].temporary):
         raise ChangeRefusedError(
             f"cannot add a temporary replica on PVC {join_names(stale)}",
             where="replicas",
             cause="it was retained from a former replica, and its data would be overwritten",
-            remedy=f"Run `kubectl -n {ref.namespace} delete pvc {' '.join(stale)}`. {IN_PLACE_REMEDY}",
+            remedy=f"Run `kubectl -n {new.namespace} delete pvc {' '.join(stale)}`. {IN_PLACE_REMEDY}",
         )
     return members
 
 
-def check_temporary_replicas(olds: Props, news: Props, plans: Sequence[VolumePlan], engine: Engine) -> None:
+def check_temporary_replicas(change: Change) -> None:
     """Raise ChangeRefusedError if the temporary replicas could not use their PVCs or the certificate. Read-only."""
-    tls = news.get("tls")
-    if temporary_replicas(olds, news, plans) and tls and not tls.get("issuerRef"):
-        names = [name.replace("-0.", "-1.", 1) for name in tls["members"]]
-        check_certificates(instance_ref_of(news), {**tls, "members": names, "services": ()}, engine, planning=True)
+    tls = change.new.tls
+    if temporary_replicas(change) and tls and not tls.issuer:
+        names = tuple(name.replace("-0.", "-1.", 1) for name in tls.members)
+        check_certificates(change, replace(tls, members=names, services=()))
 
 
 def describe_temporary_replicas(members: Sequence[Member]) -> str:
@@ -97,21 +93,22 @@ class _Trial:
     remedy: str
 
 
-def run_trials(olds: Props, news: Props, plans: Sequence[VolumePlan], engine: Engine) -> None:
+def run_trials(change: Change) -> None:
     """Start a Pod for each temporary replica and each new kind of volume, all at once, and delete them again.
 
     Raises ChangeRefusedError if one cannot start within `timeoutSeconds`. Only warns if Jobs are not allowed.
     """
-    replicas = temporary_replicas(olds, news, plans)
+    new, plans = change.new, plan_volumes(change)
+    replicas = temporary_replicas(change)
     volumes = [plan for plan in plans if plan.provisions and not (plan.holds_data and replicas)]
     if not replicas and not volumes:
         return
-    spec = PodTemplate(*json.loads(news["pod_templates"])[0]).template["spec"]
+    spec = new.pod_templates[0].template["spec"]
     alternative = "" if any(plan.holds_data for plan in plans) else IN_PLACE_REMEDY
     trials = [
         _Trial(
             f"the temporary replica {member}",
-            _replica_pod(spec, member.shard, storage_from(news.get("storage"))),
+            _replica_pod(spec, member.shard, new.storage),
             f"Make room for one more Pod per shard, or correct the spec. {alternative}".rstrip(),
         )
         for member in replicas
@@ -120,11 +117,11 @@ def run_trials(olds: Props, news: Props, plans: Sequence[VolumePlan], engine: En
         _Trial(
             f"a volume with {plan.after}",
             _volume_pod(spec, plan.after),
-            f"Correct `{plan.where}`. `kubectl -n {news['namespace']} get events` shows the provisioner's errors.",
+            f"Correct `{plan.where}`. `kubectl -n {new.namespace} get events` shows the provisioner's errors.",
         )
         for plan in volumes
     ]
-    _TrialRun(news, engine).run(trials)
+    _TrialRun(new, change.engine).run(trials)
 
 
 def _volume_pod(spec: Object, storage: Storage) -> Object:
@@ -169,10 +166,10 @@ def _replica_pod(spec: Object, shard: int, storage: Storage) -> Object:
 class _TrialRun:
     """The Jobs of one call of `run_trials`."""
 
-    def __init__(self, props: Props, engine: Engine) -> None:
-        self._ref, self._engine = instance_ref_of(props), engine
+    def __init__(self, new: PreflightInputs, engine: Engine) -> None:
+        self._ref, self._engine = new, engine
         self._api = kube_client(self._ref, retry_s=WRITE_RETRY_S)
-        self._timeout_s = float(props.get("timeout_s") or 600)
+        self._timeout_s = new.timeout_s
 
     def run(self, trials: Sequence[_Trial]) -> None:
         jobs = TemporaryJobs(self._api, self._ref.namespace, self._ref.instance, self._ref.owner)

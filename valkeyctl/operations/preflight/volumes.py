@@ -12,29 +12,27 @@ import re
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import cache
 from typing import Any
 
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.memory_budget import MIB
-from valkeyctl.dataplane.model import CLIENT_PORT, join_names, pluralize
+from valkeyctl.dataplane.model import join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import OUTDATED_ANNOTATION, OWNER_ANNOTATION, sentinel_set_name
-from valkeyctl.kube.ownership import ObjectRef
 from valkeyctl.kube.pods.discovery import MemberDiscovery, PodDiscovery, SentinelDiscovery
 from valkeyctl.kube.pods.volumes import Claim, claim_name, claims_path, read_claims, retain_volume
 from valkeyctl.kube.records.compatibility import is_newer
-from valkeyctl.kube.records.status import read_status
-from valkeyctl.kube.records.storage import Storage, has_claim, storage_from
+from valkeyctl.kube.records.storage import Storage, has_claim
+from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.preflight.desired import claims_of, has_servers
-from valkeyctl.operations.preflight.storage import STORAGES, resizes_in_place
-from valkeyctl.operations.props import WRITE_RETRY_S, Props, instance_ref_of, owners
+from valkeyctl.operations.preflight.storage import resizes_in_place, volume_sets
+from valkeyctl.operations.props import WRITE_RETRY_S
 from valkeyctl.operations.release import read_release
 from valkeyctl.operations.session import kube_client
 
@@ -86,26 +84,26 @@ class VolumePlan:
         return f"{change} {self.after}, one Pod at a time{deleted}"
 
 
-def plan_volumes(olds: Props, news: Props) -> list[VolumePlan]:
+@cache
+def plan_volumes(change: Change) -> Sequence[VolumePlan]:
     """Return the changes of volumes that need a rollout. Sends no request if the storage is unchanged. Read-only.
 
-    Raises ChangeRefusedError if volumes cannot grow as desired.
+    All steps of one call get the same result. Raises ChangeRefusedError if volumes cannot grow as desired.
     """
+    new = change.new
     plans: list[VolumePlan] = []
-    for key, where, _, for_sentinels in STORAGES if olds else ():
-        # None means "no volumes" for the servers, but "no Sentinels" for the Sentinels.
-        if for_sentinels and None in (olds.get(key), news.get(key)):
+    for where, for_sentinels, before, after in () if change.is_new else volume_sets(change):
+        if before is None or after is None:
             continue
-        before, after = storage_from(olds.get(key)), storage_from(news.get(key))
         if (before.size, before.storage_class) == (after.size, after.storage_class):
             continue
-        claims, pods = _read_group(olds, news, for_sentinels=for_sentinels)
+        claims, pods = _read_group(new, for_sentinels=for_sentinels)
         if not claims and not pods:
             continue
         same_class = before.storage_class == after.storage_class
-        if before.size and after.size and same_class and resizes_in_place(news, claims, before, after, where):
+        if before.size and after.size and same_class and resizes_in_place(new, claims, before, after, where):
             continue
-        storage_class = after.storage_class or (None if same_class or not after.size else _default_class(news, after))
+        storage_class = after.storage_class or (None if same_class or not after.size else _default_class(new, after))
         outdated = [
             claim
             for claim in claims
@@ -115,40 +113,37 @@ def plan_volumes(olds: Props, news: Props) -> list[VolumePlan]:
             or quantity(claim.size) != quantity(after.size)
             or (storage_class is not None and claim.storage_class != storage_class)
         ]
-        plans.append(VolumePlan(where, has_servers(news) and not for_sentinels, before, after, claims, outdated, pods))
+        plans.append(VolumePlan(where, new.has_servers and not for_sentinels, before, after, claims, outdated, pods))
     return plans
 
 
-def _read_group(olds: Props, news: Props, *, for_sentinels: bool) -> tuple[list[Claim], dict[str, bool]]:
+def _read_group(new: PreflightInputs, *, for_sentinels: bool) -> tuple[list[Claim], dict[str, bool]]:
     """Return `VolumePlan.claims` and `VolumePlan.pods` of the servers or the Sentinels."""
-    ref = instance_ref_of(news)
-    api, name = kube_client(ref), sentinel_set_name(ref.instance) if for_sentinels else ref.instance
-    discovery: PodDiscovery[Any] = SentinelDiscovery(api, ref.namespace, name)
-    if has_servers(news) and not for_sentinels:
-        discovery, name = MemberDiscovery(api, ref.namespace, name), rf"{name}-s\d+"
+    api, name = new.api, sentinel_set_name(new.instance) if for_sentinels else new.instance
+    discovery: PodDiscovery[Any] = SentinelDiscovery(api, new.namespace, name)
+    if new.has_servers and not for_sentinels:
+        discovery, name = MemberDiscovery(api, new.namespace, name), rf"{name}-s\d+"
     claims = [
         claim
-        for claim in read_claims(api, ref.namespace).values()
+        for claim in read_claims(api, new.namespace).values()
         if re.fullmatch(claim_name(rf"{name}-\d+"), claim.name)
-        and claim.annotations.get(OWNER_ANNOTATION, ref.owner) in owners(olds, news)
+        and claim.annotations.get(OWNER_ANNOTATION, new.owner) in new.owners
         and not (claim.temporary or claim.terminating)
     ]
     return claims, {claim_name(pod["metadata"]["name"]): has_claim(pod) for pod in discovery.pods()}
 
 
-def _default_class(props: Props, storage: Storage) -> str | None:
+def _default_class(new: PreflightInputs, storage: Storage) -> str | None:
     """Return the StorageClass that admission gives a new PVC, or None. Unlike a list, this needs no ClusterRole."""
-    ref = instance_ref_of(props)
-    claim = {"metadata": {"generateName": f"{ref.instance}-"}, "spec": storage.claim_spec()}
-    return kube_client(ref).create(f"{claims_path(ref.namespace)}?dryRun=All", claim)["spec"].get("storageClassName")
+    claim = {"metadata": {"generateName": f"{new.instance}-"}, "spec": storage.claim_spec()}
+    return new.api.create(f"{claims_path(new.namespace)}?dryRun=All", claim)["spec"].get("storageClassName")
 
 
-def refuse_unsafe_plans(
-    olds: Props, news: Props, plans: Sequence[VolumePlan], running: Sequence[Object], engine: Engine
-) -> None:
-    """Raise ChangeRefusedError if the volumes cannot be changed safely. `running` are the running Pods. Read-only."""
-    is_unfinished = has_servers(news) and news.get("paused") and not all(map(has_claim, running))
-    if is_unfinished or (plans and (olds.get("paused") or news.get("paused") or _is_paused(news))):
+def refuse_unsafe_plans(change: Change) -> None:
+    """Raise ChangeRefusedError if the volumes cannot be changed safely. Read-only."""
+    new, plans = change.as_pause, plan_volumes(change)
+    is_unfinished = new.has_servers and new.paused and not all(map(has_claim, change.running))
+    if is_unfinished or (plans and (change.old.paused or new.paused or _is_paused(new))):
         raise ChangeRefusedError(
             "cannot change the volumes of an instance that is paused, or in the update that pauses or resumes it",
             where="persistence",
@@ -157,56 +152,51 @@ def refuse_unsafe_plans(
         )
     for plan in plans:
         if plan.holds_data:
-            _check_data_loss(plan, news, engine)
-            _refuse_previous_agents(plan, news)
-            _refuse_small_volumes(plan, news)
-        _refuse_unless_retainable(plan, news)
+            _check_data_loss(plan, new, change.engine)
+            _refuse_previous_agents(plan, new)
+            _refuse_small_volumes(plan, new)
+        _refuse_unless_retainable(plan, new)
 
 
-def _is_paused(props: Props) -> bool:
+def _is_paused(new: PreflightInputs) -> bool:
     """Return whether the status records a pause, as after an unfinished update with a downtime."""
-    ref = instance_ref_of(props)
-    status = read_status(kube_client(ref), ref.namespace, ref.instance)
+    status = new.read_status()
     return status is not None and status.desired is not None and status.desired.paused
 
 
-def refuse_stale_claims(
-    olds: Props, news: Props, found: Mapping[ObjectRef, Object], plans: Sequence[VolumePlan], running: Sequence[Object]
-) -> None:
-    """Raise ChangeRefusedError if a member would start on a PVC of an earlier `persistence` setting.
-
-    `found` has the metadata of the instance's existing objects, and `running` are its running Pods.
-    """
+def refuse_stale_claims(change: Change) -> None:
+    """Raise ChangeRefusedError if a member would start on a PVC of an earlier `persistence` setting. Read-only."""
+    new, plans = change.new, plan_volumes(change)
     is_halfway = any(not plan.before.size and any(plan.pods.values()) for plan in plans)
-    if is_halfway or (not olds and any(map(has_claim, running))):
+    if is_halfway or (change.is_new and any(map(has_claim, change.running))):
         return  # An unfinished removal is being reverted, and the rollout replaces the PVCs that it has left.
     stale = {claim.name for plan in plans for claim in (plan.outdated if plan.before.size else plan.claims)}
-    stale |= {key.name for key, item in found.items() if OUTDATED_ANNOTATION in item["metadata"].get("annotations", ())}
-    if names := sorted((stale & set(claims_of(news))) - set(claims_of(olds))):
+    found = change.found.items()
+    stale |= {key.name for key, item in found if OUTDATED_ANNOTATION in item["metadata"].get("annotations", ())}
+    if names := sorted(stale & {claim.name for claim in set(new.claims) - set(change.old.claims)}):
         raise ChangeRefusedError(
             f"cannot use PVC {join_names(names)}",
             where="persistence",
             cause="it was retained from an earlier `persistence` setting, and may hold stale data",
-            remedy=f"Save what you need, and run `kubectl -n {news['namespace']} delete pvc {' '.join(names)}`.",
+            remedy=f"Save what you need, and run `kubectl -n {new.namespace} delete pvc {' '.join(names)}`.",
         )
 
 
-def _check_data_loss(plan: VolumePlan, news: Props, engine: Engine) -> None:
+def _check_data_loss(plan: VolumePlan, new: PreflightInputs, engine: Engine) -> None:
     """Refuse to give up volumes without consent, and preview the loss if the members cannot pass their data on."""
-    has_consent = news.get("allow_data_loss")
     # Reverting an unfinished addition needs no consent, because the instance has not been persistent yet.
     removes = not plan.after.size and all(plan.pods.values()) and not all(claim.pending for claim in plan.claims)
     discards = removes or any(not claim.pending for claim in plan.replaced)
-    if discards and not (news.get("replicas") or news.get("may_add_replica")):
+    if discards and not (new.replicas or new.may_add_replica):
         # The consent to remove `persistence` must not combine with a forgotten `allowDowntime` to lose the data.
-        if news.get("allow_downtime"):
+        if new.allow_downtime:
             raise ChangeRefusedError(
                 "changing the volumes would lose all data",
                 where="allowDowntime",
                 cause="each Pod holds the only copy of its data, and `allowDowntime` turns off the temporary replica",
                 remedy="Remove `allowDowntime`.",
             )
-        if not has_consent:
+        if not new.allow_data_loss:
             raise ChangeRefusedError(
                 "changing the volumes would lose all data",
                 where=plan.where,
@@ -214,7 +204,7 @@ def _check_data_loss(plan: VolumePlan, news: Props, engine: Engine) -> None:
                 remedy="Set `replicas: 1` for this `pulumi up`.",
             )
         engine.log_planned("accept DATA LOSS because `allowDataLoss` is set: every Pod restarts empty", warn=True)
-    elif removes and not has_consent:
+    elif removes and not new.allow_data_loss:
         raise ChangeRefusedError(
             "cannot remove `persistence` without consent",
             where=plan.where,
@@ -223,10 +213,9 @@ def _check_data_loss(plan: VolumePlan, news: Props, engine: Engine) -> None:
         )
 
 
-def _refuse_previous_agents(plan: VolumePlan, news: Props) -> None:
+def _refuse_previous_agents(plan: VolumePlan, new: PreflightInputs) -> None:
     """Refuse to add volumes under the agents of 0.1, which would all enable the AOF at once."""
-    ref = instance_ref_of(news)
-    if not plan.before.size and (release := read_release(kube_client(ref), ref)) and is_newer("0.2", release):
+    if not plan.before.size and (release := read_release(new.api, new)) and is_newer("0.2", release):
         raise ChangeRefusedError(
             f"cannot add `persistence` while the Pods run valkey-pulumi {release}",
             where=plan.where,
@@ -234,14 +223,13 @@ def _refuse_previous_agents(plan: VolumePlan, news: Props) -> None:
         )
 
 
-def _refuse_small_volumes(plan: VolumePlan, news: Props) -> None:
+def _refuse_small_volumes(plan: VolumePlan, new: PreflightInputs) -> None:
     """Refuse new volumes that cannot hold the data. Servers that do not respond are left to the rollout to await."""
-    if not plan.provisions or not news.get("persistent"):
+    if not plan.provisions or not new.persistent:
         return
     sizes: dict[int, int] = {}
     with suppress(ValkeyctlError):
-        port = int(news.get("port") or CLIENT_PORT)
-        if live := find_instance(instance_ref_of(news), port=port, credentials=news.get("credentials")):
+        if live := find_instance(new):
             with ConnectionPool(live.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
                 sizes = {one.memory.data: member.shard for member, one in read_servers(pool, live.discovery()).items()}
     if (largest := max(sizes, default=0)) * _COPIES > quantity(plan.after.size):
@@ -253,11 +241,11 @@ def _refuse_small_volumes(plan: VolumePlan, news: Props) -> None:
         )
 
 
-def _refuse_unless_retainable(plan: VolumePlan, news: Props) -> None:
+def _refuse_unless_retainable(plan: VolumePlan, new: PreflightInputs) -> None:
     claim = next((claim for claim in plan.replaced if claim.volume), None)
     try:
         if claim is not None and plan.after.retain:
-            retain_volume(kube_client(instance_ref_of(news)), claim, dry_run=True)
+            retain_volume(new.api, claim, dry_run=True)
     except ApiForbiddenError as error:
         raise ChangeRefusedError(
             "cannot retain the PersistentVolumes of the PVCs that this change deletes",
@@ -267,10 +255,10 @@ def _refuse_unless_retainable(plan: VolumePlan, news: Props) -> None:
         ) from error
 
 
-def mark_outdated(plans: Sequence[VolumePlan], news: Props) -> None:
+def mark_outdated(change: Change) -> None:
     """Mark the outdated PVCs with the new storage, and unmark the others, as after a revert. Idempotent."""
-    api = kube_client(instance_ref_of(news), retry_s=WRITE_RETRY_S)
-    for plan in plans:
+    api = kube_client(change.new, retry_s=WRITE_RETRY_S)
+    for plan in plan_volumes(change):
         for claim in plan.claims:
             mark = str(plan.after) if claim in plan.outdated else None
             api.merge(claim.path, {"metadata": {"annotations": {OUTDATED_ANNOTATION: mark}}})

@@ -25,6 +25,7 @@ from valkeyctl.kube.pods.state import read_failover_modes
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig, read_desired_state, write_desired_state
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.kube.sentinels import sentinel_access_of
+from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import PulumiOperation
@@ -32,7 +33,7 @@ from valkeyctl.operations.pause import holds_data
 from valkeyctl.operations.primary.mode import current_strategy
 from valkeyctl.operations.primary.sentinel import reconcile_sentinels
 from valkeyctl.operations.primary.switchover import GroupLoop, SwitchoverStrategy
-from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
 from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
 from valkeyctl.operations.rollout.interim import has_temporary_replica
 from valkeyctl.operations.rollout.model import group_switchover_candidate
@@ -43,16 +44,6 @@ SCALE_IN_TIMEOUT_S = 60.0
 """Seconds allowed for a remaining member to synchronize and become primary. On timeout, no replica is removed."""
 _API_RETRY_S = 20.0
 """Seconds for which requests are retried while the API server is unavailable."""
-
-
-@dataclass(frozen=True)
-class ReplicaScaleIn:
-    """The desired number of replicas per shard, and the settings to connect to the servers."""
-
-    replicas: int
-    port: int = 6379
-    credentials: Mapping[str, str | None] | None = None
-    is_cluster: bool = True
 
 
 def departing_members(ref: InstanceRef, replicas: int, *, api_retry_s: float = 0.0) -> Sequence[Member]:
@@ -69,31 +60,45 @@ def departing_members(ref: InstanceRef, replicas: int, *, api_retry_s: float = 0
     return [Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(1 + replicas, size)]
 
 
-def preview_switchovers(ref: InstanceRef, desired: ReplicaScaleIn) -> list[str]:
-    """Return a preview line for each primary on a departing member, or none if the instance cannot be observed."""
+def preview_scale_in(desired: PreflightInputs) -> list[str]:
+    """Return the preview lines for Sentinel scaling, and for a pending removal of members and its switchovers.
+
+    Omits what cannot be observed, because other checks report an unreachable API server.
+    """
+    if desired.paused:
+        return []
+    lines = list(filter(None, [_preview_sentinel_scaling(desired)]))
     with suppress(ValkeyctlError):
-        if (instance := _connect(ref, desired)) is not None:
-            return [describe_switchover(primary, target) for primary, target in instance.switchovers().items()]
-    return []
+        if removed := departing_members(desired, desired.replicas):
+            lines.append(f"remove {', '.join(map(str, removed))}")
+            if instance := _connect(desired, desired.replicas, is_cluster=not desired.is_replication_group):
+                lines += [describe_switchover(primary, target) for primary, target in instance.switchovers().items()]
+    return lines
 
 
-def move_primaries_off_departing_members(ref: InstanceRef, desired: ReplicaScaleIn, engine: Engine) -> None:
-    """Switch over all primaries on departing members, under the instance's Lease. Idempotent.
+def prepare_scale_in(change: Change) -> None:
+    """Switch over from the primaries that a scale-in removes, and deregister the Sentinels that it removes. Idempotent.
 
     Raises BlockedError if no remaining member can take over in time, and LeaseHeldError, ReconcileInterruptedError or
     KubeError.
     """
-    with hold_update_lease(kube_client(ref, retry_s=_API_RETRY_S), ref, engine) as lease:
-        move_primaries(ref, desired, PulumiOperation(engine, lease))
+    new, engine = change.new, change.engine
+    if new.paused:  # `replicas` cannot change in a pause; surplus members belong to shards being deleted.
+        return
+    if departing_members(new, new.replicas, api_retry_s=WRITE_RETRY_S):
+        with hold_update_lease(kube_client(new, retry_s=_API_RETRY_S), new, engine) as lease:
+            move_primaries(new, new.replicas, PulumiOperation(engine, lease), is_cluster=not new.is_replication_group)
+    if new.sentinels is not None:
+        _deregister_departing_sentinels(new.sentinels, new, engine)
 
 
-def move_primaries(ref: InstanceRef, desired: ReplicaScaleIn, operation: Operation) -> None:
+def move_primaries(ref: InstanceRef, replicas: int, operation: Operation, *, is_cluster: bool) -> None:
     """Switch each primary on a departing member over to one that remains. The caller must hold the Lease."""
     try:
-        if (instance := _connect(ref, desired, api_retry_s=_API_RETRY_S)) is not None:
+        if (instance := _connect(ref, replicas, is_cluster=is_cluster, api_retry_s=_API_RETRY_S)) is not None:
             instance.move_primaries(operation)
     except DeadlineExceededError as error:
-        raise _scale_in_blocked(ref, desired.replicas, error.pending) from error
+        raise _scale_in_blocked(ref, replicas, error.pending) from error
 
 
 def _scale_in_blocked(ref: InstanceRef, replicas: int, cause: str) -> BlockedError:
@@ -107,14 +112,14 @@ def _scale_in_blocked(ref: InstanceRef, replicas: int, cause: str) -> BlockedErr
 
 
 def _connect(
-    ref: InstanceRef, desired: ReplicaScaleIn, *, api_retry_s: float = 0.0
+    ref: InstanceRef, replicas: int, *, is_cluster: bool, api_retry_s: float = 0.0
 ) -> _ClusterScaleIn | _GroupScaleIn | None:
     """Return the existing instance, or None if it has no workload."""
-    keep = 1 + desired.replicas
-    if desired.is_cluster:
-        cluster = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
+    keep = 1 + replicas
+    if is_cluster:
+        cluster = find_instance(ref, retry_s=api_retry_s)
         return cluster and _ClusterScaleIn(cluster, keep)
-    group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
+    group = find_group(ref, retry_s=api_retry_s)
     return group and _GroupScaleIn(group, keep)
 
 
@@ -206,10 +211,10 @@ def _group_loop(group: LiveGroup, mode: SwitchoverStrategy, operation: Operation
     return GroupLoop(group, mode, operation, Deadline.after(SCALE_IN_TIMEOUT_S))
 
 
-def preview_sentinel_scaling(sentinels: SentinelConfig | None, ref: InstanceRef) -> str:
+def _preview_sentinel_scaling(desired: PreflightInputs) -> str:
     """Return a preview line if the number of the instance's own Sentinels changes, otherwise ""."""
     with suppress(ValkeyctlError):  # An unreachable API server is reported elsewhere.
-        existing = _own_sentinels(sentinels, ref)
+        sentinels, existing = desired.sentinels, _own_sentinels(desired.sentinels, desired)
         if sentinels is None or not existing:
             return ""
         if departing := [member for member in existing if member.ordinal >= sentinels.replicas]:
@@ -226,9 +231,7 @@ def _own_sentinels(sentinels: SentinelConfig | None, ref: InstanceRef) -> Collec
     return SentinelDiscovery(kube_client(ref), ref.namespace, sentinels.set_name, sentinels.port).existing_members()
 
 
-def deregister_departing_sentinels(
-    sentinels: SentinelConfig, ref: InstanceRef, desired: ReplicaScaleIn, engine: Engine
-) -> None:
+def _deregister_departing_sentinels(sentinels: SentinelConfig, ref: InstanceRef, engine: Engine) -> None:
     """Make departing Sentinels stop monitoring, and the remaining ones forget them. Idempotent.
 
     The agents receive the smaller set first, so that they do not register the group with those Sentinels again. Raises
@@ -236,13 +239,13 @@ def deregister_departing_sentinels(
     """
     if all(member.ordinal < sentinels.replicas for member in _own_sentinels(sentinels, ref)):
         return
-    group = find_group(ref, port=desired.port, credentials=desired.credentials, retry_s=_API_RETRY_S)
+    group = find_group(ref, retry_s=_API_RETRY_S)
     # The Sentinels do not monitor an instance that has a source.
     if group is None or group.spec.has_source or not holds_data(group.api, ref):
         return
     domain = next(map(cluster_domain_of, group.discovery.pods()), None)
     members = GroupMembers(
-        ref.namespace, ref.instance, len(group.spec.members) - 1, desired.port, domain, group.spec.external
+        ref.namespace, ref.instance, len(group.spec.members) - 1, ref.port, domain, group.spec.external
     )
     with hold_update_lease(group.api, ref, engine) as lease, ExitStack() as stack:
         published = read_desired_state(group.api, ref.namespace, ref.instance)

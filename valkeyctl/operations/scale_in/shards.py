@@ -11,10 +11,10 @@ from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.slots.capacity import CapacityCheck
-from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, planned_layout, union
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, planned_layout, union
 from valkeyctl.dataplane.cluster.steps import format_slots
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
-from valkeyctl.dataplane.model import Member, Spec, member_of_host, one_line, pluralize
+from valkeyctl.dataplane.model import CLIENT_PORT, Member, Spec, member_of_host, one_line, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.view import JobState, NodeView, Role, View
 from valkeyctl.dataplane.wait import Poll
@@ -23,63 +23,52 @@ from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import status_name, workload_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, shard_of
+from valkeyctl.kube.records.desired_state import layout_of
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.kube.secrets import read_credentials
+from valkeyctl.operations.change import Change
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.limits import settings_by_shard
-from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
 from valkeyctl.operations.session import kube_client
 
 
-@dataclass(frozen=True)
-class ShardScaleIn:
-    """The desired state after a scale-in.
-
-    `slots` is any explicit layout, `settings` are the live directives, and `revision` is that of the Pod template.
-    """
-
-    shards: int
-    replicas: int
-    slots: Layout | None
-    settings: Mapping[str, str]
-    port: int = 6379
-    credentials: Mapping[str, str | None] | None = None
-    revision: str = ""
-
-
-def require_shard_capacity(ref: InstanceRef, desired: ShardScaleIn, engine: Engine, *, api_retry_s: float) -> None:
+def require_shard_capacity(change: Change) -> None:
     """Raise BlockedError if the slots of the shards being removed do not fit into the remaining shards. Read-only.
 
     A return to the shard count of the last successful update is always allowed, so that an unfinished update can be
     reverted. Also raises SecretMissingError or another KubeError.
     """
-    api = kube_client(ref, retry_s=api_retry_s)
-    leaving = MemberDiscovery(api, ref.namespace, ref.instance, desired.port).members_from_shard(desired.shards)
-    status = read_status(api, ref.namespace, ref.instance) if leaving else None
+    desired = change.as_pause
+    if desired.shards is None or desired.paused:
+        return
+    slots = layout_of(desired.slots) if desired.slots else None
+    api = kube_client(desired, retry_s=WRITE_RETRY_S)
+    leaving = MemberDiscovery(api, desired.namespace, desired.instance, desired.port).members_from_shard(desired.shards)
+    status = read_status(api, desired.namespace, desired.instance) if leaving else None
     # The count is 0 if no `up` has finished since the status was created; `SlotAssignment` then checks the capacity.
     if status is None or not status.formed or status.shards in (0, desired.shards):
         return
-    cluster = find_instance(ref, port=desired.port, credentials=desired.credentials, retry_s=api_retry_s)
+    cluster = find_instance(desired, retry_s=WRITE_RETRY_S)
     if cluster is None:
         return
     spec = Spec(
-        ref.instance,
+        desired.instance,
         desired.shards,
         desired.replicas,
-        desired.slots or planned_layout(desired.shards),
-        explicit=desired.slots is not None,
+        slots or planned_layout(desired.shards),
+        explicit=slots is not None,
         formed=True,
         leaving=leaving,
     )
-    settings = settings_by_shard(cluster.discovery, desired.settings, desired.shards, desired.revision)
+    settings = settings_by_shard(cluster.discovery, desired.settings, desired.shards, desired.workload_revision)
     try:
-        CapacityCheck(cluster.dialer, settings, engine).needs_more_memory(
+        CapacityCheck(cluster.dialer, settings, change.engine).needs_more_memory(
             spec, observe(spec, cluster.discovery(), cluster.dialer)
         )
     except BlockedError as error:
         raise BlockedError(
-            "cannot scale in, so no shard was removed", where=ref.instance, cause=error.problem, remedy=error.remedy
+            "cannot scale in, so no shard was removed", where=desired.instance, cause=error.problem, remedy=error.remedy
         ) from error
 
 
@@ -189,12 +178,7 @@ def _migrating_slots(node: NodeView) -> Mapping[str, SlotSet]:
 
 
 def require_shard_drained(
-    ref: InstanceRef,
-    shard: int,
-    credentials: Mapping[str, str | None] | None,
-    operation: Operation,
-    *,
-    timeout_s: float = DELETION_CHECK_TIMEOUT_S,
+    ref: InstanceRef, shard: int, operation: Operation, *, timeout_s: float = DELETION_CHECK_TIMEOUT_S
 ) -> None:
     """Return only if the shard can be deleted safely. Read-only.
 
@@ -207,7 +191,7 @@ def require_shard_drained(
     for _ in poll:
         if status_permits_deletion(status := read_status(api, ref.namespace, ref.instance)):
             return
-        state = _observe_shard(api, ref, shard, credentials, status)
+        state = _observe_shard(api, ref, shard, status)
         if not (reason := deletion_blocker(shard, state)):
             return
         if not state.inconclusive:
@@ -216,20 +200,14 @@ def require_shard_drained(
     raise _refusal(ref, shard, reason)
 
 
-def _observe_shard(
-    api: Api,
-    ref: InstanceRef,
-    shard: int,
-    credentials: Mapping[str, str | None] | None,
-    status: InstanceStatus | None,
-) -> ShardState:
+def _observe_shard(api: Api, ref: InstanceRef, shard: int, status: InstanceStatus | None) -> ShardState:
     discovery = MemberDiscovery(api, ref.namespace, ref.instance, _port(status))
     if not any(shard_of(name_of(workload), ref.instance) == shard for workload in discovery.workloads()):
         return ShardState({}, exists=False)
     existing = discovery.existing_members()
     # Count at least one member even if no Pod exists, because the content of the volumes is then unknown.
     shard_members = {member for member in existing if member.shard == shard} or {Member(shard, 0)}
-    resolved = read_credentials(api, ref.namespace, credentials, instance=ref.instance)
+    resolved = read_credentials(api, ref.namespace, ref.credentials, instance=ref.instance)
     dialer = dialer_for(ref.transport, api, ref.namespace, resolved)
     endpoints = discovery()
     spec = _observation_spec(ref.instance, [*existing, *shard_members])
@@ -304,4 +282,4 @@ def _observation_spec(instance: str, members: Collection[Member]) -> Spec:
 
 
 def _port(status: InstanceStatus | None) -> int:
-    return status.desired.port if status and status.desired else 6379
+    return status.desired.port if status and status.desired else CLIENT_PORT

@@ -9,8 +9,10 @@ import pytest
 from tests.unit.components.recording import Engine, Program
 from tests.unit.components.test_backup import bucket, declare
 from tests.unit.kube.fake_api import FakeApi, Object
+from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.test_storage import storage_inputs
 from valkeyctl.dataplane.errors import ChangeRefusedError
+from valkeyctl.operations.change import parse_preflight
 from valkeyctl.operations.preflight.admission import check_restricted_endpoints, find_mutations
 
 Mutate = Callable[[Object], None]
@@ -73,7 +75,7 @@ def test_every_workload_declares_the_admitted_values(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, architecture: str, spec: Object, kinds: set[str]
 ) -> None:
     before = declare(architecture, **spec)
-    monkeypatch.setattr(Engine, "preflight", {"mutations": find_mutations({}, cluster.inputs(before))})
+    monkeypatch.setattr(Engine, "preflight", {"mutations": find_mutations(change({}, cluster.inputs(before)))})
     assert cluster.kinds == kinds
     workloads = [one for one in declare(architecture, **spec) if one.kind in kinds]
     assert len(workloads) >= 3
@@ -86,7 +88,7 @@ def test_every_workload_declares_the_admitted_values(
 
 
 def test_outdated_mutation_does_not_override_the_spec(cluster: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Engine, "preflight", {"mutations": find_mutations({}, cluster.inputs(declare()))})
+    monkeypatch.setattr(Engine, "preflight", {"mutations": find_mutations(change({}, cluster.inputs(declare())))})
     changed = declare(resources={"requests": {"cpu": "2"}, "limits": {"memory": "1Gi"}})
     assert pod_spec(changed["StatefulSet sessions-s0"].inputs)["containers"][0]["resources"]["requests"] == {"cpu": "2"}
 
@@ -98,27 +100,27 @@ def test_outdated_mutation_does_not_override_the_spec(cluster: Cluster, monkeypa
 )
 def test_other_changes_are_not_adopted(cluster: Cluster, mutate: Mutate) -> None:
     cluster.mutate = mutate
-    assert find_mutations({}, cluster.inputs(declare())) == {}
+    assert find_mutations(change({}, cluster.inputs(declare()))) == {}
 
 
 def test_failed_dry_run_keeps_the_previous_result(cluster: Cluster) -> None:
     inputs = cluster.inputs(declare())
-    previous = find_mutations({}, inputs)
+    previous = find_mutations(change({}, inputs))
     assert previous["sessions-s0/server/requests/cpu=100m"] == "250m"
     cluster.status = 500
-    assert find_mutations({"mutations": previous}, inputs) == previous
+    assert find_mutations(change({"mutations": previous}, inputs)) == previous
 
 
 def test_only_a_replication_group_on_openshift_needs_the_restricted_permission(cluster: Cluster) -> None:
     group = cluster.inputs(declare("replica"))
     cluster.is_allowed = False
-    assert not check_restricted_endpoints(group)
+    assert not check_restricted_endpoints(parse_preflight(group))
     cluster.is_openshift = True
-    assert not check_restricted_endpoints(cluster.inputs(declare("cluster")))
+    assert not check_restricted_endpoints(parse_preflight(cluster.inputs(declare("cluster"))))
     with pytest.raises(ChangeRefusedError, match="endpointslices/restricted"):
-        check_restricted_endpoints(group)
+        check_restricted_endpoints(parse_preflight(group))
     cluster.is_allowed = True
-    assert check_restricted_endpoints(group)
+    assert check_restricted_endpoints(parse_preflight(group))
 
 
 @pytest.mark.parametrize("is_needed", [True, None])

@@ -8,9 +8,10 @@ import pytest
 from tests.certificates import Authority
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import pod, store
+from tests.unit.operations.changes import change
 from tests.unit.providers.test_providers import NAMESPACE, props
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.operations.preflight.checks import check_issuer_change
+from valkeyctl.operations.preflight.tls import refuse_issuer_change
 from valkeyctl.providers.certificate import IssuedCertificateProvider
 
 Object = dict[str, Any]
@@ -75,12 +76,14 @@ def test_successful_attempt_does_not_end_the_wait(fake: FakeApi) -> None:
 
 def test_issuer_can_change_only_without_running_pods(fake: FakeApi) -> None:
     put_certificate(fake, READY)
-    running = [{"spec": {"volumes": [{"name": "tls", "secret": {"secretName": "sessions-cert"}}]}}]
-    check_issuer_change(props(fake, tls=TLS), running)
     changed = props(fake, tls={**TLS, "issuerRef": {**ISSUER, "kind": "ClusterIssuer"}})
-    check_issuer_change(changed, [])
+    refuse_issuer_change(change({}, changed))
+    server = pod(0)
+    server["spec"]["volumes"].append({"name": "tls", "secret": {"secretName": "sessions-cert"}})
+    store(fake, server)
+    refuse_issuer_change(change({}, props(fake, tls=TLS)))
     with pytest.raises(ValkeyctlError, match="from Issuer ca to ClusterIssuer ca"):
-        check_issuer_change(changed, running)
+        refuse_issuer_change(change({}, changed))
 
 
 def test_issued_certificate_of_an_untrusted_ca_needs_consent_to_downtime(fake: FakeApi, tmp_path: Path) -> None:

@@ -6,6 +6,7 @@ from typing import Any
 import pytest
 from pulumi.runtime import rpc
 
+from tests.unit.operations.changes import change
 from valkeyctl.dataplane.errors import ChangeRefusedError, InvalidSlotsError
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus
@@ -59,16 +60,16 @@ def test_replica_count_does_not_change_layout(replicas: float) -> None:
 
 def test_replacing_only_in_memory_copy_requires_consent() -> None:
     no_replicas = inputs(replicas=0.0, workload_revision="a")
-    refuse_unsafe(no_replicas, no_replicas, None)
+    refuse_unsafe(change(no_replicas, no_replicas), None)
     with pytest.raises(ChangeRefusedError, match="would lose all data") as raised:
-        refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b"}, None)
+        refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b"}), None)
     # No Pods run, e.g. because the namespace was deleted, so there is no data to lose.
-    refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b"}, None, runs=False)
+    refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b"}), None, runs=False)
     assert "allowDataLoss: true" in str(raised.value)
     with pytest.raises(ChangeRefusedError):
-        refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b"}, FORMED)
+        refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b"}), FORMED)
     # Fixing a failed first `pulumi up`, e.g. a wrong image, needs no consent.
-    refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b"}, InstanceStatus("Failed"))
+    refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b"}), InstanceStatus("Failed"))
 
 
 @pytest.mark.parametrize(
@@ -76,15 +77,15 @@ def test_replacing_only_in_memory_copy_requires_consent() -> None:
 )
 def test_rollout_is_allowed_with_replica_persistence_or_consent(more: dict[str, Any]) -> None:
     no_replicas = inputs(replicas=0.0, workload_revision="a")
-    refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b", **more}, None)
+    refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b", **more}), None)
     assert no_replicas["replicas"] == 0.0
 
 
 def test_persistence_enabled_in_same_update_does_not_protect_data() -> None:
     no_replicas = inputs(replicas=0.0, workload_revision="a", persistent=False)
     with pytest.raises(ChangeRefusedError, match="without replicas or persistence"):
-        refuse_unsafe(no_replicas, {**no_replicas, "workload_revision": "b", "persistent": True}, None)
-    refuse_unsafe(no_replicas, {**no_replicas, "persistent": True}, None)
+        refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b", "persistent": True}), None)
+    refuse_unsafe(change(no_replicas, {**no_replicas, "persistent": True}), None)
 
 
 @pytest.mark.parametrize(
@@ -151,21 +152,20 @@ PAUSE_TRANSITIONS = pytest.mark.parametrize(
 )
 
 
-@pytest.mark.parametrize("change", [*CLUSTER_CHANGES, *GROUP_CHANGES])
+@pytest.mark.parametrize("case", [*CLUSTER_CHANGES, *GROUP_CHANGES])
 @PAUSE_TRANSITIONS
 def test_topology_or_version_change_is_refused_with_pause(
-    change: str,
+    case: str,
     before: bool,  # noqa: FBT001
     after: bool,  # noqa: FBT001
     when: str,
     remedy: str,
 ) -> None:
-    more, where, message = {**CLUSTER_CHANGES, **GROUP_CHANGES}[change]
-    make_inputs, architecture = (group_inputs, "failover") if change in GROUP_CHANGES else (cluster_inputs, "cluster")
+    more, where, message = {**CLUSTER_CHANGES, **GROUP_CHANGES}[case]
+    make_inputs, architecture = (group_inputs, "failover") if case in GROUP_CHANGES else (cluster_inputs, "cluster")
     with pytest.raises(ChangeRefusedError) as raised:
         refuse_unsafe(
-            make_inputs(paused=before),
-            make_inputs(paused=after, **more),
+            change(make_inputs(paused=before), make_inputs(paused=after, **more)),
             live_status(paused=before, architecture=architecture),
         )
     assert raised.value.where == where
@@ -177,11 +177,11 @@ def test_pause_is_detected_after_interrupted_update() -> None:
     """Old inputs come from the last update that started; the status comes from the last one that was applied."""
     resumed, other = group_inputs(paused=False), group_inputs(paused=False, replicas=2.0)
     with pytest.raises(ChangeRefusedError, match="resumes the instance"):
-        refuse_unsafe(resumed, other, live_status(paused=True, architecture="failover"))
+        refuse_unsafe(change(resumed, other), live_status(paused=True, architecture="failover"))
     with pytest.raises(ChangeRefusedError, match="resumes the instance"):
-        refuse_unsafe(group_inputs(paused=True), other, live_status(paused=False, architecture="failover"))
+        refuse_unsafe(change(group_inputs(paused=True), other), live_status(paused=False, architecture="failover"))
     # The servers are running, so the change is allowed.
-    refuse_unsafe(resumed, other, live_status(paused=False, architecture="failover"))
+    refuse_unsafe(change(resumed, other), live_status(paused=False, architecture="failover"))
 
 
 @pytest.mark.parametrize("after", [False, True], ids=["resuming", "paused"])
@@ -190,17 +190,17 @@ def test_disabling_aof_of_paused_instance_requires_consent(*, after: bool) -> No
     aof, no_persistence = {"settings": {"appendonly": "yes"}}, {"settings": {"appendonly": "no"}, "persistent": False}
     olds, news = cluster_inputs(paused=True, persistent=True, **aof), cluster_inputs(paused=after, **no_persistence)
     with pytest.raises(ChangeRefusedError, match="all data is in the AOFs"):
-        refuse_unsafe(olds, news, live_status(paused=True))
-    refuse_unsafe(olds, {**news, "allow_data_loss": True}, live_status(paused=True))
+        refuse_unsafe(change(olds, news), live_status(paused=True))
+    refuse_unsafe(change(olds, {**news, "allow_data_loss": True}), live_status(paused=True))
     # An RDB file is always loaded, and running servers have all data in memory.
-    refuse_unsafe({**olds, **no_persistence, "persistent": True}, news, live_status(paused=True))
-    refuse_unsafe({**olds, "paused": False}, news, live_status(paused=False))
+    refuse_unsafe(change({**olds, **no_persistence, "persistent": True}, news), live_status(paused=True))
+    refuse_unsafe(change({**olds, "paused": False}, news), live_status(paused=False))
 
 
 def test_pause_comes_from_old_inputs_without_usable_status() -> None:
     for live in (None, InstanceStatus(""), live_status(paused=True, destroying=True)):
         with pytest.raises(ChangeRefusedError, match="`replicas` from 1 to 2"):
-            refuse_unsafe(cluster_inputs(paused=True), cluster_inputs(paused=False, replicas=2.0), live)
+            refuse_unsafe(change(cluster_inputs(paused=True), cluster_inputs(paused=False, replicas=2.0)), live)
 
 
 @pytest.mark.parametrize("before", [False, True])
@@ -208,12 +208,12 @@ def test_pause_comes_from_old_inputs_without_usable_status() -> None:
 def test_pod_template_change_is_allowed_with_pause(before: bool, after: bool) -> None:  # noqa: FBT001
     slots = {str(shard): text for shard, text in enumerate(THREE.values())}
     news = cluster_inputs(paused=after, workload_revision="b", slots=slots, version="8.1.9")
-    refuse_unsafe(cluster_inputs(paused=before, workload_revision="a"), news, live_status(paused=before))
+    refuse_unsafe(change(cluster_inputs(paused=before, workload_revision="a"), news), live_status(paused=before))
     assert planned_inputs({}, news, live_status(paused=before))["layout"] == THREE
     if before or after:  # a pause saves the only copy to its volume, even with persistence disabled
         no_replicas = {"replicas": 0.0, "persistent": False}
         refuse_unsafe(
-            cluster_inputs(paused=before, workload_revision="a", **no_replicas), {**news, **no_replicas}, None
+            change(cluster_inputs(paused=before, workload_revision="a", **no_replicas), {**news, **no_replicas}), None
         )
 
 
@@ -222,17 +222,17 @@ def test_enabling_aof_is_refused_in_update_that_pauses(make_inputs: Callable[...
     """The servers have no AOF yet, and would shut down without saving an RDB file."""
     without, with_aof = ({"settings": {"appendonly": value}} for value in ("no", "yes"))
     with pytest.raises(ChangeRefusedError, match="cannot enable `appendonly` in the update that pauses") as raised:
-        refuse_unsafe(make_inputs(paused=False, **without), make_inputs(paused=True, **with_aof), None)
+        refuse_unsafe(change(make_inputs(paused=False, **without), make_inputs(paused=True, **with_aof)), None)
     assert raised.value.where == "config.appendonly"
     # Paused servers load the RDB file that they saved. An AOF that is being disabled is complete until the pause.
-    refuse_unsafe(make_inputs(paused=True, **without), make_inputs(paused=True, **with_aof), None)
-    refuse_unsafe(make_inputs(paused=True, **without), make_inputs(paused=False, **with_aof), None)
-    refuse_unsafe(make_inputs(paused=False, **with_aof), make_inputs(paused=True, **without), None)
-    refuse_unsafe(make_inputs(paused=False, **without), make_inputs(paused=False, **with_aof), None)
+    refuse_unsafe(change(make_inputs(paused=True, **without), make_inputs(paused=True, **with_aof)), None)
+    refuse_unsafe(change(make_inputs(paused=True, **without), make_inputs(paused=False, **with_aof)), None)
+    refuse_unsafe(change(make_inputs(paused=False, **with_aof), make_inputs(paused=True, **without)), None)
+    refuse_unsafe(change(make_inputs(paused=False, **without), make_inputs(paused=False, **with_aof)), None)
 
 
 def test_instance_can_be_created_paused() -> None:
-    refuse_unsafe({}, cluster_inputs(paused=True), None)
+    refuse_unsafe(change({}, cluster_inputs(paused=True)), None)
     assert planned_inputs({}, cluster_inputs(paused=True), None)["layout"] == THREE
 
 
@@ -287,7 +287,7 @@ def test_owners_include_former_stack_names() -> None:
 )
 def test_namespace_or_instance_name_change_is_refused(key: str, message: str, remedy: str) -> None:
     with pytest.raises(ChangeRefusedError, match=message) as raised:
-        refuse_move({key: "former"}, {key: "other"})
+        refuse_move(change({key: "former"}, {key: "other"}))
     assert remedy in str(raised.value)
     for olds, news in (({}, {key: "other"}), ({key: "other"}, {key: "other"}), ({key: "former"}, {key: rpc.UNKNOWN})):
-        refuse_move(olds, news)
+        refuse_move(change(olds, news))

@@ -10,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi, Object
+from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.test_storage import storage_inputs
 from valkeyctl.kube.labels import OWNER_ANNOTATION
 from valkeyctl.operations.preflight.pod_templates import PodRejectedError
@@ -176,5 +177,5 @@ def test_only_overlapping_budgets_are_deleted_early(
     budgets = "/apis/policy/v1/namespaces/valkey/poddisruptionbudgets"
     for name in old:
         fake.put(f"{budgets}/{name}", {"metadata": {"annotations": {OWNER_ANNOTATION: news["owner"]}}})
-    delete_replaced_budgets(olds, news)
+    delete_replaced_budgets(change(olds, news))
     assert [path.rpartition("/")[2] for path in fake.objects if path.startswith(budgets)] == kept

@@ -6,6 +6,7 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
+from tests.unit.operations.changes import change
 from tests.unit.providers.test_providers import NAMESPACE, OWNER, STATUS, props
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, OUTDATED_ANNOTATION, SHARD_LABEL
 from valkeyctl.operations.preflight.volumes import mark_outdated, plan_volumes
@@ -69,7 +70,7 @@ def allow_expansion(current: Object, changed: Object) -> str:
 
 def outdated(olds: Object, news: Object) -> list[int]:
     """Return the ordinals of the PVCs that the update would replace."""
-    return [int(claim.name[-1]) for plan in plan_volumes(olds, news) for claim in plan.outdated]
+    return [int(claim.name[-1]) for plan in plan_volumes(change(olds, news)) for claim in plan.outdated]
 
 
 def check_failures(olds: Object, news: Object) -> str:
@@ -223,10 +224,10 @@ def test_revert_of_a_shrink_marks_only_the_pvc_that_was_replaced(fake: FakeApi) 
     create_pods(fake)
     fake.admission = deny_expansion
     large, small = storage_inputs(fake, 10), storage_inputs(fake, 5)
-    mark_outdated(plan_volumes(large, small), small)
+    mark_outdated(change(large, small))
     assert marks(fake) == [True, True]
     fake.put(f"{CLAIMS}/data-{SERVERS}-1", owned(OWNER, spec=spec(5)))
-    mark_outdated(plan_volumes(small, large), large)
+    mark_outdated(change(small, large))
     assert marks(fake) == [False, True]
 
 
@@ -242,7 +243,7 @@ def test_removal_needs_consent_unless_it_reverts_an_unfinished_addition(fake: Fa
 def test_pvc_that_a_removal_has_left_is_not_reused(fake: FakeApi) -> None:
     create_volumes(fake, [1, 1])
     persistent, removed = {**storage_inputs(fake, 1), "replicas": 1}, without_storage(fake)
-    mark_outdated(plan_volumes(persistent, removed), removed)
+    mark_outdated(change(persistent, removed))
     create_pods(fake, with_claims=(True, False))
     assert check_failures(removed, persistent) == ""
     assert outdated(removed, persistent) == [1], "a revert replaces the PVC that its member has left"

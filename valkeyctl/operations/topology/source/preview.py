@@ -60,7 +60,7 @@ def preview_source(desired: AssignmentInputs, log: Engine) -> None:
 
 def _observe(desired: AssignmentInputs) -> LiveSource | None:
     with suppress(ValkeyctlError):  # `Preflight` reports an unreachable API server.
-        group = find_group(desired.ref, port=desired.port, credentials=desired.credentials or {})
+        group = find_group(desired.ref)
         if group is not None and group.status is not None and group.status.formed:
             current = current_source(group.api, desired.ref, desired.previous_source)
             view = observe(group.spec, group.discovery(), group.dialer, timeout_s=REPLY_TIMEOUT_S)

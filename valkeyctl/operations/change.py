@@ -1,0 +1,270 @@
+"""The inputs of `Preflight` as a typed record, and the change between two of them that its checks and steps receive."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from functools import cached_property
+from typing import Any, NamedTuple
+
+from valkeyctl.dataplane.auth.users import UserSpec
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.labels import (
+    CLUSTER,
+    FAILOVER,
+    REPLICA,
+    SENTINEL,
+    WorkloadKind,
+    desired_state_name,
+    primary_lease_name,
+    primary_service_name,
+    replicas_service_name,
+    status_name,
+)
+from valkeyctl.kube.ownership import ObjectRef, check_ownership
+from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery
+from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, SecretReference, SentinelConfig, SourceConfig
+from valkeyctl.kube.records.serialization import JSON_KEY, decode
+from valkeyctl.kube.records.status import InstanceStatus, read_status
+from valkeyctl.kube.records.storage import NO_STORAGE, Storage, storage_from
+from valkeyctl.kube.secrets import is_pod_running, running_servers
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.props import (
+    ExternalAccess,
+    InstanceRef,
+    Props,
+    instance_ref_of,
+    is_unknown,
+    owners,
+    parse_sentinel_config,
+)
+from valkeyctl.operations.session import kube_client
+
+
+class PodTemplate(NamedTuple):
+    """The Pod template of the StatefulSet `workload`, in API format. `key` is the parent of its spec keys, or ""."""
+
+    workload: str
+    key: str
+    template: Mapping[str, Any]
+
+    def spec_key(self, name: str) -> str:
+        """Return the full path of one of the template's spec keys, such as `sentinel.volumes`."""
+        return f"{self.key}.{name}" if self.key else name
+
+
+@dataclass(frozen=True)
+class TlsInputs:
+    """The certificate of an instance or a set of Sentinels.
+
+    Attributes:
+        issuer: The issuer from which cert-manager gets it, if any.
+        members: The host names that it must cover, without the namespace and `cluster_domain`.
+        services: The host names that clients may use, in the same form.
+        external: The complete names for clients outside Kubernetes.
+    """
+
+    secret_name: str = field(metadata={JSON_KEY: "secretName"})
+    issuer: Mapping[str, str] | None = field(default=None, metadata={JSON_KEY: "issuerRef"})
+    cluster_domain: str | None = field(default=None, metadata={JSON_KEY: "clusterDomain"})
+    members: tuple[str, ...] = ()
+    services: tuple[str, ...] = ()
+    external: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True)
+class StartInputs:
+    """What only a restart of a server changes.
+
+    Attributes:
+        modules: The path and the arguments of each module.
+        lacks_modules: Whether the dry-run Job cannot load the instance's modules. It then skips the users.
+    """
+
+    image: str
+    settings: Mapping[str, str] = field(default_factory=dict[str, str])
+    modules: Sequence[Sequence[str]] = ()
+    lacks_modules: bool = False
+
+
+@dataclass(frozen=True, kw_only=True)
+class PreflightInputs(InstanceRef):
+    """The properties of `Preflight`, whose arguments describe them. `Downtime` and `IssuedCertificate` have a subset.
+
+    A property that is missing, as in the state of an earlier release, or unknown has its default.
+
+    Attributes:
+        unknown: The names of the properties that are unknown in this preview.
+        former_owners: The previous names of a renamed stack.
+        objects: The Kubernetes objects that the instance writes. A name may be unknown.
+        sentinel_storage: The volumes of the instance's own Sentinels, or None if it has no Sentinels of its own.
+        credentials_until_downtime: The credentials that the running servers accept, if the update has a downtime.
+        lost: Whether a refresh has found the instance lost, and so removed its objects from the state. Only the outputs
+            of an instance with servers have it.
+    """
+
+    unknown: frozenset[str] = frozenset()
+    former_owners: tuple[str, ...] = ()
+    architecture: str = CLUSTER
+    objects: tuple[ObjectRef, ...] = ()
+    pod_templates: tuple[PodTemplate, ...] = ()
+    job_templates: tuple[PodTemplate, ...] = ()
+    workload_revision: str = ""
+    version: str = ""
+    shards: int | None = None
+    slots: Mapping[str, str] | None = None
+    replicas: int = 0
+    may_add_replica: bool = False
+    paused: bool = False
+    storage: Storage = NO_STORAGE
+    persistent: bool | None = None
+    settings: Mapping[str, str] = field(default_factory=dict[str, str])
+    start: StartInputs | None = None
+    dry_run_placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    users: tuple[UserSpec, ...] = ()
+    client_secret: SecretReference | None = None
+    connection_secrets: tuple[ConnectionSecretSpec, ...] = ()
+    tls: TlsInputs | None = None
+    cluster_domain: str | None = None
+    access: ExternalAccess | None = None
+    source: SourceConfig | None = None
+    has_bootstrap: bool = False
+    sentinels: SentinelConfig | None = None
+    sentinel_storage: Storage | None = None
+    sentinel_image: str = ""
+    sentinel_placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    allow_data_loss: bool = False
+    allow_downtime: bool = False
+    timeout_s: float = 600.0
+    credentials_until_downtime: SecretReference | None = None
+    mutations: Mapping[str, Any] = field(default_factory=dict[str, Any])
+    lost: bool | None = None
+
+    @property
+    def api(self) -> Api:
+        """The Kubernetes client, without retries."""
+        return kube_client(self)
+
+    @property
+    def discovery(self) -> MemberDiscovery:
+        """The discovery of the server Pods and their workloads."""
+        return MemberDiscovery(self.api, self.namespace, self.instance, self.port)
+
+    @property
+    def owners(self) -> tuple[str, ...]:
+        """The current owner, followed by the former ones."""
+        return (self.owner, *self.former_owners)
+
+    @property
+    def has_servers(self) -> bool:
+        """Whether this is an instance with servers, as opposed to a standalone set of Sentinels."""
+        return self.architecture != SENTINEL
+
+    @property
+    def is_replication_group(self) -> bool:
+        """Whether the topology is `replica` or `failover`."""
+        return self.architecture in (REPLICA, FAILOVER)
+
+    @property
+    def claims(self) -> list[ObjectRef]:
+        """The instance's PVCs."""
+        return [item for item in self.objects if item.kind == "PersistentVolumeClaim"]
+
+    @property
+    def workload_kind(self) -> WorkloadKind:
+        """The kind of the servers' workloads."""
+        return WorkloadKind.DEPLOYMENT if self.names_of(WorkloadKind.DEPLOYMENT) else WorkloadKind.STATEFULSET
+
+    def names_of(self, kind: str) -> set[str]:
+        """Return the names of the instance's objects of one kind."""
+        return {item.name for item in self.objects if item.kind == kind}
+
+    def read_status(self) -> InstanceStatus | None:
+        """Return the instance's status, or None if it has none. Raises KubeError."""
+        return read_status(self.api, self.namespace, self.instance)
+
+
+def parse_preflight(props: Props) -> PreflightInputs:
+    """Parse the inputs or outputs of `Preflight`, of this or an earlier release. Raises DecodeError."""
+    unknown = frozenset(key for key, value in props.items() if is_unknown(value))
+    known = {key: value for key, value in props.items() if value is not None and key not in unknown}
+    ref, sentinel_start = instance_ref_of(known), known.get("sentinel_start", {})
+    # `decode` cannot convert these, because they have another shape in Pulumi's state, or contain any JSON value.
+    converted: dict[str, Any] = {
+        "unknown": unknown,
+        "objects": tuple(ObjectRef(o["apiVersion"], o["kind"], o["name"]) for o in props.get("objects") or ()),
+        "pod_templates": _templates(known.get("pod_templates")),
+        "job_templates": _templates(known.get("job_templates")),
+        "storage": storage_from(known.get("storage")),
+        "dry_run_placement": _with_integers(known.get("dry_run_placement")),
+        "sentinels": parse_sentinel_config(known.get("sentinels"), ref.namespace),
+        "sentinel_storage": storage_from(known["sentinel_storage"]) if "sentinel_storage" in known else None,
+        "sentinel_image": sentinel_start.get("image", ""),
+        "sentinel_placement": _with_integers(sentinel_start.get("placement")),
+        "mutations": known.get("mutations", {}),
+    }
+    return replace(decode(PreflightInputs, known | vars(ref) | dict.fromkeys(converted)), **converted)
+
+
+def _templates(text: str | None) -> tuple[PodTemplate, ...]:
+    return tuple(PodTemplate(*entry) for entry in json.loads(text or "[]"))
+
+
+def _with_integers(fields: Mapping[str, Any] | None) -> dict[str, Any]:
+    """Convert the numbers in Pod spec fields to integers. Pulumi passes floats, which the API server rejects."""
+    return json.loads(json.dumps(fields or {}), parse_float=lambda text: int(float(text)))
+
+
+@dataclass(eq=False)
+class Change:
+    """One call of a provider: the previous and the desired inputs, and what exists. Reads raise KubeError.
+
+    Attributes:
+        old: The previous properties. They have their defaults if `is_new` is set.
+        is_new: Whether Pulumi has passed no previous properties. The instance may exist nevertheless.
+        is_planning: Whether this is `check`, after which the same run may still create a missing Secret or namespace.
+        is_in_state: Whether Pulumi's state has the resource, which makes a creation a replacement (`--replace`).
+    """
+
+    old: PreflightInputs
+    new: PreflightInputs
+    engine: Engine
+    is_new: bool
+    is_planning: bool = False
+    is_in_state: bool = False
+
+    @classmethod
+    def of(cls, olds: Props, news: Props, engine: Engine, *, is_in_state: bool = False) -> Change:
+        """Parse the properties. The owners in `olds` become former owners. Raises DecodeError."""
+        new = parse_preflight({**news, "former_owners": owners(olds, news)[1:]})
+        return cls(parse_preflight(olds), new, engine, is_new=not olds, is_in_state=is_in_state)
+
+    @property
+    def as_pause(self) -> PreflightInputs:
+        """`new`, but as a pause of the running servers if the update has a downtime."""
+        credentials = self.new.credentials_until_downtime
+        return replace(self.new, paused=True, credentials=credentials) if credentials else self.new
+
+    @cached_property
+    def found(self) -> Mapping[ObjectRef, Object]:
+        """The metadata of the instance's existing objects. Raises OwnershipError if any has another owner."""
+        new, name, wanted = self.new, self.new.instance, list(self.new.objects)
+        if new.has_servers:
+            wanted.append(ObjectRef("v1", "ConfigMap", status_name(name)))
+            wanted.append(ObjectRef("v1", "ConfigMap", desired_state_name(name)))
+            wanted.append(ObjectRef("coordination.k8s.io/v1", "Lease", name))
+        if new.is_replication_group:
+            wanted.append(ObjectRef("coordination.k8s.io/v1", "Lease", primary_lease_name(name)))
+            services = primary_service_name(name), replicas_service_name(name)
+            wanted += [ObjectRef("discovery.k8s.io/v1", "EndpointSlice", service) for service in services]
+        return check_ownership(new.api, new.namespace, wanted, new.owners)
+
+    @cached_property
+    def running(self) -> Sequence[Object]:
+        """The running server Pods, or the running Sentinel Pods of a standalone set."""
+        new = self.new
+        if new.has_servers:
+            return running_servers(new.api, new.namespace, new.instance)
+        return list(filter(is_pod_running, SentinelDiscovery(new.api, new.namespace, new.instance).pods()))
