@@ -10,22 +10,20 @@ from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.connection.client import Credentials, Dialer
+from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.model import MAX_REPLICAS, Spec, member_of_host
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ServerView
 from valkeyctl.dataplane.replication.observe import observe as observe_group
 from valkeyctl.dataplane.view import NodeView, View
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, requested_members, shard_of
 from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers
 from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_primary, replication_spec
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
-from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import SentinelAccess, previous_sentinel_access_of
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.session import REPLY_TIMEOUT_S, kube_client
+from valkeyctl.operations.session import REPLY_TIMEOUT_S, dialer_of, kube_client
 from valkeyctl.operations.teardown import recorded_sentinels
 
 
@@ -65,8 +63,7 @@ def find_instance(ref: InstanceRef, *, retry_s: float = 0.0) -> LiveInstance | N
     sizes = shard_sizes(ref, discovery)
     if not sizes:
         return None
-    resolved = read_credentials(api, ref.namespace, ref.credentials, instance=ref.instance)
-    dialer = dialer_for(ref.transport, api, ref.namespace, resolved)
+    dialer = dialer_of(ref, api)
     shards = len(sizes)
     # A StatefulSet may have been scaled by hand beyond the supported number of replicas.
     replicas = min(MAX_REPLICAS, max(0, max(sizes) - 1))
@@ -94,7 +91,6 @@ class LiveGroup:
     api: Api
     ref: InstanceRef
     status: InstanceStatus | None
-    credentials: Credentials
     discovery: MemberDiscovery
     dialer: Dialer
     spec: ReplicationSpec
@@ -130,19 +126,19 @@ def find_group(ref: InstanceRef, *, retry_s: float = 0.0) -> LiveGroup | None:
     size = min(1 + MAX_REPLICAS, next(iter(shard_sizes(ref, discovery)), 0))
     if size == 0:
         return None
-    resolved = read_credentials(api, ref.namespace, ref.credentials, instance=ref.instance)
+    dialer = dialer_of(ref, api)
     status = read_status(api, ref.namespace, ref.instance)
     recorded = status.desired if status and status.desired else DesiredState(replicas=size - 1)
     spec = replication_spec(recorded, ref.instance, status)
     members = GroupMembers(ref.namespace, ref.instance, size - 1, ref.port, recorded.cluster_domain, recorded.announced)
+    config = recorded_sentinels(status, ref)
     return LiveGroup(
         api=api,
         ref=ref,
         status=status,
-        credentials=resolved,
         discovery=discovery,
-        dialer=dialer_for(ref.transport, api, ref.namespace, resolved),
+        dialer=dialer,
         spec=replace(spec, replicas=size - 1, persistent=False),
-        sentinels=previous_sentinel_access_of(recorded_sentinels(status, ref), members, api, ref.transport, resolved),
+        sentinels=previous_sentinel_access_of(config, members, api, ref.transport, dialer.credentials),
         uses_lease=bool(recorded.automatic_failover_s),
     )

@@ -12,7 +12,7 @@ from valkeyctl.dataplane.view import Phase
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiForbiddenError, ApiNotFoundError
-from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.api.objects import Object, annotation_of, owner_of, path_of, terminating
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     MANAGED_BY_LABEL,
@@ -54,11 +54,6 @@ _IGNORED = frozenset(
 )
 
 
-def stack_of(owner: str) -> str:
-    """Return the stack part of `<organization>/<project>/<stack>/<instance>`. A stack's instances share a namespace."""
-    return "/".join(owner.split("/")[:3])
-
-
 def ensure_namespace(
     api: Api,
     name: str,
@@ -75,15 +70,8 @@ def ensure_namespace(
     seconds.
     """
     path = path_of("v1", "namespaces", None, name)
-    body: Object = {
-        "apiVersion": "v1",
-        "kind": "Namespace",
-        "metadata": {
-            "name": name,
-            "labels": {MANAGED_BY_LABEL: "pulumi", **RESTRICTED},
-            "annotations": {OWNER_ANNOTATION: owner},
-        },
-    }
+    labels = {MANAGED_BY_LABEL: "pulumi", **RESTRICTED}
+    metadata = {"name": name, "labels": labels, "annotations": {OWNER_ANNOTATION: owner}}
     existing = api.find(path)
     if existing is not None and terminating(existing):
         remaining = _wait_gone(api, name, wait_s, operation)
@@ -94,16 +82,15 @@ def ensure_namespace(
         existing = None
     if existing is None:
         try:
-            api.create("/api/v1/namespaces", body)
+            api.create("/api/v1/namespaces", {"apiVersion": "v1", "kind": "Namespace", "metadata": metadata})
         except ApiConflictError:
             existing = api.get(path)
         else:
             return True
     if is_ours(existing, owner):
-        api.merge(path, {"metadata": {"labels": body["metadata"]["labels"]}})
+        api.merge(path, {"metadata": {"labels": labels}})
         return True
     if any(is_ours(existing, previous_owner) for previous_owner in previous):
-        metadata = {key: body["metadata"][key] for key in ("labels", "annotations")}
         api.merge(path, {"metadata": metadata})
         return True
     return False
@@ -131,12 +118,14 @@ def delete_namespace(api: Api, name: str, owner: str, operation: Operation, wait
         if blockers:
             return f"kept namespace {name}: it still contains {join_names(blockers)}"
         api.delete(path, uid=str(existing["metadata"]["uid"]))
-    remaining = _wait_gone(api, name, wait_s, operation)
-    return (
-        ""
-        if remaining is None
-        else f"namespace {name} is still terminating after {wait_s:.0f} s: {deletion_blockers(remaining)}"
-    )
+    if (remaining := _wait_gone(api, name, wait_s, operation)) is None:
+        return ""
+    return f"namespace {name} is still terminating after {wait_s:.0f} s: {deletion_blockers(remaining)}"
+
+
+def is_ours(item: Object, owner: str) -> bool:
+    """Return whether the stack of `owner` created an object. The first three parts of an owner name its stack."""
+    return bool(owner_of(item)) and owner_of(item).split("/")[:3] == owner.split("/")[:3]
 
 
 def _is_transient(kind: str, item: Object, owner: str) -> bool:
@@ -144,16 +133,8 @@ def _is_transient(kind: str, item: Object, owner: str) -> bool:
 
     An instance's status and Lease are deleted just after the namespace. A dry-run Job left by a killed update expires.
     """
-    annotated_owner = str((item["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
-    name = str(item["metadata"]["name"])
-    ours = bool(annotated_owner) and stack_of(annotated_owner) == stack_of(owner)
-    return ours and (kind in ("Lease", "Job") or (kind == "ConfigMap" and name.endswith("-status")))
-
-
-def is_ours(namespace: Object, owner: str) -> bool:
-    """Return whether the stack of `owner` created the namespace."""
-    annotated_owner = str((namespace["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) or "")
-    return bool(annotated_owner) and stack_of(annotated_owner) == stack_of(owner)
+    is_status = kind == "ConfigMap" and item["metadata"]["name"].endswith("-status")
+    return is_ours(item, owner) and (kind in ("Lease", "Job") or is_status)
 
 
 def deletion_blockers(namespace: Object) -> str:
@@ -182,12 +163,8 @@ def contents(api: Api, namespace: str, ignored: Callable[[str, Object], bool]) -
         version, plural, name = kind
         try:
             items = api.items(path_of(version, plural, namespace), metadata_only=True)
-        except ApiNotFoundError:
-            return []
-        except ApiForbiddenError:
-            raise
         except ApiError as error:
-            if error.status == 405:
+            if isinstance(error, ApiNotFoundError) or error.status == 405:
                 return []
             raise
         return [f"{name} {item['metadata']['name']}" for item in items if _blocks_deletion(name, item, ignored)]
@@ -263,27 +240,19 @@ def removed_instances(api: Api, namespace: str, stack: str, declared: Collection
     query = {"labelSelector": f"{NAME_LABEL}=valkey,{INSTANCE_LABEL}"}
     servers = f"{query['labelSelector']},{SHARD_LABEL}"
     workloads = [item for kind in WorkloadKind for item in list_workloads(api, kind, namespace, servers)]
-    removed = sorted({_instance(item) for item in workloads if _is_owned_by(item, stack)} - set(declared))
+    owned = {_instance(item) for item in workloads if owner_of(item) == f"{stack}/{_instance(item)}"}
+    removed = sorted(owned - set(declared))
     if not removed:
         return []
-    claims = [
-        item
-        for item in api.items(path_of("v1", "persistentvolumeclaims", namespace), query)
-        if _is_owned_by(item, stack)
-    ]
-    return [
-        _with_volumes(
-            instance,
-            [item for item in claims if _instance(item) == instance],
-            written=_is_persisted(read_status(api, namespace, instance)),
-        )
-        for instance in removed
-    ]
+    claims = api.items(path_of("v1", "persistentvolumeclaims", namespace), query)
 
+    def with_volumes(instance: str) -> RemovedInstance:
+        own = [item for item in claims if owner_of(item) == f"{stack}/{instance}" and _instance(item) == instance]
+        deleted = sum(annotation_of(claim, RECLAIM_ANNOTATION) == "Delete" for claim in own)
+        status = read_status(api, namespace, instance)
+        return RemovedInstance(instance, len(own) - deleted, deleted, written=_is_persisted(status))
 
-def _with_volumes(instance: str, claims: Collection[Object], *, written: bool) -> RemovedInstance:
-    deleted = sum(1 for claim in claims if claim["metadata"]["annotations"].get(RECLAIM_ANNOTATION) == "Delete")
-    return RemovedInstance(instance, len(claims) - deleted, deleted, written)
+    return list(map(with_volumes, removed))
 
 
 def _is_persisted(status: InstanceStatus | None) -> bool:
@@ -293,9 +262,3 @@ def _is_persisted(status: InstanceStatus | None) -> bool:
 
 def _instance(item: Object) -> str:
     return str(item["metadata"]["labels"][INSTANCE_LABEL])
-
-
-def _is_owned_by(item: Object, stack: str) -> bool:
-    """Return whether the object's owner annotation is `<stack>/<instance>`."""
-    owner = (item["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION)
-    return bool(owner == f"{stack}/{_instance(item)}")

@@ -262,7 +262,7 @@ class AssignmentInputs(DesiredState):
     @property
     def live_settings(self) -> Mapping[str, str]:
         """The directives that every running server must have, in the form that `CONFIG GET` returns."""
-        return settings_of(self.settings)
+        return (self.settings or {}).get("live") or {}
 
     @property
     def announces_pod_names(self) -> bool:
@@ -297,59 +297,40 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
     `olds` are the resource's previous outputs. Raises DecodeError if a property has the wrong type.
     """
     inputs = _normalize({key: props.get(key) for key in (*input_keys(), "layout") if key != "switchover"})
+    namespace, olds = instance_ref_of(props).namespace, olds or {}
     # The properties are flat, so each section reads its fields from the same map.
     if inputs.get("architecture", CLUSTER) == CLUSTER:
         section = {"cluster": inputs}
     else:
-        section = {
-            "replication": {
-                **inputs,
-                "sentinel": _in_namespace(props.get("sentinel"), instance_ref_of(props).namespace),
-            }
-        }
+        sentinel = {"namespace": namespace, **inputs["sentinel"]} if inputs.get("sentinel") else None
+        section = {"replication": {**inputs, "sentinel": sentinel}}
     decoded = decode(AssignmentInputs, {**inputs, **section})
-    previous_bootstrap: Props = (olds or {}).get("bootstrap") or {}
+    previous_bootstrap: Props = olds.get("bootstrap") or {}
     return replace(
         decoded,
-        bootstrap=decoded.bootstrap and decoded.bootstrap.in_namespace(decoded.namespace),
-        backup_location=decoded.backup_location.replace(NAMESPACE_REFERENCE, decoded.namespace),
-        previous_origin=previous_bootstrap.get("origin", "").replace(NAMESPACE_REFERENCE, decoded.namespace),
-        switchover=parse_switchover(props),
-        bootstrapped=str((olds or {}).get("bootstrapped") or ""),
-        restore_tokens=tuple((olds or {}).get("restore_tokens") or ()),
-        previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace)
-        if olds
-        else None,
-        previous_source=parse_source(olds or {}),
+        bootstrap=decoded.bootstrap and decoded.bootstrap.in_namespace(namespace),
+        backup_location=decoded.backup_location.replace(NAMESPACE_REFERENCE, namespace),
+        previous_origin=previous_bootstrap.get("origin", "").replace(NAMESPACE_REFERENCE, namespace),
+        switchover=_parse_switchover(props),
+        bootstrapped=str(olds.get("bootstrapped") or ""),
+        restore_tokens=tuple(olds.get("restore_tokens") or ()),
+        previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace),
+        previous_source=decode(SourceConfig, olds["source"]) if olds.get("source") else None,
     )
-
-
-def parse_source(props: Props) -> SourceConfig | None:
-    """Parse the `source` property, or return None if there is none. Raises DecodeError."""
-    return decode(SourceConfig, props["source"]) if props.get("source") else None
 
 
 def parse_sentinel_config(sentinel: Props | None, namespace: str) -> SentinelConfig | None:
     """Parse a `sentinel` property, or return None if it is empty. `namespace` is the default for the Sentinels."""
-    return decode(SentinelConfig, _in_namespace(sentinel, namespace)) if sentinel else None
+    return decode(SentinelConfig, {"namespace": namespace, **_normalize(sentinel)}) if sentinel else None
 
 
-def _in_namespace(sentinel: Props | None, namespace: str) -> Props | None:
-    return {"namespace": namespace, **_normalize(sentinel)} if sentinel else None
-
-
-def parse_switchover(props: Props) -> SwitchoverSpec | None:
+def _parse_switchover(props: Props) -> SwitchoverSpec | None:
     """Return the requested switchover, if any. Pulumi passes numbers as floats, so `to` may be "1", 1 or 1.0."""
     value: Props = props.get("switchover") or {}
     if not value.get("token"):
         return None
     to = value.get("to", ANY)
     return SwitchoverSpec(None if to in (None, ANY) else int(float(to)), str(value["token"]))
-
-
-def settings_of(settings: Mapping[str, Mapping[str, str]] | None) -> dict[str, str]:
-    """Return the `live` part of `{"live": {name: value}, "restart": {name: value}}`."""
-    return {str(name): str(value) for name, value in ((settings or {}).get("live") or {}).items()}
 
 
 def endpoint_outputs(desired: AssignmentInputs) -> dict[str, Any]:

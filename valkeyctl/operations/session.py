@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from typing import Generic, TypeVar
@@ -30,19 +30,10 @@ REPLY_TIMEOUT_S = 2.0
 API_RETRY_S = 15.0
 
 
-def dialer_by_secret(
-    transport: str, api: Api, namespace: str, reference: Mapping[str, str | None] | None, *, instance: str
-) -> Dialer:
-    """Return a dialer for an instance's servers that rereads the Secret when authentication fails.
-
-    Raises the errors of `read_credentials` and `dialer_for`.
-    """
-
-    def read() -> Dialer:
-        credentials = read_credentials(api, namespace, reference, instance=instance)
-        return dialer_for(transport, api, namespace, credentials)
-
-    return SecretDialer(read)
+def dialer_of(ref: InstanceRef, api: Api) -> Dialer:
+    """Return a dialer for an instance's servers. Raises the errors of `read_credentials` and `dialer_for`."""
+    credentials = read_credentials(api, ref.namespace, ref.credentials, instance=ref.instance)
+    return dialer_for(ref.transport, api, ref.namespace, credentials)
 
 
 class SecretDialer:
@@ -149,7 +140,7 @@ def open_session(desired: AssignmentInputs, api: Api, spec_of: Callable[[MemberD
     """
     ref = desired.ref
     discovery = MemberDiscovery(api, ref.namespace, ref.instance, desired.port)
-    dialer = dialer_by_secret(ref.transport, api, ref.namespace, desired.credentials, instance=ref.instance)
+    dialer = SecretDialer(lambda: dialer_of(ref, api))
     return Session(desired, api, dialer, discovery, spec_of(discovery))
 
 

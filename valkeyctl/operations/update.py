@@ -22,10 +22,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.events import EventRecorder
-from valkeyctl.kube.labels import (
-    agent_name,
-    backup_name,
-)
+from valkeyctl.kube.labels import agent_name, backup_name
 from valkeyctl.kube.ownership import prune_stale_managed_fields
 from valkeyctl.kube.pods.diagnosis import (
     as_remedy,

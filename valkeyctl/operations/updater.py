@@ -1,4 +1,4 @@
-"""The `Topology` protocol, and the records that it exchanges with the shared update and drift flows."""
+"""`Topology` and its `Updater`, and the records that they exchange with the shared update and drift flows."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
-from typing import Any, Generic, Protocol
+from typing import Any, Generic
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -166,6 +166,10 @@ class UpdateContext(PulumiOperation):
         super().check_interrupted()
         self.egress.check()
 
+    def log(self, message: str) -> None:
+        """Record a step outside a plan in the Pulumi log, in an Event and in the status."""
+        self.reporter.record_steps([CompletedStep(message)])
+
 
 @dataclass(frozen=True)
 class UpdateResult:
@@ -237,33 +241,31 @@ class Updater(Operation, ABC, Generic[SpecT]):
 AnyUpdater = Updater[Spec] | Updater[ReplicationSpec]
 
 
-class Topology(Protocol):
+@dataclass(frozen=True)
+class Topology(ABC):
     """The desired state of one instance, with the behavior that depends on its topology."""
 
-    @property
-    def desired(self) -> AssignmentInputs:
-        """Return the desired state."""
-        ...
+    desired: AssignmentInputs
 
     def with_desired(self, desired: AssignmentInputs) -> Topology:
         """Return the same topology with another desired state."""
-        ...
+        return type(self)(desired)
 
+    @abstractmethod
     def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:
         """Query every member once, and compare the result with the desired state. Read-only.
 
         Raises a ValkeyctlError if a Kubernetes request fails.
         """
-        ...
 
+    @abstractmethod
     def start_update(self, context: UpdateContext) -> AnyUpdater:
         """Open a session, and return the updater of one update. Raises SecretMissingError or another KubeError."""
-        ...
 
+    @abstractmethod
     def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:
         """Clean up after the last Pod of a paused instance is gone, and return the updated status. Raises KubeError."""
-        ...
 
+    @abstractmethod
     def paused_outputs(self, status: InstanceStatus) -> dict[str, Any]:
         """Return the last known roles of a paused instance, as outputs. Pure."""
-        ...

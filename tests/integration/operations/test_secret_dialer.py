@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from base64 import b64encode
+from functools import partial
 
 import pytest
 
@@ -12,7 +13,8 @@ from valkeyctl.dataplane.errors import AuthFailedError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.portforward import DIRECT
-from valkeyctl.operations.session import dialer_by_secret
+from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.session import SecretDialer, dialer_of
 
 pytestmark = pytest.mark.core
 
@@ -30,7 +32,8 @@ def test_dialer_uses_old_or_new_password_per_server(fake: FakeApi) -> None:
     with ReplicationGroup(spec_of(1), "9.1", password="former") as group:  # noqa: S106 - of these servers alone
         group.start()
         endpoints = group.directory()
-        dialer = dialer_by_secret(DIRECT, connect(fake.kubeconfig, None), "valkey", reference, instance="sessions")
+        ref = InstanceRef("valkey", "sessions", transport=DIRECT, credentials=reference)
+        dialer = SecretDialer(partial(dialer_of, ref, connect(fake.kubeconfig, None)))
 
         def authenticates(member: Member) -> bool:
             with dialer.dial(endpoints[member], 5.0) as client:

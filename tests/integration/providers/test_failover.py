@@ -30,7 +30,7 @@ from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
 from valkeyctl.kube.labels import INSTANCE_LABEL
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.operations.topology import replication_update
+from valkeyctl.operations.topology import replication as replication_topology
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 
@@ -72,7 +72,7 @@ def test_final_observation_is_retried(env: GroupEnv, monkeypatch: pytest.MonkeyP
             spec, directory, DirectDialer(Credentials()) if next(failures, False) else dialer, **options
         )
 
-    monkeypatch.setattr(replication_update, "observe_replication_group", flaky_observe)
+    monkeypatch.setattr(replication_topology, "observe_replication_group", flaky_observe)
     outs = env.create()
     assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-0")
 
@@ -86,7 +86,7 @@ def test_briefly_unresponsive_servers_are_not_drift(env: GroupEnv, monkeypatch: 
             spec, directory, DirectDialer(Credentials()) if next(failures) else dialer, **options
         )
 
-    monkeypatch.setattr(replication_update, "observe_replication_group", flaky_observe)
+    monkeypatch.setattr(replication_topology, "observe_replication_group", flaky_observe)
     assert PrimaryAssignmentProvider().read("valkey/sessions", env.outs).outs == env.outs
     assert env.changes() is False
 

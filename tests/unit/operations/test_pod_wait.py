@@ -75,7 +75,7 @@ def test_brief_run_of_crash_looping_pod_does_not_reset_timeout(clock: list[float
     deadline = PodStartDeadline()
     deadline.check([stuck("CrashLoopBackOff")])
     deadline.check([stuck("")])
-    deadline.reset_responding(absent(formed().view(), S01).nodes)
+    deadline.reset(absent(formed().view(), S01).nodes)
     clock[0] += STUCK_POD_TIMEOUT_S["CrashLoopBackOff"]
     with pytest.raises(BlockedError):
         deadline.check([stuck("CrashLoopBackOff")])
@@ -84,7 +84,7 @@ def test_brief_run_of_crash_looping_pod_does_not_reset_timeout(clock: list[float
 def test_responding_server_resets_timeout(clock: list[float]) -> None:
     deadline = PodStartDeadline()
     deadline.check([stuck("CrashLoopBackOff")])
-    deadline.reset_responding(absent(formed().view(), S00).nodes)
+    deadline.reset(absent(formed().view(), S00).nodes)
     clock[0] += STUCK_POD_TIMEOUT_S["CrashLoopBackOff"]
     deadline.check([stuck("CrashLoopBackOff")])
 
@@ -99,7 +99,7 @@ def test_outdated_pod_never_times_out(clock: list[float]) -> None:
 def test_replacing_pod_resets_timeout(clock: list[float]) -> None:
     deadline = PodStartDeadline()
     deadline.check([stuck("ImagePullBackOff")])
-    deadline.reset_replaced([S01])
+    deadline.reset([S01])
     clock[0] += STUCK_POD_TIMEOUT_S["ImagePullBackOff"]
     deadline.check([stuck("ImagePullBackOff")])
 

@@ -29,7 +29,7 @@ from valkeyctl.operations.rollout.model import (
     SwitchPrimaries,
 )
 from valkeyctl.operations.rollout.plan import plan_rollout, preview_rollout, restart_warning
-from valkeyctl.operations.topology.replication_update import target_disk_problem
+from valkeyctl.operations.topology.replication import target_disk_problem
 
 SPEC = ReplicationSpec("t", 2, formed=True)
 A, B, C = SPEC.members

@@ -6,7 +6,8 @@
 3. Promote: make them the current passwords, and set the time at which the previous ones expire.
 
 A password is therefore valid everywhere before any client can read it. The Secret records the progress, so an
-interrupted rotation resumes with the same passwords.
+interrupted rotation resumes with the same passwords. Only ready Pods delay a rotation: the others serve no clients, and
+read the Secret when they recover.
 """
 
 from __future__ import annotations
@@ -163,9 +164,6 @@ class PasswordRotation:
 
     def _path(self, secret: str) -> str:
         return path_of("v1", "secrets", self.namespace, secret)
-
-    #
-    # Only ready Pods delay a rotation. The others serve no clients, and read the Secret when they recover.
 
     @property
     def _discovery(self) -> SentinelDiscovery:

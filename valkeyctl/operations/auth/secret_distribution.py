@@ -28,12 +28,7 @@ from valkeyctl.kube.sentinels import sentinel_access_of
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import (
-    WRITE_RETRY_S,
-    AssignmentInputs,
-    InstanceRef,
-    endpoint_outputs,
-)
+from valkeyctl.operations.props import WRITE_RETRY_S, AssignmentInputs, InstanceRef, endpoint_outputs
 from valkeyctl.operations.session import kube_client
 
 #: The `type` that binding libraries look for. Valkey has none of its own, and is the `provider`.
@@ -149,14 +144,11 @@ def check(change: Change) -> None:
         if spec.password_secret:
             source = api.find(path_of("v1", "secrets", new.namespace, spec.password_secret))
             first_value(spec, decode_data(source), spec.password_keys)
-    for target in dict.fromkeys((*after, *before)) if change.is_planning else ():
-        if target.kind == "Secret" and target not in after:
+    secrets = (target for target in dict.fromkeys((*after, *before)) if target.kind == "Secret")
+    for target in secrets if change.is_planning else ():
+        if target not in after:
             engine.log_planned(f"delete connection {target}")
-        elif (
-            target.kind == "Secret"
-            and target not in before
-            and (not change.is_new or target.namespace != new.namespace)
-        ):
+        elif target not in before and not (change.is_new and target.namespace == new.namespace):
             engine.log_planned(f"write connection {target}")
 
 

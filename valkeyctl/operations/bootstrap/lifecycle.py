@@ -19,7 +19,6 @@ from valkeyctl.backup.dataset import Dataset, format_keys
 from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.labels import backup_name, bootstrap_name, status_name
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, read_lockout, write_lockout
 from valkeyctl.kube.records.status import read_status, record_kubernetes_cluster, write_bootstrap, write_empty_restart
@@ -145,10 +144,10 @@ class BootstrapPhase:
     def _restore(self, record: BootstrapRecord, lockout: Lockout) -> BootstrapRecord:
         if record.is_in_place and record.state is BootstrapState.PENDING:
             record = self._run_job("the check before the restore", BootstrapState.CHECKED, "--check")
-            self._log(f"checked {f'backup {record.backup}' if record.backup else record.origin}")
+            self.context.log(f"checked {f'backup {record.backup}' if record.backup else record.origin}")
         lockout.begin()
         if record.was_serving:
-            self._log("locked clients out")
+            self.context.log("locked clients out")
         backup_first = self.desired.bootstrap is not None and self.desired.bootstrap.backup_first
         if backup_first and record.state is BootstrapState.CHECKED and not record.safety_backup:
             self._back_up()
@@ -180,7 +179,7 @@ class BootstrapPhase:
         alternative = "To restore without that backup, set `bootstrap.inPlace.backupFirst: false`."
         name, message = take_safety_backup(self.desired, self.context, alternative)
         self._write(replace(self._read(), safety_backup=name))
-        self._log(message)
+        self.context.log(message)
 
     def _recover(self) -> str:
         """Return an instance to its clients if the failed request has changed no data. Returns a part of the remedy."""
@@ -201,12 +200,9 @@ class BootstrapPhase:
         selected = "" if record.backup in record.origin else f"{record.backup}, "
         amount = f"{format_keys(record.keys)} from " if record.keys else ""
         previous = record.safety_backup and f"; backup {record.safety_backup} has the previous data"
-        self._log(f"restored {amount}{record.origin} ({selected}{when}){previous}")
+        self.context.log(f"restored {amount}{record.origin} ({selected}{when}){previous}")
         for warning in record.warnings:
             self.context.warn(warning)
-
-    def _log(self, message: str) -> None:
-        self.context.reporter.record_steps([CompletedStep(message)])
 
     def _read(self) -> BootstrapRecord:
         status = read_status(*self._scope)

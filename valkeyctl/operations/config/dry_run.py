@@ -17,12 +17,11 @@ from valkeyctl.dataplane.connection.client import Client, Dialer
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.settings import changed_settings, directive, loadmodule_directive, parse_config_get
-from valkeyctl.kube.api.portforward import dialer_for
-from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.auth.user_check import RulesRejectedError, rules_rejected, try_rules
 from valkeyctl.operations.change import Change, PreflightInputs, StartInputs
 from valkeyctl.operations.config.dry_run_job import ACL_ERROR, DryRun, run_dry_run_job
 from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.session import dialer_of
 
 DRY_RUN_REPLY_TIMEOUT_S = 2.0
 MAX_TEST_CANDIDATES = 4
@@ -65,12 +64,9 @@ def _test_on_running_server(new: PreflightInputs, settings: Mapping[str, str], u
 
     The test reverts its changes immediately. If that fails, the server's agent reverts them within seconds.
     """
-    api = new.api
     try:
-        credentials = read_credentials(api, new.namespace, new.credentials, instance=new.instance)
-        endpoints = new.discovery()
-        dialer = dialer_for(new.transport, api, new.namespace, credentials)
-        test_server = _pick_test_server(dialer, list(endpoints.values()), new.version)
+        dialer = dialer_of(new, new.api)
+        test_server = _pick_test_server(dialer, list(new.discovery().values()), new.version)
         if test_server is None:
             return False
         with closing(Client(test_server, dialer, DRY_RUN_REPLY_TIMEOUT_S)) as session:

@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 from itertools import zip_longest
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, moved
-from valkeyctl.dataplane.model import Member, join_names
+from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 from valkeyctl.kube.records.desired_state import layout_of
-from valkeyctl.operations.props import Props, is_unknown, settings_of
+from valkeyctl.operations.props import Props, is_unknown
 
 _VERSION_DEPENDENT_DIRECTIVE = "shutdown-on-sigterm"
 """A directive that the component sets according to the Valkey version. Its changes are not the user's, and are hidden.
@@ -130,20 +130,20 @@ def describe_migration(olds: Props, news: Props, size: SlotSizes | None = None, 
         if old != new
     ]
     suffix = f" ({'; '.join(details)})" if details else ""
-    return f"{action}: migrate {_count(len(slots), 'slot')}{suffix}; slots per shard: {join_names(counts)}"
+    return f"{action}: migrate {pluralize(len(slots), 'slot')}{suffix}; slots per shard: {join_names(counts)}"
 
 
 def describe_misplaced_slots(size: SlotSizes) -> str:
     """Return a preview line for slots that have drifted from an unchanged layout, or "" if there are none."""
     count = len(size.sizes) + len(size.unknown)
-    return f"restore the slot layout: migrate {_count(count, 'slot')} ({_describe_size(size)})" if count else ""
+    return f"restore the slot layout: migrate {pluralize(count, 'slot')} ({_describe_size(size)})" if count else ""
 
 
 def _describe_size(size: SlotSizes) -> str:
     if not size.sizes:
         return "size unknown: their primaries did not respond" if size.unknown else ""
     keys = sum(size.keys.values())
-    contents = f"{_count(keys, 'key')}, {format_bytes(sum(size.sizes.values()))}" if keys else "no keys"
+    contents = f"{pluralize(keys, 'key')}, {format_bytes(sum(size.sizes.values()))}" if keys else "no keys"
     if not size.unknown:
         return contents
     return (
@@ -153,12 +153,9 @@ def _describe_size(size: SlotSizes) -> str:
 
 def has_more_memory(olds: Props, news: Props) -> bool:
     """Return whether `maxmemory` may increase. Where the spec has none, a LimitRange may have supplied one."""
-    old, new = (int(settings_of(props.get("settings")).get("maxmemory", 0)) for props in (olds, news))
+    settings = ((props.get("settings") or {}).get("live") or {} for props in (olds, news))
+    old, new = (int(live.get("maxmemory", 0)) for live in settings)
     return old != new and not 0 < new < old
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def _layouts(olds: Props, news: Props) -> tuple[Layout, Layout]:

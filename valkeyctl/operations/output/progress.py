@@ -166,7 +166,9 @@ class PhaseLog:
         match phase:
             case UpdatePhase.ASSIGN_SLOTS:
                 slots = union(step.slots for step in steps if isinstance(step, cluster.AssignSlots))
-                text = f"assigned {_count_slots(slots)} to {_name_shards({member.shard for member in members})}"
+                text = (
+                    f"assigned {pluralize(len(slots), 'slot')} to {_name_shards({member.shard for member in members})}"
+                )
             case UpdatePhase.JOIN_NODES if self._joined:
                 text = f"joined {pluralize(len(self._joined), 'node')}"
             case UpdatePhase.JOIN_NODES:
@@ -190,11 +192,7 @@ class PhaseLog:
         method = ", key by key" if any(isinstance(step, cluster.MigrateKeys) for step in steps) else ""
         if not gained:
             return f"finished an interrupted slot migration{method}"
-        return f"migrated {_count_slots(union(gained.values()))} to {_name_shards(gained)}{method}"
-
-
-def _count_slots(slots: SlotSet) -> str:
-    return f"{len(slots):,} {'slot' if len(slots) == 1 else 'slots'}"
+        return f"migrated {pluralize(len(union(gained.values())), 'slot')} to {_name_shards(gained)}{method}"
 
 
 def _name_shards(shards: Collection[int]) -> str:

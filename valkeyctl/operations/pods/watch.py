@@ -76,8 +76,8 @@ class PodStartDeadline:
 
     _since: dict[Member, float] = field(default_factory=dict[Member, float])
 
-    def reset_responding(self, members: Collection[Member]) -> None:
-        """Reset the timers of members whose servers responded."""
+    def reset(self, members: Collection[Member]) -> None:
+        """Reset the timers of members whose servers responded, or whose Pods were replaced."""
         for member in members:
             self._since.pop(member, None)
 
@@ -96,11 +96,6 @@ class PodStartDeadline:
                 expired.append(pod)
         if expired:
             raise _stuck_error(expired)
-
-    def reset_replaced(self, members: Collection[Member]) -> None:
-        """Reset the timers of members whose Pods were replaced."""
-        for member in members:
-            self._since.pop(member, None)
 
 
 def stuck_timeout_s(pod: PodState) -> float:

@@ -15,13 +15,7 @@ from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiNotFoundError, KubeError, SecretMissingError
 from valkeyctl.kube.api.objects import Object, terminating
-from valkeyctl.kube.labels import (
-    CLUSTER,
-    WorkloadKind,
-    desired_state_name,
-    secret_name,
-    sentinel_set_name,
-)
+from valkeyctl.kube.labels import CLUSTER, WorkloadKind, desired_state_name, secret_name, sentinel_set_name
 from valkeyctl.kube.ownership import ObjectRef, plural_of
 from valkeyctl.kube.pods.orphans import Orphan, find_orphans
 from valkeyctl.kube.pods.workloads import shard_of
@@ -36,9 +30,7 @@ from valkeyctl.kube.secrets import (
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.preflight.immutable import refuse_fewer_shards, refuse_unsafe
-from valkeyctl.operations.preflight.storage import (
-    refuse_without_last_primaries,
-)
+from valkeyctl.operations.preflight.storage import refuse_without_last_primaries
 from valkeyctl.operations.release import check_release
 from valkeyctl.operations.rollout.interim import has_temporary_replica
 from valkeyctl.operations.rollout.plan import VersionedServer, nodes_blocking_downgrade

@@ -14,23 +14,14 @@ from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.kube.api.errors import KubeconfigError
 from valkeyctl.kube.api.kubeconfig import resolve
 from valkeyctl.kube.api.objects import Object, owner_of, terminating
-from valkeyctl.kube.labels import (
-    CLUSTER,
-    COMPONENT_LABEL,
-    FAILOVER,
-    REPLICA,
-    WorkloadKind,
-    selector,
-)
+from valkeyctl.kube.labels import CLUSTER, COMPONENT_LABEL, FAILOVER, REPLICA, WorkloadKind, selector
 from valkeyctl.kube.ownership import ObjectRef, find_objects
 from valkeyctl.kube.pods.workloads import kind_of, list_workloads, name_of
 from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, published_architecture
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.change import Change, PreflightInputs
-from valkeyctl.operations.props import (
-    Props,
-    is_unknown,
-)
+from valkeyctl.operations.props import Props, is_unknown
+from valkeyctl.operations.rollout.interim import has_temporary_replica
 from valkeyctl.operations.session import api_server_of
 from valkeyctl.operations.teardown import RETAINED_STATE_ANNOTATION
 
@@ -190,7 +181,7 @@ def _refuse_resize_around_pause(before: PreflightInputs, new: PreflightInputs, l
     Slots cannot migrate and replicas cannot synchronize then. A version change would start all servers on the new
     version at once, with no way back. All other changes take effect when the Pods resume.
     """
-    if live is not None and live.desired is not None and live.desired.has_temporary_replica:
+    if has_temporary_replica(live):
         raise ChangeRefusedError(
             "cannot pause the instance while a rollout has temporary replicas",
             remedy="Finish or revert that rollout first, and pause the instance in a later `pulumi up`.",

@@ -64,7 +64,7 @@ def _measure(change: Change) -> str:
         with ConnectionPool(live.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
             servers = read_servers(pool, live.discovery())
     except ValkeyctlError as error:
-        return f"{_NOT_CHECKED}{error.problem}" if not change.is_new else ""
+        return "" if change.is_new else f"{_NOT_CHECKED}{error.problem}"
     # A replica stands in for a primary that does not respond.
     by_role = sorted(servers.items(), key=lambda item: item[1].is_primary)
     measured = {member.shard: (member, server.memory) for member, server in by_role}

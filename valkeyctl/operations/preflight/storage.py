@@ -19,10 +19,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiInvalidError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.api.quantity import quantity
-from valkeyctl.kube.labels import (
-    sentinel_set_name,
-    workload_name,
-)
+from valkeyctl.kube.labels import sentinel_set_name, workload_name
 from valkeyctl.kube.ownership import PLURALS, ObjectRef
 from valkeyctl.kube.pods.volumes import Claim, read_claims
 from valkeyctl.kube.records.storage import Storage

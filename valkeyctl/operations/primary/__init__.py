@@ -1,1 +1,1 @@
-"""Planned changes of the primary: its placement, and the switchover."""
+"""Planned switchovers of a replication group, in each failover mode."""

@@ -279,7 +279,7 @@ class PodReplacer:
             self.operation.record_step(CompletedStep(describe_replacement(pod, step), frozenset({member.shard})))
         if removed:
             self.reporter.deadline.record_replaced(removed)
-            self.start_deadline.reset_replaced(removed)
+            self.start_deadline.reset(removed)
             self.reporter.phases.add_replaced(removed)
             self._refreshed_at = float("-inf")
         return bool(removed)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Generic, TypeVar
 
@@ -17,6 +17,8 @@ from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, 
 from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.errors import BlockedError, MigrationRefusedError
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.operation import SILENT, Operation
+from valkeyctl.dataplane.placement.primaries import with_protected_majority, with_spread_primaries
 from valkeyctl.dataplane.reconcile.loop import SETTLE_S
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps, StepT
 from valkeyctl.dataplane.reconcile.steps import Wait
@@ -25,8 +27,9 @@ from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.steps import Action as GroupAction
 from valkeyctl.dataplane.view import Role, View
 from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.pods.placement import placement_of
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.pods.watch import SidecarWatch
-from valkeyctl.operations.primary.placement import with_placed_primaries
 from valkeyctl.operations.primary.switchover import GroupLoop
 from valkeyctl.operations.rollout.canary import CANARY_POLL_S, Canary, migration_waits_for_code
 from valkeyctl.operations.rollout.evict import EVICTION_RETRY_S, PodReplacer
@@ -204,6 +207,7 @@ EXTRA_SWITCHOVER_S = 6.0
 """Additional seconds for each further shard. Switchovers run sequentially, and the servers may have to retry one."""
 _PLACEMENT_ATTEMPTS = 3
 """Maximum rounds of primary placement in one update, in case Pods are rescheduled in between."""
+_NO_ZONES = "spreading primaries over Kubernetes nodes but not zones: RBAC does not allow `get` on `nodes`"
 
 
 class ClusterRollout(Rollout[Spec, View, Action]):
@@ -306,3 +310,34 @@ class _SwitchoverPlanner:
         now = time.monotonic()
         self._stalled_since = self._stalled_since or now
         return Done() if now - self._stalled_since >= SETTLE_S else planned
+
+
+def with_placed_primaries(
+    session: ClusterSession,
+    view: View,
+    pods: Sequence[PodState],
+    operation: Operation = SILENT,
+    *,
+    is_new: bool = False,
+    is_update: bool = True,
+) -> Spec:
+    """Return the session's spec with `primaries` set to the best placement for the Pods' current locations.
+
+    The primaries are spread evenly if the spec requests that, or if the cluster was just formed (`is_new`): a Pod that
+    started late loses its slots to another member. Otherwise an update makes only the switchovers that the agents would
+    make right after it. Those are not drift, so they are omitted unless `is_update` is set.
+
+    If spreading is enabled and RBAC forbids reading Nodes, `operation` receives a notice. Raises KubeError.
+    """
+    desired = session.desired
+    axes = desired.spread_primaries or (("zone", "node") if is_new else ())
+    if not axes:
+        if is_update and desired.protects_majority:
+            return with_protected_majority(session.spec, view, placement_of(session.api, pods))
+        return session.spec
+    placement = placement_of(session.api, pods, with_zones="zone" in axes)
+    if not placement.can_read_nodes and desired.spread_primaries:
+        operation.progress(_NO_ZONES)
+    return with_spread_primaries(
+        session.spec, view, placement, prefer_zero=desired.prefer_ordinal_zero, nodes_first=axes[0] == "node"
+    )

@@ -27,6 +27,7 @@ from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes, 
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.pods.state import SCALED_DOWN, PodState
 from valkeyctl.kube.pods.workloads import is_observed, replicas_of, scale
+from valkeyctl.kube.records.desired_state import SecretReference
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.kube.records.storage import Storage
 from valkeyctl.kube.secrets import read_credentials
@@ -51,13 +52,11 @@ from valkeyctl.operations.rollout.sentinel_plan import (
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import API_RETRY_S, kube_client
 
-Reference = Mapping[str, str | None]
-
 
 class SentinelAuthCheck:
     """A context manager with connections to a Sentinel set, which compares its passwords with those in the Secrets."""
 
-    def __init__(self, discovery: SentinelDiscovery, transport: str, reference: Reference | None) -> None:
+    def __init__(self, discovery: SentinelDiscovery, transport: str, reference: SecretReference | None) -> None:
         """Read the credentials. Raises SecretMissingError or another KubeError.
 
         `reference` locates the operator's credentials, as `{"user": ..., "secretName": ..., "key": ...}`.
@@ -126,11 +125,10 @@ _POLL_S = 0.3
 
 @dataclass(frozen=True)
 class SentinelSet:
-    """The desired state of a `SentinelMonitor`. `credentials` locates the operator's password for the Sentinels."""
+    """The desired state of a `SentinelMonitor`. `ref.credentials` locates the operator's password for the Sentinels."""
 
     ref: InstanceRef
     discovery: SentinelDiscovery
-    credentials: Mapping[str, str | None] | None
     replicas: int
     timeout_s: float
     volumes: VolumeReplacer
@@ -142,7 +140,7 @@ class SentinelSet:
 
     def connect(self) -> SentinelAuthCheck:
         """Return connections to the Sentinels. Raises SecretMissingError or another KubeError."""
-        return SentinelAuthCheck(self.discovery, self.ref.transport, self.credentials)
+        return SentinelAuthCheck(self.discovery, self.ref.transport, self.ref.credentials)
 
     def pods(self) -> list[PodState]:
         """Return the state of the desired Sentinels' Pods. Raises KubeError."""
@@ -155,14 +153,8 @@ def sentinel_set_of(props: Props, operation: Operation = SILENT) -> SentinelSet:
     api = kube_client(ref, retry_s=API_RETRY_S)
     discovery = SentinelDiscovery(api, ref.namespace, str(props["set_name"]), int(props.get("port") or SENTINEL_PORT))
     storage = decode(Storage, props["volumes"]) if props.get("volumes") else None
-    return SentinelSet(
-        ref=ref,
-        discovery=discovery,
-        credentials=props.get("credentials"),
-        replicas=int(props["replicas"]),
-        timeout_s=float(props.get("timeout_s") or 600),
-        volumes=VolumeReplacer(discovery, storage, operation),
-    )
+    replicas, timeout_s = int(props["replicas"]), float(props.get("timeout_s") or 600)
+    return SentinelSet(ref, discovery, replicas, timeout_s, VolumeReplacer(discovery, storage, operation))
 
 
 def preview_sentinel_rollout(props: Props) -> list[str]:
@@ -243,7 +235,7 @@ class _SentinelRollout:
             for pod in pods:
                 if pod.member in reports and not pod.terminating:
                     self.deadline.record(pod.member, Milestone.RESPONDING)
-            self._start_deadline.reset_responding(reports)
+            self._start_deadline.reset(reports)
             self._start_deadline.check([pod for pod in pods if pod.member not in reports])
             self._update_ignored_names(reports)
             step = plan_sentinel_rollout(
@@ -293,7 +285,7 @@ class _SentinelRollout:
                 return
             self.engine.info(describe_replacement(pod, step))
             self.sentinels.volumes.after_removal(pod, may_hold_data=False)
-        self._start_deadline.reset_replaced(step.members)
+        self._start_deadline.reset(step.members)
         self.deadline.record_replaced(step.members)
 
     def _report_wait(self, reason: str, pods: list[PodState]) -> None:

@@ -252,6 +252,6 @@ def _deregister_departing_sentinels(sentinels: SentinelConfig, ref: InstanceRef,
         if published is not None and published.replication is not None and published.sentinel_config is not None:
             remaining = replace(published.replication, sentinel=sentinels)
             write_desired_state(group.api, ref.namespace, replace(published, owner=ref.owner, replication=remaining))
-        access = sentinel_access_of(sentinels, members, group.api, ref.transport, group.credentials)
+        access = sentinel_access_of(sentinels, members, group.api, ref.transport, group.dialer.credentials)
         mode = current_strategy(replace(group, sentinels=access), stack)
         reconcile_sentinels(_group_loop(group, mode, PulumiOperation(engine, lease)))

@@ -19,18 +19,16 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.view import JobState, NodeView, Role, View
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import status_name, workload_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, shard_of
 from valkeyctl.kube.records.desired_state import layout_of
 from valkeyctl.kube.records.status import InstanceStatus, read_status
-from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.change import Change
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.limits import settings_by_shard
 from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
-from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.session import dialer_of, kube_client
 
 
 def require_shard_capacity(change: Change) -> None:
@@ -207,8 +205,7 @@ def _observe_shard(api: Api, ref: InstanceRef, shard: int, status: InstanceStatu
     existing = discovery.existing_members()
     # Count at least one member even if no Pod exists, because the content of the volumes is then unknown.
     shard_members = {member for member in existing if member.shard == shard} or {Member(shard, 0)}
-    resolved = read_credentials(api, ref.namespace, ref.credentials, instance=ref.instance)
-    dialer = dialer_for(ref.transport, api, ref.namespace, resolved)
+    dialer = dialer_of(ref, api)
     endpoints = discovery()
     spec = _observation_spec(ref.instance, [*existing, *shard_members])
     shard_endpoints = {member: endpoint for member, endpoint in endpoints.items() if member.shard == shard}

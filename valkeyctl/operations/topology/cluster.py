@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
 from valkeyctl.dataplane.cluster.conditions import Report, report
@@ -43,10 +43,9 @@ from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health
 from valkeyctl.operations.pods.repair import drained_workloads, scale_down_drained_shards
 from valkeyctl.operations.pods.watch import check_overloaded
-from valkeyctl.operations.primary.placement import with_placed_primaries
-from valkeyctl.operations.props import AssignmentInputs, InstanceRef, endpoint_outputs
+from valkeyctl.operations.props import InstanceRef, endpoint_outputs
 from valkeyctl.operations.rollout.canary import migration_waits_for_code
-from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout
+from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout, with_placed_primaries
 from valkeyctl.operations.rollout.model import ObservedCluster, RolloutOptions, default_parallel_shards, rollout_pods
 from valkeyctl.operations.rollout.plan import migration_waits_for_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
@@ -55,6 +54,7 @@ from valkeyctl.operations.updater import (
     DriftQuery,
     MigrationEstimate,
     Observation,
+    Topology,
     UpdateContext,
     Updater,
     UpdateResult,
@@ -68,11 +68,8 @@ KEY_COUNT_MAX_AGE_S = 60.0
 _fitting_key_counts: dict[tuple[InstanceRef, tuple[SlotSet, ...]], tuple[float, Mapping[int, int]]] = {}
 
 
-@dataclass(frozen=True)
-class ClusterTopology:
+class ClusterTopology(Topology):
     """The `Topology` of a Valkey cluster."""
-
-    desired: AssignmentInputs
 
     @property
     def rollout_options(self) -> RolloutOptions:
@@ -80,10 +77,6 @@ class ClusterTopology:
         desired = self.desired
         parallel_shards = desired.parallel_shards or default_parallel_shards(desired.shards)
         return RolloutOptions(parallel_shards, minor_version_tuple(desired.version))
-
-    def with_desired(self, desired: AssignmentInputs) -> ClusterTopology:
-        """Return the same topology with another desired state."""
-        return ClusterTopology(desired)
 
     def connect(self, api: Api, *, formed: bool) -> ClusterSession:
         """Open a session whose spec includes the shards that are being removed. Raises a KubeError."""
@@ -313,7 +306,7 @@ class ClusterUpdater(Updater[Spec]):
         self._last_view = view
         self._reporter.phases.observe(view)
         spec = replace(spec, no_spare_capacity=self._pods_lack_capacity)
-        self.watch.start_deadline.reset_responding(view.nodes)
+        self.watch.start_deadline.reset(view.nodes)
         planned = decide(spec, mark_members_without_data(spec, view, self.session.discovery))
         # A return to the last Ready layout is always allowed, so only a new layout gets the capacity check.
         return self._capacity.filter_plan(spec, view, planned) if self._desired.layout_changed else planned

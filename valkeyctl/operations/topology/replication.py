@@ -1,48 +1,99 @@
-"""The replication topologies: a primary with its replicas, its failover mode and its EndpointSlices."""
+"""The replication topologies: a primary with its replicas, its failover mode, its EndpointSlices and its update."""
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from typing import Any
 
-from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S
+from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
+from valkeyctl.dataplane.info import candidate_disk_problem, minor_version_tuple
+from valkeyctl.dataplane.model import Member, pluralize, pod_name
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.reconcile.plan import Plan, PlanLine, Steps, lines_of
+from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
+from valkeyctl.dataplane.replication.conditions import GroupReport
+from valkeyctl.dataplane.replication.election import decide_primary, settled_primary
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import plan
+from valkeyctl.dataplane.replication.state import ReplicationState
+from valkeyctl.dataplane.replication.steps import Action, Promote
+from valkeyctl.dataplane.view import Phase
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import SecretMissingError
+from valkeyctl.kube.api.errors import ApiConflictError, SecretMissingError
+from valkeyctl.kube.endpointslices import ensure_endpoints, slice_path, write_endpoints
+from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
+from valkeyctl.kube.pods.diagnosis import pod_conditions
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
-from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.kube.replication import ReplicationObservation
-from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.pods.zones import are_zone_hints_outdated
-from valkeyctl.operations.props import AssignmentInputs
-from valkeyctl.operations.rollout.model import ObservedGroup, rollout_pods
-from valkeyctl.operations.rollout.plan import preview_rollout
-from valkeyctl.operations.rollout.volumes import VolumeReplacer
-from valkeyctl.operations.session import kube_client
-from valkeyctl.operations.teardown import clear_endpoints, leave_shared_sentinels, recorded_sentinels
-from valkeyctl.operations.topology.replication_update import (
-    ReplicationUpdater,
-    best_replica,
-    connect_group,
-    connect_sentinels,
-    group_outputs,
-    observe_group,
-    pending_switchover,
+from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.records.status import InstanceStatus, recorded_primary, replication_spec
+from valkeyctl.kube.replication import (
+    EndpointUpdater,
+    ReplicationObservation,
+    desired_endpoints_of,
+    observe_replication_group,
 )
-from valkeyctl.operations.updater import DriftQuery, Observation, UpdateContext, data_loss_blocker
+from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
+from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.output.progress import Health
+from valkeyctl.operations.pods.watch import check_overloaded
+from valkeyctl.operations.pods.zones import are_zone_hints_outdated, changed_zone_hints, zone_hints_warning
+from valkeyctl.operations.primary.lease import vacate_stale_lease, vacate_unused_lease
+from valkeyctl.operations.primary.mode import open_strategy
+from valkeyctl.operations.primary.sentinel import reconcile_sentinels
+from valkeyctl.operations.primary.switchover import (
+    SWITCHOVER_TIMEOUT_S,
+    GroupLoop,
+    GroupPlanner,
+    SwitchoverStrategy,
+    spec_with_fresh_primary,
+)
+from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
+from valkeyctl.operations.rollout.evict import PodReplacer
+from valkeyctl.operations.rollout.execute import GroupRollout
+from valkeyctl.operations.rollout.model import (
+    ObservedGroup,
+    RolloutOptions,
+    group_switchover_candidate,
+    rollout_pods,
+    serving_primary,
+)
+from valkeyctl.operations.rollout.plan import preview_rollout, restart_warning
+from valkeyctl.operations.rollout.volumes import VolumeReplacer
+from valkeyctl.operations.session import ReplicationSession, kube_client, open_session
+from valkeyctl.operations.teardown import (
+    clear_endpoints,
+    leave_previous_sentinels,
+    leave_shared_sentinels,
+    recorded_sentinels,
+)
+from valkeyctl.operations.topology.source.reports import current_source
+from valkeyctl.operations.topology.source.update import SourceUpdate
+from valkeyctl.operations.updater import (
+    DriftQuery,
+    Observation,
+    Topology,
+    UpdateContext,
+    Updater,
+    UpdateResult,
+    data_loss_blocker,
+    health_outputs,
+)
+
+FINAL_OBSERVATION_TIMEOUT_S = 15.0
+"""Seconds for which the final observation is repeated if it is not Ready: five attempts if a member times out."""
+ENDPOINT_WRITE_ATTEMPTS = 5
+"""Maximum attempts to write the EndpointSlices when agents write them concurrently."""
+_RETRY_INTERVAL_S = 1.0
 
 
-@dataclass(frozen=True)
-class ReplicationTopology:
+class ReplicationTopology(Topology):
     """The `Topology` of a `replica` or `failover` instance."""
-
-    desired: AssignmentInputs
-
-    def with_desired(self, desired: AssignmentInputs) -> ReplicationTopology:
-        """Return the same topology with another desired state."""
-        return ReplicationTopology(desired)
 
     def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:
         """Compare the servers, the Sentinels and the EndpointSlices with the desired state."""
@@ -113,3 +164,345 @@ class ReplicationTopology:
         """Return the last known primary."""
         primary = status.primaries.get("s0")
         return {"primary": primary} if primary else {}
+
+
+def connect_group(
+    desired: AssignmentInputs, api: Api, status: InstanceStatus | None, *, formed: bool
+) -> ReplicationSession:
+    """Open a session whose spec includes the members that are being removed. Raises a KubeError.
+
+    The spec does not yet include the failover mode's choice of primary; `SwitchoverStrategy` adds it.
+    """
+    spec = replication_spec(desired, desired.instance, status, formed=formed)
+    # The agents do not get this field: they never accept data loss.
+    spec = replace(spec, accept_data_loss=desired.allow_data_loss)
+
+    def with_leaving(discovery: MemberDiscovery) -> ReplicationSpec:
+        leaving = (
+            member for member in discovery.existing_members() if member.shard == 0 and member not in spec.members
+        )
+        return replace(spec, leaving=tuple(sorted(leaving)))
+
+    return open_session(desired, api, with_leaving)
+
+
+def connect_sentinels(session: ReplicationSession) -> SentinelAccess | None:
+    """Return the clients for the desired Sentinels, if there are any.
+
+    Raises SecretMissingError or another KubeError.
+    """
+    desired = session.desired
+    if desired.monitored_by is None:
+        return None
+    return sentinel_access_of(
+        desired.monitored_by, desired.group, session.api, desired.ref.transport, session.dialer.credentials
+    )
+
+
+def group_outputs(desired: AssignmentInputs, health: GroupReport, pods: list[PodState], token: str) -> dict[str, Any]:
+    """Return the resource's outputs for a health report. `token` is the promotion token of a fenced instance."""
+    conditions = (*health.conditions, *(pod_conditions(pods) if pods else ()), *desired.conditions)
+    return {
+        **health_outputs(health.phase, conditions, health.server_version),
+        **endpoint_outputs(desired),
+        **({"primary": health.primary} if health.primary else {}),
+        **({"issued_token": token} if desired.source else {}),
+    }
+
+
+def pending_switchover(desired: AssignmentInputs, status: InstanceStatus | None) -> SwitchoverSpec | None:
+    """Return the requested switchover, unless the status shows that it is already done."""
+    request = desired.switchover
+    return None if request is None or (status is not None and status.switchover_id == request.token) else request
+
+
+def observe_group(
+    session: ReplicationSession, sentinels: SentinelAccess | None, status: InstanceStatus | None, timeout_s: float
+) -> ReplicationObservation:
+    """Query the servers, and the Sentinels or the Lease, once."""
+    return observe_replication_group(
+        session.spec,
+        session.discovery,
+        session.dialer,
+        timeout_s=timeout_s,
+        sentinel_access=sentinels,
+        uses_lease=session.desired.automatic_failover_s is not None,
+        recorded=recorded_primary(status),
+    )
+
+
+def best_replica(spec: ReplicationSpec, view: ReplicationView) -> Member | None:
+    """Return the best target for a switchover, or None. Pure."""
+    state = ReplicationState(spec, view)
+    primary = decide_primary(state).primary
+    return None if primary is None else group_switchover_candidate(state, primary)
+
+
+def target_disk_problem(view: ReplicationView, primary: Member, target: Member) -> str:
+    """Return the disk problem that would make `target` reject writes that `primary` accepts, or "". Pure."""
+    candidate, current = view.nodes.get(target), view.nodes.get(primary)
+    return (
+        ""
+        if candidate is None
+        else candidate_disk_problem(candidate.disk_problem, current.disk_problem if current else "")
+    )
+
+
+class _UpdateLoop(GroupLoop):
+    """The `GroupLoop` of an update, which also waits for the source, records the primary and routes the clients."""
+
+    def __init__(
+        self,
+        session: ReplicationSession,
+        mode: SwitchoverStrategy,
+        operation: Operation,
+        context: UpdateContext,
+        pods: PodReplacer,
+    ) -> None:
+        super().__init__(session, mode, operation, context.reporter.deadline)
+        self.source = SourceUpdate(session, context, self)
+        self.last_view: ReplicationView | None = None
+        self.primary_moved = False
+        self._desired, self._reporter, self._pods = session.desired, context.reporter, pods
+        self._endpoints = EndpointUpdater(session.api, session.ref.namespace, session.ref.instance, context)
+
+    def on_primary_changed(self, primary: Member) -> None:
+        self.primary_moved = True
+        self._record_primary(primary)
+        super().on_primary_changed(primary)
+
+    def _run(self, planner: GroupPlanner, spec: ReplicationSpec, at_most_s: float) -> ReplicationView:
+        def plan_and_keep_view(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+            self.last_view = view
+            self._pods.start_deadline.reset(view.nodes)
+            return planner(spec, view)
+
+        return super()._run(plan_and_keep_view, spec, at_most_s)
+
+    def _plan(self, decide: GroupPlanner, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
+        if (waiting := self.source.pending(view, replaces_pods=bool(self._pods.outdated))) is not None:
+            return waiting
+        current = spec_with_fresh_primary(view, self.mode, spec)
+        primary = settled_primary(ReplicationState(current, view))
+        if primary is not None and primary.ordinal != self.mode.last_primary:
+            self._record_primary(primary)
+        # Update the endpoints now, because the rest of the plan may wait a long time for a missing member.
+        self._endpoints.update(current, view)
+        planned = self.mode.adapt_plan(decide(current, view))
+        if isinstance(planned, Steps) and any(isinstance(step, Promote) for step in planned.actions):
+            vacate_unused_lease(self.group.api, self._desired)
+        return planned
+
+    def _record_primary(self, primary: Member) -> None:
+        """Record the primary for this and later updates: the former one may return and still claim the role."""
+        self.mode.last_primary = primary.ordinal
+        self._reporter.write(
+            replace(self._reporter.status, primaries={"s0": pod_name(self._desired.instance, primary)})
+        )
+
+
+class ReplicationUpdater(Updater[ReplicationSpec]):
+    """The `Updater` of one update of a replication group."""
+
+    def __init__(self, desired: AssignmentInputs, context: UpdateContext) -> None:
+        """Open a session and select the failover mode. Raises SecretMissingError or another KubeError."""
+        session = connect_group(desired, context.api, context.previous, formed=context.formed)
+        super().__init__(session, context)
+        self._ref = session.ref
+        self._sentinels = connect_sentinels(session)
+        self._mode = open_strategy(
+            session,
+            context.cleanup,
+            access=self._sentinels,
+            uses_lease=self._desired.automatic_failover_s is not None,
+            recorded=recorded_primary(context.previous),
+        )
+        self._loop = _UpdateLoop(session, self._mode, self, context, self._pods)
+        options = RolloutOptions(version=minor_version_tuple(self._desired.version))
+        self._rollout = GroupRollout(self._loop, options, self._pods)
+        self._rollout.desired_primary = self._desired.primary
+
+    def prepare(self) -> None:
+        """Prepare a change of the source, clean up after the previous failover mode, and create the shared objects."""
+        self._loop.source.prepare()
+        self.is_fenced = bool(self._loop.source.promotion_token)
+        spec = replace(self.session.spec, awaits_promotion=self.is_fenced)
+        self._loop.group = self.session = replace(self.session, spec=spec)
+        desired, previous, api = self._desired, self._context.previous, self.session.api
+        namespace, instance, owner = self._ref.namespace, self._ref.instance, self._ref.owner
+        self._reporter.record_steps(leave_previous_sentinels(desired, previous, api, self.session.dialer.credentials))
+        vacate_stale_lease(api, desired, previous)
+        ensure_endpoints(api, namespace, instance, owner, architecture=desired.architecture)
+        if desired.automatic_failover_s is not None:
+            ensure_primary_lease(api, namespace, instance, owner, duration_s=desired.automatic_failover_s)
+            # A switchover request left by a killed run would fire as soon as its target is in sync again.
+            cancel_switchover(api, namespace, instance)
+
+    def reconcile(self) -> None:
+        """Reconcile the servers, Pods and Sentinels, and finally switch over to the desired primary."""
+        request = pending_switchover(self._desired, self._reporter.status)
+        if request is not None and request.to is not None and self._context.finished:
+            self._rollout.desired_primary = request.to  # Make the rollout promote the requested target directly.
+        view = self._rollout.run()
+        self._write_endpoints(view)
+        reconcile_sentinels(self._loop)
+        if self._desired.source is None:
+            self._place_primary(view, request)
+        reconcile_sentinels(self._loop)
+        # Observe again: the primary may have changed while the Sentinels were reconciled.
+        self._write_endpoints(self._loop.reconcile(self._rollout.plan_pass))
+        self._loop.source.finish()
+        if self._desired.automatic_failover_s is None:
+            # The Lease is unused now, and its holder would be stale if Lease failover were enabled again.
+            delete_primary_lease(self.session.api, self._ref.namespace, self._ref.instance)
+
+    def apply_zones(self, zones: Mapping[str, str]) -> None:
+        """Also add, correct or remove the zone hints. This follows the rollout, because agents of 0.1 drop them."""
+        super().apply_zones(zones)
+        for attempt in range(ENDPOINT_WRITE_ATTEMPTS):
+            if (changed := changed_zone_hints(self.session, zones)) is None:
+                break
+            try:
+                self.session.api.replace(slice_path(self._ref.namespace, changed["metadata"]["name"]), changed)
+            except ApiConflictError:
+                if attempt == ENDPOINT_WRITE_ATTEMPTS - 1:
+                    raise
+        if warning := zone_hints_warning(self.session, zones):
+            self.warn(warning)
+
+    def check_interrupted(self) -> None:
+        """Raise if the update is interrupted or a Pod is stuck."""
+        self._context.check_interrupted()
+        if (view := self._loop.last_view) is not None:
+            missing = {member: entry.for_s for member, entry in view.missing.items()}
+            spec = self.session.spec
+            check_overloaded(self._ref.namespace, view.missing.values())
+            self.watch.check(missing.values(), spec.all_members, lambda: missing, spec.leaving)
+
+    def report(self, progress: Progress) -> None:
+        """Record the progress of a reconcile."""
+        self._reporter.progress(progress, self._pods.progress_prefix, more_to_do=bool(self._pods.outdated))
+
+    def finish(self) -> UpdateResult:
+        """Return the final state. The group was just reconciled, so a result other than Ready is retried briefly."""
+        observed = self._observe()
+        if observed.report.phase is not Phase.READY:
+            for _ in Poll("the instance to be Ready", FINAL_OBSERVATION_TIMEOUT_S, _RETRY_INTERVAL_S):
+                if (observed := self._observe()).report.phase is Phase.READY:
+                    break
+        spec, pods = self.session.spec, self.watch.read_pods(self.session.spec.members)
+        role, token = "primary", self._loop.source.promotion_token
+        if (source := self._desired.source) is not None:
+            role = f"{'standby' if source.standby else 'read-only copy'} of {source.address} on"
+        summary = f"{role} {observed.report.primary}, {pluralize(spec.replicas, 'replica')}"
+        if token:
+            summary = "fenced, and waiting for the promotion of the other instance"
+        return UpdateResult(
+            self._health(observed, pods), summary, group_outputs(self._desired, observed.report, pods, token)
+        )
+
+    def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:  # noqa: ARG002
+        """Return the health in a new observation. After a refused change of the source, the previous role counts."""
+        has_source = current_source(self.session.api, self._ref, self._desired.source) is not None
+        self.session = replace(self.session, spec=replace(self.session.spec, has_source=has_source))
+        self._sentinels = None if has_source else self._sentinels
+        pods, observed = self.watch.read_pods(self.session.spec.members), self._observe()
+        health = replace(self._health(observed, pods), phase=observed.report.phase_after_failure)
+        return health, restart_warning(ObservedGroup(observed.spec, observed.view), rollout_pods(pods))
+
+    def _observe(self) -> ReplicationObservation:
+        return observe_group(self.session, self._sentinels, self._reporter.status, TIMEOUT_S)
+
+    def _health(self, observed: ReplicationObservation, pods: list[PodState]) -> Health:
+        health, status = observed.report, self._reporter.status
+        has_keys = any(node.keys for node in observed.view.nodes.values())
+        return Health(
+            health.phase,
+            (*health.conditions, *(pod_conditions(pods) if pods else ())),
+            # Keep the last known primary while there is none.
+            primaries=health.primaries or status.primaries,
+            server_version=health.server_version,
+            # Unless Ready, keep the old value, because a volume may have lost the keys.
+            empty=not has_keys if health.phase is Phase.READY else status.empty,
+        )
+
+    def _write_endpoints(self, view: ReplicationView) -> None:
+        """Write the EndpointSlices. Agents write them too when the role moves, so observe again after a conflict."""
+        for attempt in range(ENDPOINT_WRITE_ATTEMPTS):
+            endpoints = self.session.discovery()
+            wanted = desired_endpoints_of(self._mode.with_primary(self.session.spec), view, endpoints)
+            try:
+                changes = write_endpoints(self.session.api, self._ref.namespace, self._ref.instance, wanted)
+            except ApiConflictError:
+                if attempt == ENDPOINT_WRITE_ATTEMPTS - 1:
+                    raise
+                view = self._loop.reconcile(self._rollout.plan_pass)
+            else:
+                self._reporter.record_steps([CompletedStep(f"endpoints of {line}") for line in changes], debug=True)
+                return
+
+    def _place_primary(self, view: ReplicationView, request: SwitchoverSpec | None) -> None:
+        """Switch over to the pinned primary or to the target of the pending `request`."""
+        primary = serving_primary(self._mode.with_primary(self.session.spec), view)
+        # The first update performs no switchover, because it chooses the initial primary itself.
+        target = self._switchover_target(view, primary, request if self._context.finished else None)
+        if target is None or primary is None or target == primary:
+            self._record_switchover(request)
+            return
+        self._await_writable_disk(view, primary, target)
+        if self._context.finished:
+            self._pods.await_dns([target])
+        self._mode.switch_over(target, primary, self._loop)
+        # Record it immediately, so that the next update does not repeat it if this one fails later.
+        self._record_switchover(request)
+        self._loop.reconcile(self._rollout.plan_pass)
+
+    def _record_switchover(self, request: SwitchoverSpec | None) -> None:
+        if request is not None:
+            self._reporter.write(replace(self._reporter.status, switchover_id=request.token))
+
+    def _switchover_target(
+        self, view: ReplicationView, primary: Member | None, request: SwitchoverSpec | None
+    ) -> Member | None:
+        """Return the member that must become primary, or None.
+
+        Raises BlockedError if any replica would do but none can.
+        """
+        if self._desired.primary is not None:
+            return Member(0, self._desired.primary)
+        if request is None:
+            return None
+        if request.to is not None:
+            return Member(0, request.to)
+        previous = self._context.previous
+        # If the rollout has already moved the role off the original primary, the request is satisfied.
+        if (
+            self._loop.primary_moved
+            and previous is not None
+            and primary is not None
+            and pod_name(self._ref.instance, primary) != previous.primaries.get("s0")
+        ):
+            return None
+        candidate = best_replica(self._mode.with_primary(self.session.spec), view)
+        if candidate is None:
+            raise BlockedError(
+                f"cannot switch over from {primary}",
+                where=self._ref.instance,
+                cause="no replica can be promoted",
+                remedy="Set `replicas` to at least 1, and wait until a replica is in sync.",
+            )
+        return candidate
+
+    def _await_writable_disk(self, view: ReplicationView, primary: Member, target: Member) -> None:
+        """Wait until the target can write to its volume, which may still be growing. Raises BlockedError on timeout."""
+        if not (problem := target_disk_problem(view, primary, target)):
+            return
+        for _ in Poll(f"the volume of {target}", self._loop.remaining_s(SWITCHOVER_TIMEOUT_S), _RETRY_INTERVAL_S, self):
+            if not (problem := target_disk_problem(self._loop.reconcile(self._rollout.plan_pass), primary, target)):
+                return
+        raise BlockedError(
+            f"cannot switch over from {primary} to {target}",
+            where=self._ref.instance,
+            cause=f"{target} would reject writes ({problem})",
+            remedy="Free space on its volume or increase `persistence.size`, then run `pulumi up` again.",
+        )

@@ -21,7 +21,6 @@ from valkeyctl.dataplane.cluster.pause import execute_on, pause_writes, unpause_
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.errors import BlockedError, ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, join_names
-from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.model import NO_PRIMARY, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.wait import Poll
@@ -84,7 +83,7 @@ class Fence:
         )
         self._write_record(record)
         token = f"; promote {self.source.address} with the token {record.promotion_token}" if is_switchover else ""
-        self._log(f"fenced the instance (REPLICAOF): no member accepts writes{token}")
+        self.context.log(f"fenced the instance (REPLICAOF): no member accepts writes{token}")
         return record
 
     def _await_members(self) -> ServerView | None:
@@ -118,7 +117,7 @@ class Fence:
             self._drain(primary)
         elif desired.backup_location:
             Lockout(session, self.context).begin()
-            self._log(take_safety_backup(desired, self.context, "Remove `backup` to continue without one.")[1])
+            self.context.log(take_safety_backup(desired, self.context, "Remove `backup` to continue without one.")[1])
         return not report.is_primary
 
     def _check_source(self, primary: ServerView) -> SourceReport:
@@ -167,7 +166,7 @@ class Fence:
         poller = ReportPoller(session.discovery, session.ref.transport)
         for _ in Poll(f"{self.source.address} to catch up", DRAIN_TIMEOUT_S, _POLL_S, self.context):
             if (lag := self._lag(poller.poll(), primary.member)) == 0:
-                self._log(f"paused writes (CLIENT PAUSE); {self.source.address} has all of them")
+                self.context.log(f"paused writes (CLIENT PAUSE); {self.source.address} has all of them")
                 return
         raise self._error(
             f"the other instance is still {lag:,} bytes behind"
@@ -206,9 +205,6 @@ class Fence:
 
     def _write_record(self, record: SourceRecord | None) -> None:
         write_source(self.session.api, self.session.ref.namespace, self.session.ref.instance, record)
-
-    def _log(self, message: str) -> None:
-        self.context.reporter.record_steps([CompletedStep(message)])
 
     def _error(self, cause: str, remedy: str) -> BlockedError:
         what = f"cannot make the instance a standby of {self.source.address}"

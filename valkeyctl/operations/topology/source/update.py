@@ -12,7 +12,7 @@ from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.progress import format_bytes
-from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, is_relay
 from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.steps import Action
@@ -110,7 +110,7 @@ class SourceUpdate:
         informed = reports.request_reports(self._session.discovery, self._session.ref.transport)
         if waiting := [*informed, *(node.member for node in attached if node.linked)]:
             return _waiting(waiting[0], f"it has disconnected from {self._previous.address}")
-        self._log(f"disconnected from {self._previous.address}")
+        self._context.log(f"disconnected from {self._previous.address}")
         self._previous = None
         return None
 
@@ -125,7 +125,7 @@ class SourceUpdate:
                 raise report.problem.as_error(source.key)
         elif report is not None and report.linked:
             if (source != self._previous or self._has_consented) and not self._is_synced:
-                self._log(f"synchronized with {source.address} ({report.contents})")
+                self._context.log(f"synchronized with {source.address} ({report.contents})")
             self._is_synced, self.record = True, None
             return None
         return _waiting(member, f"it is in sync with {source.address} ({_describe_sync(report)})")
@@ -192,7 +192,7 @@ class SourceUpdate:
         # An earlier report suffices: a source that does not respond delays each new one by seconds.
         report = reports.request_report(self._session.discovery, self._session.ref.transport)
         if not (obstacle := promotion_obstacle(self._desired.promotion_token, self.record, view, report)):
-            self._log(f"verified that the standby has every write, and that {source.address} is read-only")
+            self._context.log(f"verified that the standby has every write, and that {source.address} is read-only")
             return Done()
         if self._desired.allow_data_loss:
             self._context.warn(
@@ -218,7 +218,7 @@ class SourceUpdate:
         report = self._reports.poll()
         obstacle = cutover_obstacle(report)
         if not obstacle and report is not None and report.comparable:
-            self._log(f"replicated all writes of {source.address} ({report.contents})")
+            self._context.log(f"replicated all writes of {source.address} ({report.contents})")
             return Done()
         if report is not None and report.problem is not None and not self._may_have_data(view):
             return Done()  # The first sync never succeeded, and the user has given up the source.
@@ -245,9 +245,6 @@ class SourceUpdate:
     def _write(self, record: SourceRecord | None) -> None:
         write_source(self._session.api, self._session.ref.namespace, self._session.ref.instance, record)
         self.record = record
-
-    def _log(self, message: str) -> None:
-        self._context.reporter.record_steps([CompletedStep(message)])
 
 
 def _waiting(member: Member, condition: str) -> Plan[Action]:
