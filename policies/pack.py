@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from difflib import get_close_matches
 from typing import Any
 
 from pulumi_policy import (
@@ -19,16 +20,18 @@ from pulumi_policy import (
 )
 
 from . import pulumi_compat
-from .evaluate import evaluate, evaluate_stack
 from .model import Context, Resource, Rule, Stack, StackName, Violation
 from .parsing import as_str, at
 from .pods import with_desired_storage
-from .profile import profile_errors
-from .rules import RULES
+from .rules import BY_NAME, RULES
+from .scope import evaluate, evaluate_stack
 from .state import PreviousState, StateUnavailableError
 
 NAME = "valkey"
 _STACK_TYPE = "pulumi:pulumi:Stack"
+#: Pulumi's key for setting the enforcement level of every policy in a pack.
+_ALL = "all"
+_LEVEL = "enforcementLevel"
 
 Report = Callable[..., None]
 
@@ -120,3 +123,27 @@ def _report(rule: Rule, subject: Resource, report: Report, run: Callable[[], lis
         return
     for violation in violations:
         report(rule.format_violation(violation), violation.resource.urn or None)
+
+
+def profile_errors(profile: Mapping[str, Mapping[str, Any]]) -> Iterator[str]:
+    """Yield an error, with a suggestion, for each unknown rule or parameter in a profile (rule name to settings).
+
+    A misspelled name would otherwise silently leave a rule at its default.
+    """
+    for name, settings in profile.items():
+        if name == _ALL:
+            yield from (
+                f"{name} accepts only {_LEVEL}; set {key} on individual rules" for key in settings if key != _LEVEL
+            )
+            continue
+        if name not in BY_NAME:
+            yield f"unknown rule {name}{_suggestion(name, list(BY_NAME))}"
+            continue
+        known = [_LEVEL, *BY_NAME[name].all_parameters]
+        yield from (f"{name} has no parameter {key}{_suggestion(key, known)}" for key in settings if key not in known)
+
+
+def _suggestion(name: str, known: Sequence[str]) -> str:
+    by_lowercase = {valid.lower(): valid for valid in known}
+    close = get_close_matches(name.lower(), by_lowercase, n=1)
+    return f"; did you mean {by_lowercase[close[0]]}?" if close else f"; valid names: {', '.join(sorted(known))}"

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from .checks import access, data, images, metadata, network, passwords, pod_security, redundancy, resources, users
+from .checks import access, data, images, network, passwords, pod_security, redundancy, resources, users
 from .model import Parameter, Rule
 
 
@@ -390,7 +390,7 @@ RULES: tuple[Rule, ...] = (
         "Objects must have the required labels.",
         "on-call engineers and tools use labels to identify an object and its owner",
         "add the labels to the object's metadata.labels",
-        check=metadata.required_labels,
+        check=resources.required_labels,
         parameters={
             "labels": _strings(
                 [f"app.kubernetes.io/{label}" for label in ("name", "instance", "managed-by")],

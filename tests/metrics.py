@@ -9,7 +9,7 @@ from urllib.request import ProxyHandler, build_opener
 
 from prometheus_client.parser import text_string_to_metric_families
 
-from valkey_components.manifests.monitoring.objects import DASHBOARD_FILE
+from valkey_components.children.monitoring import DASHBOARD_FILE
 
 
 class Scrape:

@@ -15,8 +15,8 @@ from grafana_foundation_sdk.cog.encoder import JSONEncoder
 from grafana_foundation_sdk.models import common as common_models
 from grafana_foundation_sdk.models import dashboard as models
 
+from valkey_components.children.monitoring import DASHBOARD_FILE
 from valkey_components.manifests.monitoring.alerts import INSTANCE_TARGET_LABEL
-from valkey_components.manifests.monitoring.objects import DASHBOARD_FILE
 
 DATASOURCE = models.DataSourceRef(type_val="prometheus", uid="${datasource}")
 _INSTANCE = f'namespace="$namespace", {INSTANCE_TARGET_LABEL}="${INSTANCE_TARGET_LABEL}"'

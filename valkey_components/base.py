@@ -12,11 +12,15 @@ from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.providers import Preflight, PrerequisiteGuard, PrimaryAssignment, SlotAssignment
 
-from .children.agent import create_agent_resources
-from .children.certificate import create_certificate
 from .children.context import Children
-from .children.jobs import create_jobs, create_upgrade_backup
-from .children.network import create_network_policy, create_services
+from .children.prerequisites import (
+    create_agent_resources,
+    create_certificate,
+    create_jobs,
+    create_network_policy,
+    create_services,
+    create_upgrade_backup,
+)
 from .children.workloads import create_downtime
 from .provider import access_of
 from .servers import Args, Servers

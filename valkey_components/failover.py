@@ -27,7 +27,7 @@ from .manifests.network.tls import CertificateNames
 from .manifests.pod.scheduling import Labels, dry_run_placement
 from .manifests.rbac import Rule, sentinel_rule
 from .manifests.sentinel import SECRETS_DIR, pod_template, sentinel_id, sentinel_labels
-from .manifests.workloads.statefulset import storage_of
+from .manifests.workloads import storage_of
 from .names import SentinelNames, sentinel_name_problem
 from .replication import GroupServers, ValkeyReplicationGroup
 from .sentinel import (

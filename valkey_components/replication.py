@@ -16,7 +16,7 @@ from valkeyctl.providers.preflight import TopologyInputs
 from .args.replication import FailoverArgs, ReplicaArgs
 from .base import ValkeyInstance, component_type
 from .children.monitoring import create_monitoring
-from .children.network import create_role_services
+from .children.prerequisites import create_role_services
 from .children.workloads import create_workloads
 from .config.render import min_replicas_to_write
 from .input_types import ReplicaArgsDict

@@ -21,13 +21,13 @@ from .args.access import Access
 from .args.instance import Location
 from .args.sentinel import SentinelArgs
 from .base import component_type
-from .children.certificate import create_certificate
 from .children.context import Children
 from .children.monitoring import create_pod_monitor
+from .children.prerequisites import create_certificate
 from .config.versions import image_warnings, is_supported_release, version_label
 from .input_types import SentinelArgsDict
 from .inputs import Inputs
-from .manifests import sentinel
+from .manifests import sentinel, workloads
 from .manifests.metadata import selector, template_labels
 from .manifests.network.policy import sentinel_policy_spec
 from .manifests.network.tls import CertificateNames, credentials_with_tls, preflight_input
@@ -35,7 +35,6 @@ from .manifests.pod import exporter
 from .manifests.pod.code import Code, sentinel_code
 from .manifests.pod.scheduling import dry_run_placement, selector_warnings
 from .manifests.sentinel import SentinelIdentity, SentinelPods, config_data
-from .manifests.workloads import statefulset
 from .names import SentinelNames, sentinel_name_problem
 from .provider import access_of
 from .servers import owner_of, revision_of
@@ -193,7 +192,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             dry_run_placement=derive(
                 lambda: dry_run_placement(args.scheduling, sentinel.pod_template(self._current_pods()))
             ),
-            storage=derive(lambda: statefulset.storage_of(args.persistence)),
+            storage=derive(lambda: workloads.storage_of(args.persistence)),
             version=derive(lambda: version_label(args.server_image)),
             tls=derive(lambda: preflight_input(args.networking, name, dns_names)),
             cluster_domain=derive(lambda: args.networking.cluster_domain),
@@ -204,14 +203,14 @@ class ValkeySentinel(pulumi.ComponentResource):
         children = replace(context.children, component=self, identity=identity)
         prerequisites = [*self._create_prerequisites(children), *context.after]
         template = children.preflight.admitted(name, derive(lambda: sentinel.pod_template(self._current_pods())))
-        claim = args.persistence and statefulset.claim_spec(args.persistence, derive)
+        claim = args.persistence and workloads.claim_spec(args.persistence, derive)
         self.workload = kubernetes.apps.v1.StatefulSet(
             name,
-            metadata=identity.metadata(name, statefulset.workload_annotations(args.persistence, derive)),
+            metadata=identity.metadata(name, workloads.workload_annotations(args.persistence, derive)),
             spec=sentinel.workload_spec(
                 identity, template, replicas=0 if context.paused else args.replicas, claim=claim
             ),
-            opts=children.object_options(*prerequisites, ignore_changes=statefulset.IGNORED_CHANGES),
+            opts=children.object_options(*prerequisites, ignore_changes=workloads.IGNORED_CHANGES),
         )
         desired = SentinelMonitorArgs(
             owner=identity.owner,
@@ -225,7 +224,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             workload_revision=derive(lambda: self._current_pods().revision),
             paused=context.paused,
             timeout_s=context.timeout_s,
-            volumes=derive(lambda: statefulset.volumes_of(args.persistence)),
+            volumes=derive(lambda: workloads.volumes_of(args.persistence)),
         )
         self.monitor = SentinelMonitor(name, children.access.connection, desired, children.options(self.workload))
         # Sentinels have no agents, so only exporters can be scraped.
@@ -251,7 +250,7 @@ class ValkeySentinel(pulumi.ComponentResource):
                 yield children.service(f"{name}-{ordinal}", spec, access)
         if args.persistence is not None:
             for claim in map(self._names.claim, range(args.replicas)):
-                metadata = identity.metadata(claim, statefulset.claim_annotations(args.persistence, derive))
+                metadata = identity.metadata(claim, workloads.claim_annotations(args.persistence, derive))
                 yield children.claim(claim, metadata, args.persistence)
 
 

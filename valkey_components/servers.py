@@ -43,17 +43,17 @@ from .config.render import (
 )
 from .config.versions import aof_checks_acl, image_warnings, version_label
 from .inputs import Inputs
+from .manifests import workloads
 from .manifests.jobs.backup import backup_cron_job_spec, verify_cron_job_spec
 from .manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input, location_of
 from .manifests.metadata import Identity, selector, template_labels
 from .manifests.network import tls
-from .manifests.network.external_access import access_input
+from .manifests.network.services import access_input
 from .manifests.pod.code import server_code
 from .manifests.pod.exporter import with_exporter
 from .manifests.pod.scheduling import Labels, colocation_warnings, dry_run_placement, selector_warnings
 from .manifests.pod.template import PodAgent, ServerPod, pod_template
 from .manifests.rbac import Rule
-from .manifests.workloads import statefulset
 from .names import Names, instance_name_problem
 
 if TYPE_CHECKING:
@@ -195,7 +195,7 @@ class Servers(Generic[ArgsT_co]):
             instance=self.instance,
             pod_templates=derive(self._pod_templates),
             job_templates=derive(lambda: [(name, "", spec()) for name, spec in self.cron_jobs().items()]),
-            storage=derive(lambda: statefulset.storage_of(args.persistence)),
+            storage=derive(lambda: workloads.storage_of(args.persistence)),
             start=derive(lambda: start_input(args)),
             dry_run_placement=derive(
                 lambda: dry_run_placement(args.scheduling, self._template()) if start_input(args) else None
@@ -248,7 +248,7 @@ class Servers(Generic[ArgsT_co]):
             "connection_secrets": derive(lambda: encode(self.connection_secrets)),
             "rotate": derive(lambda: args.auth.rotate),
             "workload_revision": derive(self.revision),
-            "volumes": derive(lambda: statefulset.volumes_of(args.persistence)),
+            "volumes": derive(lambda: workloads.volumes_of(args.persistence)),
             "may_add_replica": derive(self._may_add_replica),
             "version": derive(lambda: version_label(args.server_image)),
             "paused": args.paused,

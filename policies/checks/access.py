@@ -19,9 +19,8 @@ from ..pods import (
     same_namespace,
     selects_pods,
 )
-from ..ports import configured_port, has_tls_port, plaintext_port, target_ports
 from ..scope import selector_of, workloads_in_scope
-from ..server_config import server_settings
+from ..server_config import configured_port, has_tls_port, plaintext_port, server_settings, target_ports
 from ..servers import data_containers, data_workloads, is_sentinel, sentinel_containers, server_container
 from .users import find_open_user, has_password, known_directives, secures_default_user
 

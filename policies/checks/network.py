@@ -8,9 +8,8 @@ from typing import Any
 from ..model import UNKNOWN, Context, Params, Resource, Violation
 from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown
 from ..pods import once_per_instance, same_namespace, selects_pods
-from ..ports import configured_port, port_number
 from ..scope import workloads_in_scope
-from ..server_config import server_settings
+from ..server_config import configured_port, port_number, server_settings
 from ..servers import data_containers, is_sentinel
 
 BUS_PORT = 16379

@@ -1,4 +1,4 @@
-"""Checks for resource requests and limits, maxmemory, the volume size, and the termination grace period."""
+"""Checks for resource requests and limits, maxmemory, the volume size, the termination grace period, and labels."""
 
 from __future__ import annotations
 
@@ -192,3 +192,13 @@ def may_be_persistent(resource: Resource) -> bool:
     templates, volumes = at(resource.props, "spec", "volumeClaimTemplates"), at(pod_spec(resource), "volumes")
     mounts = at(server_container(resource), "volumeMounts")
     return is_persistent(resource) or any(map(has_unknown, (templates, volumes, mounts)))
+
+
+def required_labels(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
+    """Report Kubernetes objects that lack a required label."""
+    labels = at(resource.props, "metadata", "labels")
+    if not resource.is_kubernetes or labels is UNKNOWN or at(resource.props, "metadata") is None:
+        return
+    missing = [label for label in params["labels"] if at(labels, label) in (None, "")]
+    if missing:
+        yield Violation(resource, f"is missing required labels: {', '.join(missing)}")

@@ -19,12 +19,11 @@ from valkeyctl.providers.password import SecretLocation
 from ..args.access import Access
 from ..args.instance import Location, Persistence
 from ..inputs import Inputs
-from ..manifests import rbac
+from ..manifests import rbac, workloads
 from ..manifests.metadata import NO_WAIT, Identity
-from ..manifests.network.external_access import service_annotations
+from ..manifests.network.services import service_annotations
 from ..manifests.pod.code import Code
 from ..manifests.sentinel import SentinelIdentity
-from ..manifests.workloads import statefulset
 from ..provider import KubernetesAccess
 
 if TYPE_CHECKING:
@@ -93,7 +92,7 @@ class Children:
         return kubernetes.policy.v1.PodDisruptionBudget(
             name,
             metadata=self.identity.metadata(name),
-            spec=statefulset.budget_spec(pod_labels),
+            spec=workloads.budget_spec(pod_labels),
             opts=self.object_options(),
         )
 
@@ -112,11 +111,11 @@ class Children:
 
     def claim(self, name: str, metadata: ObjectMetaArgsDict, persistence: Persistence) -> pulumi.Resource:
         """Create a PVC. With the `Retain` policy, a destroy removes it from Pulumi's state but not from Kubernetes."""
-        opts = self.object_options(ignore_changes=statefulset.IGNORED_CLAIM_CHANGES)
+        opts = self.object_options(ignore_changes=workloads.IGNORED_CLAIM_CHANGES)
         # Otherwise the PVC inherits the option from the component.
         if persistence.reclaim_policy == "Retain":
             opts.retain_on_delete = True
-        spec = statefulset.claim_spec(persistence, self.inputs.derive)
+        spec = workloads.claim_spec(persistence, self.inputs.derive)
         size = self.preflight.claim_size(name, self.inputs.derive(lambda: persistence.size))
         spec["resources"] = {"requests": {"storage": size}}
         return kubernetes.core.v1.PersistentVolumeClaim(name, metadata=metadata, spec=spec, opts=opts)

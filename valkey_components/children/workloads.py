@@ -12,10 +12,9 @@ from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.providers.downtime import Downtime, DowntimeArgs
 
 from ..config.render import persists_data, settings_input
+from ..manifests import workloads
 from ..manifests.metadata import NO_WAIT
 from ..manifests.pod.template import pod_template
-from ..manifests.workloads import statefulset
-from ..manifests.workloads.deployment import deployment_spec, member_template
 from ..servers import Args, Servers
 from .context import Children
 
@@ -56,8 +55,10 @@ def _create_deployment(
     children: Children, servers: Servers[Args], member: Member, *after: pulumi.Resource
 ) -> pulumi.Resource:
     name = WorkloadKind.DEPLOYMENT.workload_name(servers.instance, member)
-    template = servers.derive(lambda: member_template(servers.current_pod(member.shard), member))
-    spec = deployment_spec(servers.instance, member, children.preflight.admitted(servers.names.workload(0), template))
+    template = servers.derive(lambda: workloads.member_template(servers.current_pod(member.shard), member))
+    spec = workloads.deployment_spec(
+        servers.instance, member, children.preflight.admitted(servers.names.workload(0), template)
+    )
     metadata = servers.identity.metadata(name, shard=member.shard, annotations=NO_WAIT)
     return kubernetes.apps.v1.Deployment(name, metadata=metadata, spec=spec, opts=children.object_options(*after))
 
@@ -68,13 +69,13 @@ def _create_statefulset(
     args, name = servers.args, servers.names.workload(shard)
     declared = servers.derive(lambda: pod_template(servers.current_pod(shard)))
     template = children.preflight.admitted(servers.names.workload(0), declared)
-    claim = args.persistence and statefulset.claim_spec(args.persistence, servers.derive)
-    spec = statefulset.statefulset_spec(
+    claim = args.persistence and workloads.claim_spec(args.persistence, servers.derive)
+    spec = workloads.statefulset_spec(
         servers.names, shard, template, replicas=args.replicas, claim=claim, paused=args.paused
     )
-    annotations = statefulset.workload_annotations(args.persistence, servers.derive)
+    annotations = workloads.workload_annotations(args.persistence, servers.derive)
     metadata = servers.identity.metadata(name, shard=shard, annotations=annotations)
-    opts = children.object_options(*after, ignore_changes=statefulset.IGNORED_CHANGES)
+    opts = children.object_options(*after, ignore_changes=workloads.IGNORED_CHANGES)
     return kubernetes.apps.v1.StatefulSet(name, metadata=metadata, spec=spec, opts=opts)
 
 
@@ -84,6 +85,6 @@ def _create_claims(children: Children, servers: Servers[Args], shard: int) -> li
     if persistence is None:
         return []
     names = (servers.names.claim(shard, member.ordinal) for member in servers.members(shard))
-    annotations = statefulset.claim_annotations(persistence, servers.derive)
+    annotations = workloads.claim_annotations(persistence, servers.derive)
     metadata = partial(servers.identity.metadata, shard=shard, annotations=annotations)
     return [children.claim(name, metadata(name), persistence) for name in names]

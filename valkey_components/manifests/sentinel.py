@@ -40,7 +40,7 @@ from ..config.render import DATA_DIR
 from ..config.versions import version_label
 from ..names import SentinelNames
 from .metadata import FORCE_APPLY
-from .network.external_access import pod_service_spec
+from .network.services import pod_service_spec
 from .network.tls import ENVIRONMENT, MOUNT, client_auth_directive, listener_directives, volume
 from .pod.code import INSTALL_DIR, INSTALLER_MOUNTS, SCRIPT_DIR, SCRIPT_MOUNT, Code, command_after_install
 from .pod.customize import customize, restricted_security_context

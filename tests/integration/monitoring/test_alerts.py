@@ -14,8 +14,8 @@ import yaml
 from local.toolchain import prometheus
 from tests.metrics import dashboard_queries
 from valkey_components import Monitoring
+from valkey_components.children.monitoring import prometheus_rule_spec
 from valkey_components.manifests.monitoring.alerts import ALERT_NAMES, AlertScope
-from valkey_components.manifests.monitoring.objects import prometheus_rule_spec
 
 MIB, DAY_S = 2**20, 86400
 CLUSTER = AlertScope("shop", "carts", "cluster", shards=2, replicas=1, tls=True)

@@ -14,8 +14,8 @@ from pydantic import ValidationError
 from tests.unit.components.recording import Program, record
 from tools import generate_dashboard
 from valkey_components import ClusterArgs, FailoverArgs, Monitoring, ReplicaArgs, create_instance
+from valkey_components.children.monitoring import DASHBOARD_FILE
 from valkey_components.manifests.monitoring.alerts import ALERT_NAMES
-from valkey_components.manifests.monitoring.objects import DASHBOARD_FILE
 
 DOCS = Path(__file__).parents[3] / "docs"
 ALL = {"podMonitor": True, "prometheusRule": True, "grafanaDashboard": True}

@@ -17,8 +17,7 @@ from pulumi_policy.policy import _PolicyAnalyzerServicer
 from pulumi_policy.proxy import UNKNOWN_STRING_VALUE, unknown_checking_proxy
 
 from policies.model import UNKNOWN, Resource, Stack, StackName
-from policies.pack import NAME, Evaluator
-from policies.profile import profile_errors
+from policies.pack import NAME, Evaluator, profile_errors
 from policies.pulumi_compat import hooked_servicer, stack_from_environment, to_plain
 from policies.rules import BY_NAME, RULES
 from policies.state import PreviousState, Reason

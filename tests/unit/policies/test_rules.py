@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from policies.evaluate import evaluate, evaluate_stack
 from policies.model import UNKNOWN, Context, Resource, Violation
 from policies.rules import BY_NAME, RULES
+from policies.scope import evaluate, evaluate_stack
 from tests.budget import examples
 from tests.unit.policies import objects
 from tests.unit.policies.cases import BAD, GOOD, Case

@@ -15,10 +15,10 @@ import yaml
 
 from policies.checks.network import COMPONENT_BUS_PORTS
 from policies.checks.resources import is_persistent
-from policies.evaluate import evaluate, evaluate_stack
 from policies.model import Context, Resource
 from policies.pods import with_desired_storage
 from policies.rules import BY_NAME
+from policies.scope import evaluate, evaluate_stack
 from policies.server_config import server_settings
 from policies.servers import is_sentinel
 from settings import parse

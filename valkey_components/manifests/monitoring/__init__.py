@@ -1,1 +1,1 @@
-"""Prometheus and Grafana objects."""
+"""The alerting rules and the Grafana dashboard."""

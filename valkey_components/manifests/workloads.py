@@ -1,27 +1,29 @@
-"""The StatefulSet of a shard, its PersistentVolumeClaims and the PodDisruptionBudget."""
+"""The StatefulSets with their PersistentVolumeClaims, the Deployments (ADR 25), and the PodDisruptionBudgets."""
 
 from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any
+from dataclasses import replace
+from typing import TYPE_CHECKING, Any, cast
 
 from pulumi import Input
 
+from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import DATA_VOLUME, RECLAIM_ANNOTATION, STORAGE_ANNOTATION
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.kube.records.storage import storage_from
 
-from ...args.deferred import Derive
-from ...args.instance import Persistence
-from ...names import Names
-from ..metadata import NO_WAIT, selector
+from ..args.deferred import Derive
+from ..args.instance import Persistence
+from ..names import Names
+from .metadata import NO_WAIT, member_selector, selector
+from .pod.template import ServerPod, pod_template
 
 if TYPE_CHECKING:
-    from pulumi_kubernetes.apps.v1 import StatefulSetSpecArgsDict
+    from pulumi_kubernetes.apps.v1 import DeploymentSpecArgsDict, StatefulSetSpecArgsDict
     from pulumi_kubernetes.core.v1 import PersistentVolumeClaimSpecArgsDict, PodTemplateSpecArgsDict
     from pulumi_kubernetes.policy.v1 import PodDisruptionBudgetSpecArgsDict
-
 
 IGNORED_CLAIM_CHANGES = [
     # Immutable fields. On a change, Pulumi would replace the PVC and lose its data.
@@ -118,4 +120,28 @@ def budget_spec(labels: Mapping[str, str]) -> PodDisruptionBudgetSpecArgsDict:
         "max_unavailable": 1,
         "unhealthy_pod_eviction_policy": "AlwaysAllow",
         "selector": {"match_labels": dict(labels)},
+    }
+
+
+def member_template(shard_pod: ServerPod, member: Member) -> PodTemplateSpecArgsDict:
+    """Return the Pod template of a member: that of its shard, with a fixed host name and ordinal."""
+    pod = replace(shard_pod, member=member)
+    template = cast("Any", pod_template(pod))
+    # The StatefulSet controller adds the same three things to its Pods.
+    template["metadata"]["labels"] |= member_selector(pod.names.instance, member)
+    template["spec"] |= {"hostname": pod.hostname, "subdomain": pod.names.headless}
+    return template
+
+
+def deployment_spec(instance: str, member: Member, template: Input[PodTemplateSpecArgsDict]) -> DeploymentSpecArgsDict:
+    """Return the Deployment spec of a member: one Pod of its `member_template`."""
+    return {
+        "replicas": 1,
+        "selector": {"match_labels": member_selector(instance, member)},
+        # `pulumi up` resumes one Deployment at a time, because the order depends on which member is the primary.
+        "paused": True,
+        # `Recreate` would wait forever for a Pod that is stuck terminating on a lost Kubernetes node.
+        "strategy": {"type": "RollingUpdate", "rolling_update": {"max_surge": 0, "max_unavailable": 1}},
+        "revision_history_limit": 1,
+        "template": template,
     }

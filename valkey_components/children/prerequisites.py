@@ -1,0 +1,233 @@
+"""The child resources that must exist before the first Pod of an instance.
+
+These are the Services, the NetworkPolicy, the certificate, the agents' code and permissions, and the templates of the
+Jobs for `backup` and `bootstrap`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
+from typing import Any
+
+import pulumi
+import pulumi_kubernetes as kubernetes
+from pulumi import ResourceOptions
+
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.labels import CERT_MANAGER_API, external_service_name
+from valkeyctl.providers import BackupDestination, UpgradeBackup
+from valkeyctl.providers.certificate import IssuedCertificate, IssuedCertificateArgs
+from valkeyctl.providers.upgrade_backup import UpgradeBackupArgs
+
+from ..args.backup import JobSettings
+from ..args.networking import Tls
+from ..config.versions import version_label
+from ..manifests import admission, rbac
+from ..manifests.jobs.bootstrap import source_config
+from ..manifests.metadata import NO_WAIT
+from ..manifests.network.policy import job_policy_spec, server_policy_spec, source_policy_spec
+from ..manifests.network.services import headless_spec, member_service_spec, role_service_spec, service_spec
+from ..manifests.network.tls import certificate_spec
+from ..manifests.pod.code import job_code
+from ..servers import Args, Servers
+from .context import Children
+
+
+def create_services(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
+    """Create the Services of all members, and one for each member that outside clients are redirected to."""
+    instance, access, exposed = servers.instance, servers.args.networking.access, set(servers.args.exposed_services)
+    services = [
+        children.service(servers.names.headless, headless_spec(instance)),
+        children.service(servers.names.service, service_spec(instance), None if access.is_external else access),
+    ]
+    for member in servers.all_members:
+        if str(member) in exposed:
+            spec = servers.derive(partial(member_service_spec, access, instance, member))
+            services.append(children.service(external_service_name(instance, str(member)), spec, access))
+    return services
+
+
+def create_role_services(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
+    """Create the Services of the primary and the replicas. `pulumi up` and the agents write the EndpointSlices."""
+    access = servers.args.networking.access
+    return [
+        children.service(name, servers.derive(partial(role_service_spec, access, suffix)), access)
+        for suffix, name in (("rw", servers.names.primary), ("ro", servers.names.replicas))
+    ]
+
+
+def create_network_policy(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
+    """Create the NetworkPolicy, unless the spec disables it."""
+    args, jobs = servers.args, bool(servers.jobs)
+    if not args.networking.policy.enabled:
+        return []
+    spec = servers.derive(
+        lambda: server_policy_spec(
+            servers.instance, args.networking, cluster=args.cluster_mode, exporter=args.exporter.enabled, jobs=jobs
+        )
+    )
+    return [children.network_policy(servers.names.service, spec)]
+
+
+def create_certificate(
+    children: Children,
+    tls: Tls | None,
+    tls_input: pulumi.Input[Mapping[str, Any] | None],
+    *,
+    instance: str,
+    architecture: str,
+    timeout_s: pulumi.Input[int],
+    allow_downtime: bool = False,
+) -> list[pulumi.Resource]:
+    """Create a cert-manager Certificate if `tls` has an issuer, and return what the Pods must wait for.
+
+    `tls_input` is the result of `preflight_input`. See `IssuedCertificateArgs` for the keyword arguments.
+    """
+    if tls is None or tls.certificate.issuer_ref is None:
+        return []
+    name, namespace = tls.secret_of(instance), children.identity.namespace
+    metadata: Any = children.identity.metadata(name, annotations=NO_WAIT)
+    spec = pulumi.Output.all(tls_input, namespace).apply(lambda known: certificate_spec(known[0], known[1], metadata))
+    certificate = kubernetes.apiextensions.CustomResource(
+        name, CERT_MANAGER_API, "Certificate", metadata=metadata, spec=spec, opts=children.object_options()
+    )
+    # cert-manager would overwrite a foreign Secret, and never deletes its own. `Preflight` prevents both.
+    children.preflight.add_object("v1", "Secret", name)
+    args = IssuedCertificateArgs(
+        namespace=namespace,
+        instance=instance,
+        architecture=architecture,
+        tls=tls_input,
+        timeout_s=timeout_s,
+        allow_downtime=allow_downtime,
+    )
+    return [IssuedCertificate(name, children.access.connection, args, children.options(certificate))]
+
+
+def create_agent_resources(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
+    """Create the ConfigMap with the Pods' code, the ServiceAccount, and what grants or limits its access."""
+    name, opts = servers.names.agent, children.object_options()
+    own = servers.derive(lambda: rbac.policy_rules(_agent_rules(servers)))
+    restricted = rbac.policy_rules([rbac.restricted_endpoints_rule(servers.instance)])
+    added = children.preflight.restricts_endpoints().apply(lambda is_needed: restricted if is_needed else [])
+    rules = pulumi.Output.all(own, added).apply(lambda both: [*both[0], *both[1]])
+    return [
+        children.code(name, lambda: servers.code),
+        kubernetes.core.v1.ServiceAccount(
+            name, metadata=servers.identity.metadata(name), automount_service_account_token=False, opts=opts
+        ),
+        *children.role(name, rules, account=name),
+        *(_create_admission_policies(servers, opts) if servers.args.agent.admission_policy else ()),
+        *_create_source_access(children, servers),
+    ]
+
+
+def _agent_rules(servers: Servers[Args]) -> Iterator[rbac.Rule]:
+    yield from servers.rbac_rules()
+    yield from rbac.user_rules(servers.users)
+    yield from rbac.connection_rules((spec.name for spec in servers.connection_secrets), servers.connection_sources())
+
+
+def _create_admission_policies(servers: Servers[Args], opts: ResourceOptions) -> list[pulumi.Resource]:
+    namespace, api = pulumi.Output.from_input(servers.args.namespace), kubernetes.admissionregistration.v1
+    copies = servers.derive(lambda: [one for spec in servers.connection_secrets for one in spec.namespaces])
+    resources: list[pulumi.Resource] = []
+    for policy in admission.write_policies(servers.names, cluster=servers.args.cluster_mode):
+        name = f"{servers.names.agent}-{policy.resource}"
+        metadata = servers.identity.cluster_metadata(namespace.apply(policy.name))
+        others = copies if policy.resource == "secrets" else []
+        spec = pulumi.Output.all(namespace, others).apply(lambda known, policy=policy: policy.spec(*known))
+        resources += [
+            api.ValidatingAdmissionPolicy(name, metadata=metadata, spec=spec, opts=opts),
+            api.ValidatingAdmissionPolicyBinding(
+                name, metadata=metadata, spec=namespace.apply(policy.binding_spec), opts=opts
+            ),
+        ]
+    return resources
+
+
+def _create_source_access(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
+    """Let the agents read the Secrets of a source that the instance follows, and connect to its port.
+
+    The objects are separate from the agents' own Role and NetworkPolicy because of the cutover. Pulumi would update
+    those before it, whereas it deletes these only after it has succeeded (ADR 27).
+    """
+    source, networking, names = servers.args.followed_source, servers.args.networking, servers.names
+    if source is None:
+        return []
+    rules = servers.derive(lambda: rbac.policy_rules(rbac.source_rules(source_config(source))))
+    resources = children.role(names.source, rules, account=names.agent)
+    if networking.policy.enabled and networking.policy.egress:
+        spec = servers.derive(lambda: source_policy_spec(names.instance, networking, source.port))
+        resources.append(children.network_policy(names.source, spec))
+    return resources
+
+
+def create_jobs(
+    children: Children, servers: Servers[Args], secrets: Sequence[pulumi.Resource]
+) -> list[pulumi.Resource]:
+    """Create the CronJobs, their shared objects, and the test of the destination. The Jobs mount `secrets`."""
+    if not servers.jobs:
+        return []
+    args, admitted = servers.args, children.preflight.admitted
+    shared = _create_job_objects(children, servers)
+    opts = children.object_options(*shared, *secrets)
+    resources = shared + [
+        kubernetes.batch.v1.CronJob(
+            name, metadata=servers.identity.metadata(name), spec=admitted(name, servers.derive(spec)), opts=opts
+        )
+        for name, spec in servers.cron_jobs().items()
+    ]
+    if backup := args.backup:
+        keys = {"destination", *JobSettings.model_fields} - {"resources"}
+        settings = servers.derive(lambda: backup.model_dump(include=keys, by_alias=True, exclude_defaults=True))
+        connection, after = children.access.connection, children.options(*resources)
+        resources.append(BackupDestination(servers.instance, connection, args.namespace, settings, after))
+    return resources
+
+
+def _create_job_objects(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
+    name, policy, jobs = servers.names.backup, servers.args.networking.policy, servers.jobs
+    metadata = children.inputs.with_metadata(
+        servers.identity.metadata(name),
+        "annotations",
+        lambda: {key: value for job in jobs for key, value in (job.service_account_annotations or {}).items()},
+    )
+    members = [Member(shard, ordinal) for shard in range(servers.shards) for ordinal in range(servers.max_replicas + 1)]
+    rules = rbac.job_rules(servers.instance, members, servers.workload_kind)
+    resources = [
+        children.code(name, lambda: job_code(servers.names)),
+        kubernetes.core.v1.ServiceAccount(
+            name, metadata=metadata, automount_service_account_token=False, opts=children.object_options()
+        ),
+        *children.role(name, rbac.policy_rules(rules), account=name),
+    ]
+    if policy.enabled:
+        spec = servers.derive(
+            lambda: job_policy_spec(
+                servers.instance, policy, (port for job in jobs for port in (*job.egress_ports, *job.proxy_ports()))
+            )
+        )
+        resources.append(children.network_policy(name, spec))
+    return resources
+
+
+def create_upgrade_backup(
+    children: Children, servers: Servers[Args], after: Sequence[pulumi.Resource]
+) -> list[pulumi.Resource]:
+    """Create the resource that takes a backup before a change of version, if the spec asks for one."""
+    args, derive = servers.args, servers.derive
+    if args.backup is None or not args.backup.before_upgrade:
+        return []
+    upgrade = UpgradeBackupArgs(
+        namespace=args.namespace,
+        instance=servers.instance,
+        image=derive(lambda: args.server_image),
+        version=derive(lambda: version_label(args.server_image)),
+        shards=servers.shards,
+        replicas=args.replicas,
+        paused=args.paused,
+        timeout_s=derive(lambda: args.timeout_s),
+    )
+    return [UpgradeBackup(servers.instance, children.access.connection, upgrade, children.options(*after))]

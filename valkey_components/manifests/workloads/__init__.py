@@ -1,1 +1,0 @@
-"""The StatefulSets and Deployments that run the servers."""
