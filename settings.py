@@ -30,6 +30,7 @@ from valkey_components.args.replication import referenced_sentinel_owner, resolv
 from valkey_components.args.validation import (
     Model,
     Problem,
+    checked,
     fail,
     format_errors,
     natural_sort,
@@ -52,18 +53,6 @@ def _non_empty(value: str) -> str:
     return fail("must not be empty") if not value.strip() else value
 
 
-def _namespace(value: str) -> str:
-    if problem := namespace_problem(value):
-        fail(problem)
-    return value
-
-
-def _instance_name(value: str) -> str:
-    if problem := instance_name_problem(value):
-        fail(problem)
-    return value
-
-
 class Kubernetes(Model):
     """The `valkey:kubernetes` key: the namespace of the instances, and the connection to the Kubernetes cluster."""
 
@@ -73,7 +62,7 @@ class Kubernetes(Model):
         "cluster. Defaults to the current context.",
         examples=["prod-cluster"],
     )
-    namespace: Annotated[str, AfterValidator(_namespace)] = Field(
+    namespace: Annotated[str, checked(namespace_problem)] = Field(
         default=DEFAULT_NAMESPACE,
         description="Namespace of all instances in the stack. If it does not exist, it is created with the "
         "`restricted` Pod Security Standard, and `pulumi destroy` removes it unless it contains objects that must be "
@@ -109,7 +98,8 @@ def _validate_instances(instances: dict[str, AnyInstance]) -> dict[str, AnyInsta
 
 
 def _validate_defaults(defaults: dict[str, Any]) -> dict[str, Any]:
-    raise_problems(Problem((key,), defaults[key], reason) for key, reason in NOT_IN_DEFAULTS.items() if key in defaults)
+    reason = "cannot be a default; set it on each instance"
+    raise_problems(Problem((key,), defaults[key], reason) for key in NOT_IN_DEFAULTS if key in defaults)
     return defaults
 
 
@@ -129,7 +119,7 @@ class StackConfig(Model):
         examples=[{"version": DEFAULT_VERSION, "replicas": 2}],
     )
     instances: Annotated[
-        dict[Annotated[str, AfterValidator(_instance_name)], Instance],
+        dict[Annotated[str, checked(instance_name_problem)], Instance],
         AfterValidator(_validate_instances),
     ] = Field(
         description="Map from instance name to instance spec.", examples=[{"sessions": {"shards": 3, "replicas": 1}}]

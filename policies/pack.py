@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from difflib import get_close_matches
+from functools import partial
 from typing import Any
 
 from pulumi_policy import (
@@ -68,13 +69,7 @@ class Evaluator:
             {name: {**param.schema, "default": param.default} for name, param in rule.all_parameters.items()}
         )
         options: dict[str, Any] = {"config_schema": schema, "remediation_steps": rule.remedy, "url": rule.link}
-
-        def validate_resource(args: ResourceValidationArgs, report: Report) -> None:
-            self._validate_resource(rule, args, report)
-
-        def validate_stack(args: StackValidationArgs, report: Report) -> None:
-            self._validate_stack(rule, args, report)
-
+        validate_resource, validate_stack = partial(self._validate_resource, rule), partial(self._validate_stack, rule)
         if rule.check is not None and rule.stack_check is None and not rule.includes_related:
             return ResourceValidationPolicy(rule.name, rule.title, validate_resource, **options)
         if rule.check is None and not rule.needs_previous_state:

@@ -28,7 +28,7 @@ LONG_RUNNING = (*REPLICATED, "DaemonSet", "Pod")
 _POD_INDEX = "apps.kubernetes.io/pod-index"
 _POD_NAME = "statefulset.kubernetes.io/pod-name"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
-_ORDINAL, _SHARD = "apps.kubernetes.io/pod-index", "valkeyctl/shard"
+_SHARD = "valkeyctl/shard"
 
 
 @dataclass(frozen=True)
@@ -140,7 +140,7 @@ def member_ordinal(workload: Resource) -> int | None:
 
     With `workloadType: Deployment`, the Deployments of a shard together take the place of its StatefulSet.
     """
-    ordinal = as_str(at(pod_labels(workload), _ORDINAL))
+    ordinal = as_str(at(pod_labels(workload), _POD_INDEX))
     is_member = workload.kind == "Deployment" and workload.is_from_component and ordinal.isdecimal()
     return int(ordinal) if is_member else None
 

@@ -1,4 +1,4 @@
-"""Detection of the resources that belong to Valkey.
+"""Detection of the resources that belong to Valkey, and evaluation of a rule against those that are in its scope.
 
 A resource belongs to Valkey if a `valkey:` component creates it, if it is labeled as Valkey, if it runs a Valkey
 server, or if it serves a workload that does.
@@ -131,9 +131,9 @@ def _has_valkey_label(labels: Any) -> bool:
 
 def evaluate(rule: Rule, resource: Resource, params: Params, context: Context) -> list[Violation]:
     """Run the rule's per-resource check and return the violations."""
-    if rule.check is None or not _in_scope(resource, params):
+    if rule.check is None or resource.matches_name(params["exempt"]):
         return []
-    return list(rule.check(resource, params, context))
+    return list(rule.check(resource, params, context)) if applies_to_all(params) or is_valkey(resource) else []
 
 
 def evaluate_stack(rule: Rule, resources: Sequence[Resource], params: Params, context: Context) -> list[Violation]:
@@ -149,26 +149,12 @@ def evaluate_stack(rule: Rule, resources: Sequence[Resource], params: Params, co
         related = [resource for resource in resources if not is_valkey(resource) and serves_valkey(resource, resources)]
         found += [violation for resource in related for violation in rule.check(resource, params, context)]
     current_urns = {resource.urn for resource in resources}
-    return [
-        violation
-        for violation in found
-        if _in_scope(violation.resource, params)
-        or _in_scope_through_workload(
-            violation.resource,
-            params,
-            # A deleted resource is related to the workloads of the previous state.
-            resources if violation.resource.urn in current_urns else list(context.previous_state().values()),
-        )
-    ]
 
+    def is_in_scope(resource: Resource) -> bool:
+        if applies_to_all(params) or is_valkey(resource):
+            return True
+        # A deleted resource is related to the workloads of the previous state.
+        workloads = resources if resource.urn in current_urns else list(context.previous_state().values())
+        return serves_valkey(resource, workloads)
 
-def _in_scope(resource: Resource, params: Params) -> bool:
-    return not _is_exempt(resource, params) and (applies_to_all(params) or is_valkey(resource))
-
-
-def _in_scope_through_workload(resource: Resource, params: Params, resources: Sequence[Resource]) -> bool:
-    return not _is_exempt(resource, params) and serves_valkey(resource, resources)
-
-
-def _is_exempt(resource: Resource, params: Params) -> bool:
-    return resource.matches_name(params["exempt"])
+    return [one for one in found if not one.resource.matches_name(params["exempt"]) and is_in_scope(one.resource)]

@@ -1,4 +1,4 @@
-"""Reconstruction of a server's configuration from its command line and its mounted ConfigMaps."""
+"""Reconstruction of a server's configuration and ports from its command line and its mounted ConfigMaps."""
 
 from __future__ import annotations
 

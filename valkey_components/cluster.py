@@ -101,8 +101,7 @@ class ClusterServers(Servers[ClusterArgs]):
 
     architecture = CLUSTER
 
-    def rbac_rules(self) -> Sequence[Rule]:
-        """Return the RBAC rules of the agent."""
+    def _topology_rules(self) -> Sequence[Rule]:
         return agent_rules(
             self.instance,
             shards=self.args.shards,

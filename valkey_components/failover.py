@@ -107,9 +107,8 @@ class FailoverServers(GroupServers[FailoverArgs]):
         """The names of the Sentinels' objects, whether the instance owns or references them."""
         return SentinelNames(self.args.sentinel.owner_of(self.instance))
 
-    def rbac_rules(self) -> Sequence[Rule]:
-        """Return the RBAC rules of the agent."""
-        return (*super().rbac_rules(), sentinel_rule(self.sentinel_names.set_name, self.args.sentinel.members))
+    def _topology_rules(self) -> Sequence[Rule]:
+        return (*super()._topology_rules(), sentinel_rule(self.sentinel_names.set_name, self.args.sentinel.members))
 
     def connection_sources(self) -> list[str]:
         """Return the Secrets of a replication group, and that of the Sentinels' clients."""

@@ -94,11 +94,6 @@ class Names:
         return name if user == DEFAULT else "-".join((name, *re.findall("[a-z0-9]+", user.lower())))
 
     @property
-    def status(self) -> str:
-        """The status ConfigMap, which the dynamic providers and the agents write."""
-        return status_name(self.instance)
-
-    @property
     def desired_state(self) -> str:
         """The ConfigMap in which `pulumi up` publishes the desired state to the agents."""
         return desired_state_name(self.instance)
@@ -159,7 +154,7 @@ class Names:
             self.system_secret,
             self.connection_secret(),
             self.agent,
-            self.status,
+            status_name(self.instance),
             self.desired_state,
             certificate_name(self.instance),
             self.dashboard,

@@ -146,7 +146,7 @@ def _connection_from_stack_config() -> Connection:
 
 def _connection_of(inputs: ProviderInputs) -> Connection:
     def read_input(field: str) -> Any:
-        return inputs.from_attribute(field).apply(_or_none)
+        return inputs.from_attribute(field).apply(lambda value: value or None)
 
     cluster_checked = inputs.from_attribute("cluster").apply(partial(_reject_if_set, "cluster"))
     context = pulumi.Output.all(read_input("context"), cluster_checked).apply(lambda both: both[0])
@@ -163,7 +163,3 @@ def _reject_if_set(key: str, value: str | None) -> None:
 def _decoded(value: Any, default: Any) -> Any:
     plain = json.loads(value) if isinstance(value, str) else value
     return default if plain is None else plain
-
-
-def _or_none(value: str | None) -> str | None:
-    return value or None

@@ -101,8 +101,7 @@ def _with_type_alias(opts: ResourceOptions | None, architecture: str) -> Resourc
 class GroupServers(Servers[GroupArgsT_co]):
     """The servers of a replication group."""
 
-    def rbac_rules(self) -> Sequence[Rule]:
-        """Return the RBAC rules of the agent."""
+    def _topology_rules(self) -> Sequence[Rule]:
         return replication_rules(
             self.instance,
             replicas=self.max_replicas,

@@ -30,6 +30,7 @@ from .inputs import Inputs
 from .manifests import sentinel, workloads
 from .manifests.metadata import selector, template_labels
 from .manifests.network.policy import sentinel_policy_spec
+from .manifests.network.services import headless_spec
 from .manifests.network.tls import CertificateNames, credentials_with_tls, preflight_input
 from .manifests.pod import exporter
 from .manifests.pod.code import Code, sentinel_code
@@ -204,12 +205,11 @@ class ValkeySentinel(pulumi.ComponentResource):
         prerequisites = [*self._create_prerequisites(children), *context.after]
         template = children.preflight.admitted(name, derive(lambda: sentinel.pod_template(self._current_pods())))
         claim = args.persistence and workloads.claim_spec(args.persistence, derive)
+        pods = 0 if context.paused else args.replicas
         self.workload = kubernetes.apps.v1.StatefulSet(
             name,
             metadata=identity.metadata(name, workloads.workload_annotations(args.persistence, derive)),
-            spec=sentinel.workload_spec(
-                identity, template, replicas=0 if context.paused else args.replicas, claim=claim
-            ),
+            spec=workloads.statefulset_spec(name, identity.selector, template, pods=pods, claim=claim),
             opts=children.object_options(*prerequisites, ignore_changes=workloads.IGNORED_CHANGES),
         )
         desired = SentinelMonitorArgs(
@@ -235,7 +235,7 @@ class ValkeySentinel(pulumi.ComponentResource):
         """Create the resources that must exist before the first Pod."""
         name, args, identity, derive = self._names.set_name, self._args, self._identity, self._derive
         yield children.code(name, lambda: _code(self._names, args))
-        yield children.service(name, sentinel.headless_spec(identity))
+        yield children.service(name, headless_spec(identity.selector, sentinel.SERVICE_PORT))
         yield from children.passwords(name, name, derive(lambda: args.rotate))
         if args.budget_mode != "Disabled":
             yield children.disruption_budget(name, identity.selector)

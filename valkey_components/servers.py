@@ -41,9 +41,9 @@ from .config.render import (
     start_script,
     volume_warning,
 )
-from .config.versions import aof_checks_acl, image_warnings, version_label
+from .config.versions import image_warnings, version_label
 from .inputs import Inputs
-from .manifests import workloads
+from .manifests import rbac, workloads
 from .manifests.jobs.backup import backup_cron_job_spec, verify_cron_job_spec
 from .manifests.jobs.bootstrap import bootstrap_cron_job_spec, bootstrap_input, location_of
 from .manifests.metadata import Identity, selector, template_labels
@@ -52,8 +52,7 @@ from .manifests.network.services import access_input
 from .manifests.pod.code import server_code
 from .manifests.pod.exporter import with_exporter
 from .manifests.pod.scheduling import Labels, colocation_warnings, dry_run_placement, selector_warnings
-from .manifests.pod.template import PodAgent, ServerPod, pod_template
-from .manifests.rbac import Rule
+from .manifests.pod.template import ServerPod, pod_template
 from .names import Names, instance_name_problem
 
 if TYPE_CHECKING:
@@ -178,8 +177,16 @@ class Servers(Generic[ArgsT_co]):
             specs[names.bootstrap] = lambda: bootstrap_cron_job_spec(identity, args, bootstrap)
         return specs
 
-    def rbac_rules(self) -> Sequence[Rule]:
+    def rbac_rules(self) -> list[rbac.Rule]:
         """Return the RBAC rules of the agent."""
+        return [
+            *self._topology_rules(),
+            *rbac.user_rules(self.users),
+            *rbac.connection_rules((spec.name for spec in self.connection_secrets), self.connection_sources()),
+        ]
+
+    def _topology_rules(self) -> Sequence[rbac.Rule]:
+        """Return the RBAC rules with which the agent observes and repairs the instance."""
         raise NotImplementedError
 
     def topology_inputs(self) -> TopologyInputs:
@@ -286,17 +293,10 @@ class Servers(Generic[ArgsT_co]):
             registry=args.image_registry,
             resources=args.resources,
             password=self.password,
-            agent=PodAgent(
-                self.names,
-                args.agent,
-                self.password,
-                self.code,
-                self._environment(),
-                self._agent_mounts(),
-                aof_checks_acl=args.persistence is not None and aof_checks_acl(args.server_image),
-                has_volume=args.persistence is not None,
-                memory_limit=args.resources.limits.memory,
-            ),
+            agent=args.agent,
+            code=self.code,
+            has_volume=args.persistence is not None,
+            agent_mounts=self._agent_mounts(),
             config_hash=start_hash(self.files()),
             grace_s=grace_period_s(args),
             settings=args,

@@ -145,7 +145,7 @@ def deleted_or_replaced(resources: Sequence[Resource], params: Params, context: 
     for urn, old in context.previous_state().items():
         # The Deployment of a shard's first member is deleted only with the shard.
         holds_data = old.kind in _IMMUTABLE_FIELDS or member_ordinal(old) == 0
-        if not holds_data or not old.is_kubernetes or is_sentinel(old) or _allowed(old, params):
+        if not holds_data or not old.is_kubernetes or is_sentinel(old) or old.matches_name(params["allowed"]):
             continue
         new = current.get(urn)
         if new is None:
@@ -185,10 +185,6 @@ def _slots(ranges: str) -> Iterator[int]:
     for part in filter(None, ranges.replace(" ", "").split(",")):
         if match := re.fullmatch(r"([0-9]{1,5})(?:-([0-9]{1,5}))?", part):
             yield from range(int(match[1]), int(match[2] or match[1]) + 1)
-
-
-def _allowed(resource: Resource, params: Params) -> bool:
-    return resource.matches_name(params["allowed"])
 
 
 def _changed_immutable_fields(old: Resource, new: Resource) -> Iterator[str]:

@@ -30,7 +30,7 @@ from valkey_components.args.replication import AutomaticFailover, FailoverArgs, 
 from valkey_components.args.resources import Resources
 from valkey_components.args.sentinel import SentinelArgs
 from valkey_components.config.render import NODE_TIMEOUT_MS, base_file, live_file
-from valkey_components.config.reserved import reserved_directives, reserved_for_replication, reserved_reason
+from valkey_components.config.reserved import RESERVED, RESERVED_FOR_REPLICATION, reserved_reason
 from valkey_components.config.validate import LEGACY_NAMES
 from valkey_components.config.versions import RELEASES, SETTINGS, START_ONLY, image_of
 from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT
@@ -219,12 +219,18 @@ def defaults() -> Iterator[str]:
 
 def owned() -> Iterator[str]:
     """Return the table of the settings that a stack config may not set."""
-    return table([("Setting", "Reason"), *((f"`{pattern}`", why) for pattern, why in reserved_directives())])
+    return _reasons(RESERVED)
 
 
 def owned_without_cluster() -> Iterator[str]:
     """Return the table of the settings that are additionally reserved in the `replica` and `failover` topologies."""
-    return table([("Setting", "Reason"), *((f"`{pattern}`", why) for pattern, why in reserved_for_replication())])
+    return _reasons(RESERVED_FOR_REPLICATION)
+
+
+def _reasons(reserved: tuple[tuple[str, str], ...]) -> str:
+    return table(
+        [("Setting", "Reason"), *((f"`{one}`", why) for patterns, why in reserved for one in patterns.split())]
+    )
 
 
 def needs_start() -> Iterator[str]:

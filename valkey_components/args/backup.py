@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from datetime import date, timedelta
+from functools import partial
 from itertools import pairwise
 from typing import Annotated, ClassVar, Self
 from urllib.parse import urlsplit
@@ -20,7 +21,7 @@ from ..config.versions import reference_problem
 from .deferred import Plain
 from .pod import PodCustomization, string_map
 from .resources import Amounts, Resources
-from .validation import Model, ObjectName, Problem, SecretKeyName, between, did_you_mean, fail, raise_problems
+from .validation import Model, ObjectName, Problem, SecretKeyName, between, checked, did_you_mean, fail, raise_problems
 
 RCLONE_IMAGE = "rclone/rclone:1.73.3"
 #: Wider than the rules of Amazon S3, because other servers allow more.
@@ -257,16 +258,6 @@ class Destination(Model):
         return self.s3.ports if self.s3 else set()
 
 
-def _rclone_image(value: str) -> str:
-    if problem := reference_problem(value, RCLONE_IMAGE):
-        fail(problem)
-    return value
-
-
-def _annotations(value: object) -> dict[str, str]:
-    return string_map(value)
-
-
 class JobResources(Resources):
     """Resource requests and limits of a Job's container."""
 
@@ -290,13 +281,13 @@ class JobSettings(PodCustomization):
         "replaces the whole default.",
         examples=[{"requests": {"cpu": "500m", "memory": "256Mi"}, "limits": {"memory": "256Mi"}}],
     )
-    rclone_image: Annotated[str, AfterValidator(_rclone_image)] = Field(
+    rclone_image: Annotated[str, checked(partial(reference_problem, example=RCLONE_IMAGE))] = Field(
         default=RCLONE_IMAGE,
         description="Image with `cp` and a static `/usr/local/bin/rclone`, with a tag or digest. It is used only for "
         "a bucket.",
         examples=[f"registry.example.com/{RCLONE_IMAGE}"],
     )
-    service_account_annotations: Annotated[Mapping[str, str], PlainValidator(_annotations)] | None = Field(
+    service_account_annotations: Annotated[Mapping[str, str], PlainValidator(string_map)] | None = Field(
         default=None,
         description="Annotations of the Jobs' ServiceAccount `<instance>-backup`, such as the role of a workload "
         "identity.",

@@ -14,7 +14,7 @@ from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member
 from valkeyctl.dataplane.model import Migration as MigrationDefaults
 
 from ..config.versions import (
-    is_9_or_newer,
+    is_at_least,
     version_of,
 )
 from .access import cluster_problems, port_problems
@@ -208,7 +208,7 @@ def _problems(args: ClusterSettings) -> Iterator[Problem]:
         reason = "atomic slot migration requires Valkey 9.0 or later; omit the key or use auto"
         yield Problem(("migration", "method"), args.migration.method, reason)
     access = args.networking.access
-    yield from cluster_problems(access, tls=args.tls is not None, announces_ports=is_9_or_newer(args.server_image))
+    yield from cluster_problems(access, tls=args.tls is not None, announces_ports=is_at_least(args.server_image, 9, 0))
     yield from port_problems(access, args.exposed_services)
     yield from _slots_problems(args)
     yield from _primaries_problems(args)

@@ -94,13 +94,8 @@ INSTANCE_MODELS: Mapping[str, type[AnyInstance]] = {
     FAILOVER: FailoverInstance,
     REPLICA: ReplicaInstance,
 }
-#: Keys that are not allowed in `valkey:defaults`, each with the reason.
-NOT_IN_DEFAULTS: Mapping[str, str] = {
-    "slots": "cannot be a default; set it on each instance",
-    "primaries": "cannot be a default; set it on each instance",
-    "primary": "cannot be a default; set it on each instance",
-    "switchover": "cannot be a default; set it on each instance",
-}
+#: Keys that are not allowed in `valkey:defaults`.
+NOT_IN_DEFAULTS = ("slots", "primaries", "primary", "switchover")
 
 
 def keys_of(architecture: str) -> tuple[str, ...]:
@@ -291,12 +286,5 @@ Instance = Annotated[AnyInstance, PlainValidator(_validate_instance)]
 
 def to_args(instance: AnyInstance, **location: Any) -> InstanceArgs:
     """Convert a stack config instance to component arguments. `location` supplies `namespace` and `connection`."""
-    settings, args = _MODELS[instance.architecture]
-    return args(**{field: getattr(instance, field) for field in settings.model_fields}, **location)
-
-
-_MODELS: Mapping[str, tuple[type[Model], type[InstanceArgs]]] = {
-    CLUSTER: (ClusterSettings, ClusterArgs),
-    FAILOVER: (FailoverSettings, FailoverArgs),
-    REPLICA: (ReplicaSettings, ReplicaArgs),
-}
+    args = {CLUSTER: ClusterArgs, FAILOVER: FailoverArgs, REPLICA: ReplicaArgs}[instance.architecture]
+    return args(**{field: value for field, value in instance if field in args.model_fields}, **location)

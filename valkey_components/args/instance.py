@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
 import pulumi
@@ -51,6 +52,7 @@ from .validation import (
     SecretKey,
     ShortString,
     between,
+    checked,
     fail,
     list_of,
     memory_bytes,
@@ -85,27 +87,9 @@ def _version(value: object) -> str:
     return value
 
 
-def _image(value: str) -> str:
-    if problem := image_problem(value):
-        fail(problem)
-    return value
-
-
 def _registry(value: str) -> str:
     registry = value.removesuffix("/")
     return fail(problem) if (problem := registry_problem(registry)) else registry
-
-
-def _agent_image(value: str) -> str:
-    if problem := reference_problem(value, AGENT_IMAGE):
-        fail(problem)
-    return value
-
-
-def _exporter_image(value: str) -> str:
-    if problem := reference_problem(value, EXPORTER_IMAGE):
-        fail(problem)
-    return value
 
 
 def _exporter_args(args: Sequence[str]) -> Sequence[str]:
@@ -121,7 +105,7 @@ def _config(value: object) -> dict[str, str]:
     return texts
 
 
-Image = Annotated[str, AfterValidator(_image)]
+Image = Annotated[str, checked(image_problem)]
 Registry = Annotated[str, AfterValidator(_registry)]
 Version = Annotated[str, PlainValidator(_version)]
 
@@ -140,7 +124,7 @@ class AgentResources(Resources):
 class Agent(Model):
     """Settings of the agent, the sidecar in each server Pod that reconciles the instance between Pulumi runs."""
 
-    image: Annotated[str, AfterValidator(_agent_image)] = Field(
+    image: Annotated[str, checked(partial(reference_problem, example=AGENT_IMAGE))] = Field(
         default=AGENT_IMAGE,
         description="Image with Python 3.11 or later as `python` on its PATH, with a tag or digest. The agent's code "
         "is mounted from a ConfigMap.",
@@ -186,7 +170,7 @@ class Exporter(Model):
     enabled: Plain[bool] = Field(
         default=True, description="Whether each server Pod and Sentinel Pod runs the exporter."
     )
-    image: Annotated[str, AfterValidator(_exporter_image)] = Field(
+    image: Annotated[str, checked(partial(reference_problem, example=EXPORTER_IMAGE))] = Field(
         default=EXPORTER_IMAGE,
         description="Image of redis_exporter, with a tag or digest.",
         examples=[f"registry.example.com/{EXPORTER_IMAGE}"],
@@ -453,8 +437,7 @@ NODE_TIMEOUT_MS = (1000, 120_000)
 
 def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
     """Yield the cross-key problems that apply to every topology. `replicas` is the number per primary."""
-    if args.image is not None and args.version is not None:
-        yield Problem(("version",), args.version, "image and version are mutually exclusive; remove one")
+    yield from image_problems(args.image, args.version)
     if args.workload_type == "Deployment" and not args.cluster_mode:
         reason = "Deployment requires architecture: cluster; omit the key to use a StatefulSet"
         yield Problem(("workloadType",), args.workload_type, reason)
@@ -471,6 +454,12 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
             args.standby, is_cluster=args.cluster_mode, has_bootstrap=args.bootstrap is not None
         )
     yield from _config_problems(args, replicas)
+
+
+def image_problems(image: str | None, version: str | None) -> Iterator[Problem]:
+    """Yield a problem if both `image` and `version` are set."""
+    if image is not None and version is not None:
+        yield Problem(("version",), version, "image and version are mutually exclusive; remove one")
 
 
 def config_warnings(args: InstanceSettings) -> Iterator[str]:

@@ -85,10 +85,6 @@ def _labels(value: object) -> dict[str, str]:
     return string_map(value, _RESERVED_LABELS)
 
 
-def _annotations(value: object) -> dict[str, str]:
-    return string_map(value)
-
-
 def root_problems(context: Mapping[str, Any]) -> Iterator[Problem]:
     """Yield a problem for each field of a Pod's or container's security context that would allow root."""
     if context.get("runAsUser") == 0:
@@ -164,7 +160,7 @@ class PodCustomization(Model):
     pod_labels: Annotated[Mapping[str, str], PlainValidator(_labels)] | None = Field(
         default=None, description="Labels to add to the Pods.", examples=[{"team": "payments"}]
     )
-    pod_annotations: Annotated[Mapping[str, str], PlainValidator(_annotations)] | None = Field(
+    pod_annotations: Annotated[Mapping[str, str], PlainValidator(string_map)] | None = Field(
         default=None, description="Annotations to add to the Pods.", examples=[{"example.com/owner": "payments"}]
     )
     pod_security_context: Annotated[KubernetesObject, AfterValidator(_pod_security_context)] | None = Field(

@@ -10,7 +10,18 @@ from pydantic import AfterValidator, Field, PlainValidator, model_validator
 from valkeyctl.kube.labels import HOST_LABEL, ZONE_LABEL
 
 from ..names import label_key_problem, label_value_problem
-from .validation import KubernetesObject, Model, ObjectName, Path, Problem, fail, list_of, raise_problems, render_path
+from .validation import (
+    KubernetesObject,
+    Model,
+    ObjectName,
+    Path,
+    Problem,
+    checked,
+    fail,
+    list_of,
+    raise_problems,
+    render_path,
+)
 
 
 def _value_problem(value: object) -> str:
@@ -29,10 +40,6 @@ def _node_selector(value: object) -> dict[str, str]:
     return labels
 
 
-def _taint_key(value: str) -> str:
-    return fail(problem) if (problem := label_key_problem(value)) else value
-
-
 def _label_value(value: Any) -> str:
     return fail(problem) if (problem := _value_problem(value)) else value
 
@@ -48,7 +55,7 @@ def _unique(names: Sequence[str]) -> Sequence[str]:
 class Toleration(Model):
     """A Kubernetes toleration, which lets Pods run on nodes with a matching taint."""
 
-    key: Annotated[str, AfterValidator(_taint_key)] | None = Field(
+    key: Annotated[str, checked(label_key_problem)] | None = Field(
         default=None,
         description="Taint key. If omitted, the toleration matches all taints and requires `operator: Exists`.",
         examples=["dedicated"],
@@ -75,24 +82,17 @@ class Toleration(Model):
         return self
 
 
-def _toleration_problems(args: Toleration) -> list[Problem]:
-    found: list[Problem] = []
+def _toleration_problems(args: Toleration) -> Iterator[Problem]:
     if args.operator == "Exists" and args.value:
-        found.append(
-            Problem(
-                ("value",),
-                args.value,
-                "must be empty with operator: Exists, which matches any value; remove one of them",
-            )
-        )
+        reason = "must be empty with operator: Exists, which matches any value; remove one of them"
+        yield Problem(("value",), args.value, reason)
     if args.operator == "Equal" and args.key is None:
-        found.append(Problem((), args, "has no key; set key, or operator: Exists to tolerate every taint"))
+        yield Problem((), args, "has no key; set key, or operator: Exists to tolerate every taint")
     if args.toleration_s is not None and args.toleration_s < 0:
-        found.append(Problem(("tolerationSeconds",), args.toleration_s, "must be 0 or more"))
+        yield Problem(("tolerationSeconds",), args.toleration_s, "must be 0 or more")
     elif args.toleration_s is not None and args.effect != "NoExecute":
         reason = "requires effect: NoExecute; set that effect or remove tolerationSeconds"
-        found.append(Problem(("tolerationSeconds",), args.toleration_s, reason))
-    return found
+        yield Problem(("tolerationSeconds",), args.toleration_s, reason)
 
 
 def _with_selector(constraint: Mapping[str, Any]) -> Mapping[str, Any]:

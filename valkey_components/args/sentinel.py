@@ -12,13 +12,13 @@ from valkeyctl.dataplane.sentinel.model import Parameters, majority
 from ..config.versions import DEFAULT_VERSION, image_of, in_registry
 from ..names import sentinel_name_problem
 from .deferred import Plain
-from .instance import Exporter, Image, Location, Persistence, Registry, Version
+from .instance import Exporter, Image, Location, Persistence, Registry, Version, image_problems
 from .monitoring import SentinelMonitoring
 from .networking import Networking, Tls
 from .pod import PodSettings
 from .resources import Amounts, Resources
 from .scheduling import SCHEDULING_KEYS
-from .validation import Model, Problem, ShortString, between, fail, raise_problems, yaml_key
+from .validation import Model, Problem, ShortString, between, checked, fail, raise_problems, yaml_key
 
 MIN_SENTINELS = 3
 #: The fields that configure the Sentinel Pods, by Python name and (below) by stack config key.
@@ -61,17 +61,7 @@ def quorum_problems(args: Sentinel) -> Iterator[Problem]:
         yield Problem(("quorum",), args.quorum, reason)
 
 
-def _image_problems(args: SentinelArgs) -> Iterator[Problem]:
-    """Yield a problem if both `image` and `version` are set."""
-    if args.image is not None and args.version is not None:
-        yield Problem(("version",), args.version, "image and version are mutually exclusive; remove one")
-
-
 _DEFAULTS = Parameters()
-
-
-def _set_name(value: str) -> str:
-    return fail(problem) if (problem := sentinel_name_problem(value)) else value
 
 
 class SentinelResources(Resources):
@@ -122,7 +112,7 @@ class SentinelSettings(PodSettings):
 class SentinelReference(Model):
     """A reference to an existing set of Sentinels in the same namespace."""
 
-    name: Annotated[str, AfterValidator(_set_name)] = Field(
+    name: Annotated[str, checked(sentinel_name_problem)] = Field(
         description="Name of the instance or `ValkeySentinel` component that owns the Sentinels.", examples=["shared"]
     )
     replicas: Annotated[int, AfterValidator(_sentinel_count)] = Field(
@@ -219,7 +209,7 @@ class SentinelArgs(SentinelSettings, Location):
 
     @model_validator(mode="after")
     def _validate(self) -> Self:
-        raise_problems(_image_problems(self))
+        raise_problems(image_problems(self.image, self.version))
         return self
 
     @property

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Annotated, Self
 
@@ -14,14 +14,20 @@ from valkeyctl.dataplane.auth.users import UserSpec, name_problem, rules_problem
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 
 from ..names import Names, namespace_problem
-from .validation import SECRET_KEY, Model, ObjectName, Problem, SecretKey, SecretKeyName, fail, list_of, raise_problems
+from .validation import (
+    SECRET_KEY,
+    Model,
+    ObjectName,
+    Problem,
+    SecretKey,
+    SecretKeyName,
+    checked,
+    list_of,
+    raise_problems,
+)
 
 #: A category, or a command with an optional subcommand. The server decides whether it exists.
 COMMAND = r"@[\w-]+|\w[\w.-]*(\|[\w.-]+)?"
-
-
-def _checked(problem_of: Callable[[str], str]) -> AfterValidator:
-    return AfterValidator(lambda value: fail(problem) if (problem := problem_of(value)) else value)
 
 
 def _command_problem(value: str) -> str:
@@ -30,8 +36,8 @@ def _command_problem(value: str) -> str:
     return 'must be one command, subcommand or category without + or -, such as get, "client|setname" or "@read"'
 
 
-CommandList = Annotated[Sequence[Annotated[str, _checked(_command_problem)]], list_of('["@read", set]')]
-PatternList = Annotated[Sequence[Annotated[str, _checked(word_problem)]], list_of('["app:*"]')]
+CommandList = Annotated[Sequence[Annotated[str, checked(_command_problem)]], list_of('["@read", set]')]
+PatternList = Annotated[Sequence[Annotated[str, checked(word_problem)]], list_of('["app:*"]')]
 
 
 class UserPasswords(Model):
@@ -53,7 +59,7 @@ class UserPasswords(Model):
 class ConnectionSecret(Model):
     """A Secret with the address, the credentials and the CA that an application needs."""
 
-    namespaces: Annotated[Sequence[Annotated[str, _checked(namespace_problem)]], list_of("[shop]")] = Field(
+    namespaces: Annotated[Sequence[Annotated[str, checked(namespace_problem)]], list_of("[shop]")] = Field(
         default=(),
         description="Existing namespaces that get a copy of the Secret. Removing one from the list deletes its copy.",
         examples=[["shop"]],
@@ -102,7 +108,7 @@ class UserChannels(Model):
 class User(Model):
     """An ACL user. It has only the permissions that its entry grants, except for `default`."""
 
-    name: Annotated[str, _checked(name_problem)] = Field(
+    name: Annotated[str, checked(name_problem)] = Field(
         description="User name. Names that start with `_` are reserved. An entry for `default` changes the built-in "
         "user: `commands.allow`, `keys` and `channels` each replace that part of its permissions.",
         examples=["app"],
@@ -133,7 +139,7 @@ class User(Model):
     )
     keys: UserKeys | None = Field(default=None, description="Keys that the user may access.")
     channels: UserChannels | None = Field(default=None, description="Pub/Sub channels that the user may access.")
-    permissions: Annotated[str, _checked(lambda value: rules_problem(value.split()))] = Field(
+    permissions: Annotated[str, checked(lambda value: rules_problem(value.split()))] = Field(
         default="",
         description="Additional [ACL rules](https://valkey.io/topics/acl/), which are applied last. They may include "
         "selectors, but no passwords.",

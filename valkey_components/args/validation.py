@@ -312,6 +312,11 @@ def list_of(example: str) -> BeforeValidator:
     return BeforeValidator(check)
 
 
+def checked(problem_of: Callable[[str], str]) -> AfterValidator:
+    """Return a validator that rejects a string for which `problem_of` returns a reason."""
+    return AfterValidator(lambda value: fail(problem) if (problem := problem_of(value)) else value)
+
+
 @dataclass(frozen=True)
 class IntegerRange:
     """A validator that fails with `reason` unless `lowest <= value <= highest`. The JSON schema uses its bounds."""
@@ -336,12 +341,6 @@ def _short_string(value: object) -> str:
     return text
 
 
-def _object_name(value: str) -> str:
-    if problem := object_name_problem(value):
-        fail(problem)
-    return value
-
-
 def _secret_key(value: str) -> str:
     if not re.fullmatch(SECRET_KEY, value):
         fail("must be a valid Secret key: at most 253 letters, digits, hyphens, dots and underscores")
@@ -349,7 +348,7 @@ def _secret_key(value: str) -> str:
 
 
 SECRET_KEY = r"[-._a-zA-Z0-9]{1,253}"  # noqa: S105 - a pattern
-ObjectName = Annotated[str, AfterValidator(_object_name)]
+ObjectName = Annotated[str, checked(object_name_problem)]
 #: An arbitrary non-blank string of at most 253 characters, such as a date.
 ShortString = Annotated[str, PlainValidator(_short_string)]
 SecretKeyName = Annotated[str, AfterValidator(_secret_key)]

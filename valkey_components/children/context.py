@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
@@ -19,7 +19,7 @@ from valkeyctl.providers.password import SecretLocation
 from ..args.access import Access
 from ..args.instance import Location, Persistence
 from ..inputs import Inputs
-from ..manifests import rbac, workloads
+from ..manifests import workloads
 from ..manifests.metadata import NO_WAIT, Identity
 from ..manifests.network.services import service_annotations
 from ..manifests.pod.code import Code
@@ -30,7 +30,6 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import ServiceSpecArgsDict
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
     from pulumi_kubernetes.networking.v1 import NetworkPolicySpecArgsDict
-    from pulumi_kubernetes.rbac.v1 import PolicyRuleArgsDict
 
 
 @dataclass(frozen=True)
@@ -96,16 +95,17 @@ class Children:
             opts=self.object_options(),
         )
 
-    def role(
-        self, name: str, rules: pulumi.Input[Sequence[PolicyRuleArgsDict]], *, account: str
-    ) -> list[pulumi.Resource]:
-        """Create a Role, and bind it to the ServiceAccount `account`."""
+    def role(self, name: str, rules: Any, *, account: str) -> list[pulumi.Resource]:
+        """Create a Role from an input with a list of `rbac.Rule`, and bind it to the ServiceAccount `account`."""
         metadata, opts = self.identity.metadata(name), self.object_options()
-        subjects = rbac.subjects(account, self.identity.namespace)
         return [
             kubernetes.rbac.v1.Role(name, metadata=metadata, rules=rules, opts=opts),
             kubernetes.rbac.v1.RoleBinding(
-                name, metadata=metadata, role_ref=rbac.role_ref(name), subjects=subjects, opts=opts
+                name,
+                metadata=metadata,
+                role_ref={"api_group": "rbac.authorization.k8s.io", "kind": "Role", "name": name},
+                subjects=[{"kind": "ServiceAccount", "name": account, "namespace": self.identity.namespace}],
+                opts=opts,
             ),
         ]
 

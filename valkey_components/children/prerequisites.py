@@ -6,7 +6,7 @@ Jobs for `backup` and `bootstrap`.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -25,7 +25,7 @@ from ..args.networking import Tls
 from ..config.versions import version_label
 from ..manifests import admission, rbac
 from ..manifests.jobs.bootstrap import source_config
-from ..manifests.metadata import NO_WAIT
+from ..manifests.metadata import NO_WAIT, selector
 from ..manifests.network.policy import job_policy_spec, server_policy_spec, source_policy_spec
 from ..manifests.network.services import headless_spec, member_service_spec, role_service_spec, service_spec
 from ..manifests.network.tls import certificate_spec
@@ -38,7 +38,7 @@ def create_services(children: Children, servers: Servers[Args]) -> list[pulumi.R
     """Create the Services of all members, and one for each member that outside clients are redirected to."""
     instance, access, exposed = servers.instance, servers.args.networking.access, set(servers.args.exposed_services)
     services = [
-        children.service(servers.names.headless, headless_spec(instance)),
+        children.service(servers.names.headless, headless_spec(selector(instance))),
         children.service(servers.names.service, service_spec(instance), None if access.is_external else access),
     ]
     for member in servers.all_members:
@@ -108,8 +108,8 @@ def create_certificate(
 def create_agent_resources(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
     """Create the ConfigMap with the Pods' code, the ServiceAccount, and what grants or limits its access."""
     name, opts = servers.names.agent, children.object_options()
-    own = servers.derive(lambda: rbac.policy_rules(_agent_rules(servers)))
-    restricted = rbac.policy_rules([rbac.restricted_endpoints_rule(servers.instance)])
+    own = servers.derive(servers.rbac_rules)
+    restricted = [rbac.restricted_endpoints_rule(servers.instance)]
     added = children.preflight.restricts_endpoints().apply(lambda is_needed: restricted if is_needed else [])
     rules = pulumi.Output.all(own, added).apply(lambda both: [*both[0], *both[1]])
     return [
@@ -121,12 +121,6 @@ def create_agent_resources(children: Children, servers: Servers[Args]) -> list[p
         *(_create_admission_policies(servers, opts) if servers.args.agent.admission_policy else ()),
         *_create_source_access(children, servers),
     ]
-
-
-def _agent_rules(servers: Servers[Args]) -> Iterator[rbac.Rule]:
-    yield from servers.rbac_rules()
-    yield from rbac.user_rules(servers.users)
-    yield from rbac.connection_rules((spec.name for spec in servers.connection_secrets), servers.connection_sources())
 
 
 def _create_admission_policies(servers: Servers[Args], opts: ResourceOptions) -> list[pulumi.Resource]:
@@ -156,7 +150,7 @@ def _create_source_access(children: Children, servers: Servers[Args]) -> list[pu
     source, networking, names = servers.args.followed_source, servers.args.networking, servers.names
     if source is None:
         return []
-    rules = servers.derive(lambda: rbac.policy_rules(rbac.source_rules(source_config(source))))
+    rules = servers.derive(lambda: list(rbac.source_rules(source_config(source))))
     resources = children.role(names.source, rules, account=names.agent)
     if networking.policy.enabled and networking.policy.egress:
         spec = servers.derive(lambda: source_policy_spec(names.instance, networking, source.port))
@@ -201,7 +195,7 @@ def _create_job_objects(children: Children, servers: Servers[Args]) -> list[pulu
         kubernetes.core.v1.ServiceAccount(
             name, metadata=metadata, automount_service_account_token=False, opts=children.object_options()
         ),
-        *children.role(name, rbac.policy_rules(rules), account=name),
+        *children.role(name, list(rules), account=name),
     ]
     if policy.enabled:
         spec = servers.derive(

@@ -13,7 +13,7 @@ from valkeyctl.providers.downtime import Downtime, DowntimeArgs
 
 from ..config.render import persists_data, settings_input
 from ..manifests import workloads
-from ..manifests.metadata import NO_WAIT
+from ..manifests.metadata import NO_WAIT, selector
 from ..manifests.pod.template import pod_template
 from ..servers import Args, Servers
 from .context import Children
@@ -70,9 +70,8 @@ def _create_statefulset(
     declared = servers.derive(lambda: pod_template(servers.current_pod(shard)))
     template = children.preflight.admitted(servers.names.workload(0), declared)
     claim = args.persistence and workloads.claim_spec(args.persistence, servers.derive)
-    spec = workloads.statefulset_spec(
-        servers.names, shard, template, replicas=args.replicas, claim=claim, paused=args.paused
-    )
+    labels, pods = selector(servers.instance, shard), 0 if args.paused else 1 + args.replicas
+    spec = workloads.statefulset_spec(servers.names.headless, labels, template, pods=pods, claim=claim)
     annotations = workloads.workload_annotations(args.persistence, servers.derive)
     metadata = servers.identity.metadata(name, shard=shard, annotations=annotations)
     opts = children.object_options(*after, ignore_changes=workloads.IGNORED_CHANGES)

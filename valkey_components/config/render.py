@@ -13,6 +13,7 @@ from typing import Any
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.agent.files import BASE, DEFAULTS, LIVE, MEMORY, NEWER, VOLUME
 from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget
+from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.dataplane.settings import directive, loadmodule_directive, paused_directives
 
 from ..args.cluster import ClusterSettings
@@ -25,8 +26,7 @@ from .validate import ALIASES, canonical, is_applied, value_problem
 from .versions import (
     defaults_of,
     image_of,
-    is_9_1_or_newer,
-    is_9_or_newer,
+    is_at_least,
     is_supported_release,
     older_minor_versions,
     settings_of,
@@ -36,7 +36,6 @@ from .versions import (
 #: Entry point of the `replica` topology. It runs the server, and stops a primary that may no longer accept writes.
 WATCHDOG = "watchdog.sh"
 DATA_DIR = "/data"
-CLIENT_PORT = 6379
 #: Default `min-replicas-max-lag`, the same as Valkey's.
 MAX_LAG_S = 10
 #: How long a primary that shuts down waits for its replicas to catch up, or for its failover to complete.
@@ -293,7 +292,7 @@ def _defaults(args: Settings) -> dict[str, str]:
     persistent = args.persistence is not None
     return {
         **(CLUSTER_DEFAULTS if args.cluster_mode else {}),
-        **(SLOT_MIGRATION_DEFAULTS if args.cluster_mode and is_9_or_newer(args.server_image) else {}),
+        **(SLOT_MIGRATION_DEFAULTS if args.cluster_mode and is_at_least(args.server_image, 9, 0) else {}),
         # The AOF holds all but the last second of writes, so additional RDB snapshots would only cost forks.
         "appendonly": "yes" if persistent else "no",
         "save": "",
@@ -398,11 +397,11 @@ def _reserved_cluster(args: ClusterSettings) -> dict[str, str]:
         "cluster-preferred-endpoint-type": "hostname" if args.tls or args.networking.access.hostnames.enabled else "ip",
         **_RESERVED_COMMON,
     }
-    if is_9_1_or_newer(args.server_image):
+    if is_at_least(args.server_image, 9, 1):
         # Otherwise a full disk crashes a server at the next write of nodes.conf, such as when a replica is elected.
         reserved[SAVE_BEHAVIOR] = "best-effort"
     # The fallback if the preStop hook has not switched over. Servers before 9.0 would refuse to start with this value.
-    reserved["shutdown-on-sigterm"] = "failover" if is_9_or_newer(args.server_image) else "default"
+    reserved["shutdown-on-sigterm"] = "failover" if is_at_least(args.server_image, 9, 0) else "default"
     return {**reserved, **_paused_settings(args)}
 
 

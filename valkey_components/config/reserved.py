@@ -6,7 +6,8 @@ from fnmatch import fnmatchcase
 
 from valkeyctl.dataplane.model import CLIENT_PORT
 
-_RESERVED: tuple[tuple[str, str], ...] = (
+#: Directives or glob patterns, separated by spaces, with the reason why they are reserved.
+RESERVED: tuple[tuple[str, str], ...] = (
     # Networking.
     (
         "port bind bind-source-addr unixsocket unixsocketgroup unixsocketperm",
@@ -138,7 +139,7 @@ UNLISTED_DIRECTIVES = ("include", "loadmodule", "rename-command", "user")
 
 #: Directives that are also reserved in a replication group. These entries take precedence, because their reasons are
 #: more specific.
-_RESERVED_FOR_REPLICATION: tuple[tuple[str, str], ...] = (
+RESERVED_FOR_REPLICATION: tuple[tuple[str, str], ...] = (
     ("cluster-*", "it applies only to `architecture: cluster`"),
     ("min-replicas-to-write", "use the instance key `minReplicasToWrite`"),
     ("min-replicas-max-lag", "use the instance key `minReplicasMaxLagSeconds`"),
@@ -148,19 +149,5 @@ _RESERVED_FOR_REPLICATION: tuple[tuple[str, str], ...] = (
 
 def reserved_reason(name: str, *, cluster: bool = True) -> str:
     """Return why `config` cannot set `name`, or "" if it can. `cluster` is whether the servers run in cluster mode."""
-    table = _RESERVED if cluster else (*_RESERVED_FOR_REPLICATION, *_RESERVED)
+    table = RESERVED if cluster else (*RESERVED_FOR_REPLICATION, *RESERVED)
     return next((reason for patterns, reason in table if any(fnmatchcase(name, p) for p in patterns.split())), "")
-
-
-def reserved_directives() -> tuple[tuple[str, str], ...]:
-    """Return `(directive or glob pattern, reason)` for each reserved directive, for the generated reference."""
-    return _patterns(_RESERVED)
-
-
-def reserved_for_replication() -> tuple[tuple[str, str], ...]:
-    """Return the entries that are reserved in a replication group in addition to those of `reserved_directives`."""
-    return _patterns(_RESERVED_FOR_REPLICATION)
-
-
-def _patterns(table: tuple[tuple[str, str], ...]) -> tuple[tuple[str, str], ...]:
-    return tuple((pattern, reason) for patterns, reason in table for pattern in patterns.split())

@@ -110,11 +110,9 @@ def registry_problem(registry: str) -> str:
     return "" if is_valid else "must be a host with an optional port and path, such as registry.example.com/docker-hub"
 
 
-def version_of(image: str) -> tuple[int, int] | None:
+def version_of(image: str) -> tuple[int, ...] | None:
     """Return the major and minor version in the image tag, or None if there is no tag or it is not a version."""
-    match = _REFERENCE.fullmatch(image)
-    tag = _TAG.fullmatch((match["tag"] or "").lstrip(":")) if match else None
-    return (int(tag[1]), int(tag[2])) if tag else None
+    return _numbers(label)[:2] if (label := version_label(image)) else None
 
 
 def is_supported_release(image: str) -> bool:
@@ -127,16 +125,10 @@ def is_newer_than_catalog(image: str) -> bool:
     return (version_of(image) or OLDEST) > NEWEST
 
 
-def is_9_or_newer(image: str) -> bool:
-    """Return whether the image tag is version 9.0 or later. False if the tag has no version."""
+def is_at_least(image: str, major: int, minor: int) -> bool:
+    """Return whether the image tag is the given minor version or a later one. False if the tag has no version."""
     version = version_of(image)
-    return version is not None and version >= (9, 0)
-
-
-def is_9_1_or_newer(image: str) -> bool:
-    """Return whether the image tag is version 9.1 or later. False if the tag has no version."""
-    version = version_of(image)
-    return version is not None and version >= (9, 1)
+    return version is not None and version >= (major, minor)
 
 
 def aof_checks_acl(image: str) -> bool:

@@ -1,11 +1,8 @@
-"""RBAC rules, Role and RoleBinding of the ServiceAccounts of the agents and the Jobs."""
+"""The RBAC rules of the agents and the Jobs."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING
-
-import pulumi
 
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import Member, pod_name
@@ -20,11 +17,7 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.records.desired_state import SourceConfig
 
-if TYPE_CHECKING:
-    from pulumi_kubernetes.rbac.v1 import PolicyRuleArgsDict, RoleRefArgsDict, SubjectArgsDict
-
-
-#: Plain data, so that a test can compare the rules with the requests that the agent makes.
+#: A PolicyRule in API format, so that a test can compare the rules with the requests that the agent makes.
 Rule = Mapping[str, Sequence[str]]
 
 
@@ -117,36 +110,3 @@ def source_rules(source: SourceConfig) -> tuple[Rule, ...]:
 def _rule(group: str, resource: str, verbs: str, *names: str) -> Rule:
     rule: dict[str, Sequence[str]] = {"apiGroups": [group], "resources": [resource], "verbs": verbs.split()}
     return {**rule, "resourceNames": list(names)} if names else rule
-
-
-RBAC = "rbac.authorization.k8s.io"
-
-
-def policy_rules(rules: Iterable[Rule]) -> list[PolicyRuleArgsDict]:
-    """Convert the rules to the input type of the Pulumi Kubernetes SDK."""
-    result: list[PolicyRuleArgsDict] = []
-    for rule in rules:
-        policy_rule: PolicyRuleArgsDict = {
-            "api_groups": _inputs(rule["apiGroups"]),
-            "resources": _inputs(rule["resources"]),
-            "verbs": _inputs(rule["verbs"]),
-        }
-        if names := rule.get("resourceNames"):
-            # An empty list would grant access to all objects.
-            policy_rule["resource_names"] = _inputs(names)
-        result.append(policy_rule)
-    return result
-
-
-def role_ref(name: str) -> RoleRefArgsDict:
-    """Return the `roleRef` of a RoleBinding to the Role `name`. The field is immutable."""
-    return {"api_group": RBAC, "kind": "Role", "name": name}
-
-
-def subjects(name: str, namespace: pulumi.Input[str]) -> list[SubjectArgsDict]:
-    """Return the subjects of a RoleBinding for the ServiceAccount `name`."""
-    return [{"kind": "ServiceAccount", "name": name, "namespace": namespace}]
-
-
-def _inputs(values: Sequence[str]) -> list[pulumi.Input[str]]:
-    return list(values)

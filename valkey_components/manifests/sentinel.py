@@ -1,4 +1,4 @@
-"""The settings, StatefulSet and related objects of a set of Sentinels."""
+"""The settings, the Pod template and the metadata of a set of Sentinels."""
 
 from __future__ import annotations
 
@@ -43,17 +43,15 @@ from .metadata import FORCE_APPLY
 from .network.services import pod_service_spec
 from .network.tls import ENVIRONMENT, MOUNT, client_auth_directive, listener_directives, volume
 from .pod.code import INSTALL_DIR, INSTALLER_MOUNTS, SCRIPT_DIR, SCRIPT_MOUNT, Code, command_after_install
-from .pod.customize import customize, restricted_security_context
+from .pod.customize import customize
 from .pod.exporter import sentinel_exporter
 from .pod.scheduling import PodGroups, scheduling_fields
-from .pod.template import base_pod_spec, from_field, resource_requirements
+from .pod.template import base_container, base_pod_spec, from_field, probe, variables
 
 if TYPE_CHECKING:
-    from pulumi_kubernetes.apps.v1 import StatefulSetSpecArgsDict
     from pulumi_kubernetes.core.v1 import (
         ContainerArgsDict,
         EnvVarArgsDict,
-        PersistentVolumeClaimSpecArgsDict,
         PodSpecArgsDict,
         PodTemplateSpecArgsDict,
         ProbeArgsDict,
@@ -73,11 +71,6 @@ START_WITH_TLS = "sentinel_tls.sh"
 def config_data(*, tls: bool = False, client_auth: ClientAuth = "none", anonymous: bool = False) -> dict[str, str]:
     """Return the Sentinels' configuration files, as a map from file name to contents."""
     return {CONFIG: config_file(tls=tls, client_auth=client_auth), USERS: users_file(anonymous=anonymous)}
-
-
-def start_script(*, tls: bool) -> str:
-    """Return the name of the script that the Sentinel container runs."""
-    return START_WITH_TLS if tls else START
 
 
 def config_file(*, tls: bool = False, client_auth: ClientAuth = "none") -> str:
@@ -121,7 +114,12 @@ def sentinel_id(pod: str, namespace: str) -> str:
 SECRETS_DIR = "/etc/valkey-sentinel"
 #: Default termination grace period in seconds. It is short because a Sentinel saves its state on every change.
 GRACE_S = 10
-_PORT: ServicePortArgsDict = {"name": SENTINEL, "port": SENTINEL_PORT, "target_port": SENTINEL, "protocol": "TCP"}
+SERVICE_PORT: ServicePortArgsDict = {
+    "name": SENTINEL,
+    "port": SENTINEL_PORT,
+    "target_port": SENTINEL,
+    "protocol": "TCP",
+}
 _NAMES = "names"
 _NAMES_DIR = "/run/names"
 
@@ -183,29 +181,6 @@ class SentinelPods(SentinelIdentity):
     registry: str | None = None
 
 
-def workload_spec(
-    identity: SentinelIdentity,
-    template: pulumi.Input[PodTemplateSpecArgsDict],
-    *,
-    replicas: int,
-    claim: PersistentVolumeClaimSpecArgsDict | None,
-) -> StatefulSetSpecArgsDict:
-    """Return the StatefulSet spec. It uses `OnDelete`, so that `pulumi up` can check the quorum before each Pod."""
-    set_name = identity.names.set_name
-    spec: StatefulSetSpecArgsDict = {
-        "service_name": set_name,
-        "replicas": replicas,
-        "selector": {"match_labels": identity.selector},
-        "pod_management_policy": "Parallel",
-        "update_strategy": {"type": "OnDelete"},
-        "revision_history_limit": 10,
-        "template": template,
-    }
-    if claim is not None:
-        spec["volume_claim_templates"] = [{"metadata": {"name": DATA_VOLUME}, "spec": claim}]
-    return spec
-
-
 def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
     """Return the Pod template, in API format. Raises pulumi.RunError for an unsafe customization.
 
@@ -236,36 +211,24 @@ def pod_template(pods: SentinelPods) -> PodTemplateSpecArgsDict:
     return customize(template, pods.settings, instance=pods.names.name, key=pods.key, registry=pods.registry)
 
 
-def headless_spec(identity: SentinelIdentity) -> ServiceSpecArgsDict:
-    """Return the headless Service, which gives a DNS name to each Sentinel, ready or not, and one to the set."""
-    return {
-        "type": "ClusterIP",
-        "cluster_ip": "None",
-        "publish_not_ready_addresses": True,
-        "selector": identity.selector,
-        "ports": [_PORT],
-    }
-
-
 def external_spec(identity: SentinelIdentity, access: Access, ordinal: int) -> ServiceSpecArgsDict:
     """Return the Service through which outside clients reach one Sentinel."""
-    return pod_service_spec(access, str(sentinel(ordinal)), _PORT, {**identity.selector, ORDINAL_LABEL: str(ordinal)})
+    return pod_service_spec(
+        access, str(sentinel(ordinal)), SERVICE_PORT, {**identity.selector, ORDINAL_LABEL: str(ordinal)}
+    )
 
 
 def _container(pods: SentinelPods) -> ContainerArgsDict:
+    # A TCP probe is not enough, because the port of a frozen process accepts connections.
+    check: ProbeArgsDict = {"exec_": {"command": ["sh", f"{SCRIPT_DIR}/sentinel_probe.sh"]}}
     return {
-        "name": SENTINEL_CONTAINER,
-        "image": pods.image,
-        "image_pull_policy": "IfNotPresent",
-        "command": ["sh", f"{SCRIPT_DIR}/{start_script(tls=pods.tls is not None)}"],
+        **base_container(SENTINEL_CONTAINER, pods.image, pods.settings.resources),
+        "command": ["sh", f"{SCRIPT_DIR}/{START_WITH_TLS if pods.tls else START}"],
         "env": _environment(pods),
         "ports": [{"name": SENTINEL, "container_port": SENTINEL_PORT, "protocol": "TCP"}],
-        "resources": resource_requirements(pods.settings.resources),
-        "security_context": restricted_security_context(),
-        "termination_message_policy": "FallbackToLogsOnError",
-        "startup_probe": _probe(period_s=1, failures=60),
-        "readiness_probe": _probe(period_s=5, failures=2),
-        "liveness_probe": _probe(period_s=10, failures=3),
+        "startup_probe": probe(check, period_s=1, failures=60),
+        "readiness_probe": probe(check, period_s=5, failures=2),
+        "liveness_probe": probe(check, period_s=10, failures=3),
         "volume_mounts": [
             SCRIPT_MOUNT,
             {"name": "secret", "mount_path": SECRETS_DIR, "read_only": True},
@@ -281,17 +244,12 @@ def _hosts_sidecar(pods: SentinelPods) -> ContainerArgsDict:
     """Return the sidecar that installs the code before the Sentinel starts, and maintains `/etc/hosts` (ADR 0016)."""
     script = "sentinel_names.sh"
     return {
-        "name": NAMES_CONTAINER,
-        "image": pods.image,
-        "image_pull_policy": "IfNotPresent",
+        # It needs less, but the Sentinel's resources are known to satisfy any ResourceQuota or LimitRange.
+        **base_container(NAMES_CONTAINER, pods.image, pods.settings.resources),
         "restart_policy": "Always",
         "command": pods.code.shell_command(script),
         "env": [*_environment(pods), {"name": "RES_OPTIONS", "value": "timeout:1 attempts:2"}],
         "lifecycle": {"post_start": {"exec_": {"command": command_after_install(INSTALL_DIR, f"{script} init")}}},
-        # It needs less, but the Sentinel's values are known to satisfy any ResourceQuota or LimitRange.
-        "resources": resource_requirements(pods.settings.resources),
-        "security_context": restricted_security_context(),
-        "termination_message_policy": "FallbackToLogsOnError",
         "volume_mounts": [
             *INSTALLER_MOUNTS,
             {"name": DATA_VOLUME, "mount_path": DATA_DIR, "read_only": True},
@@ -326,21 +284,11 @@ def _volumes(pods: SentinelPods) -> list[VolumeArgsDict]:
 
 def _environment(pods: SentinelPods) -> list[EnvVarArgsDict]:
     domain = pods.cluster_domain
-    variables = (ENVIRONMENT if pods.tls else {}) | ({CLUSTER_DOMAIN_VARIABLE: domain} if domain else {})
+    added = (ENVIRONMENT if pods.tls else {}) | ({CLUSTER_DOMAIN_VARIABLE: domain} if domain else {})
     return [
         from_field("POD_NAME", "metadata.name"),
         from_field("POD_NAMESPACE", "metadata.namespace"),
         # The host name that peers and clients use.
         {"name": "POD_HOST", "value": f"$(POD_NAME).{service_host(pods.names.set_name, '$(POD_NAMESPACE)', domain)}"},
-        *({"name": name, "value": value} for name, value in variables.items()),
+        *variables(added),
     ]
-
-
-def _probe(*, period_s: int, failures: int) -> ProbeArgsDict:
-    """Return an exec probe. A TCP probe is not enough, because the port of a frozen process accepts connections."""
-    return {
-        "exec_": {"command": ["sh", f"{SCRIPT_DIR}/sentinel_probe.sh"]},
-        "period_seconds": period_s,
-        "timeout_seconds": 5,
-        "failure_threshold": failures,
-    }

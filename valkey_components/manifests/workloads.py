@@ -16,8 +16,7 @@ from valkeyctl.kube.records.storage import storage_from
 
 from ..args.deferred import Derive
 from ..args.instance import Persistence
-from ..names import Names
-from .metadata import NO_WAIT, member_selector, selector
+from .metadata import NO_WAIT, member_selector
 from .pod.template import ServerPod, pod_template
 
 if TYPE_CHECKING:
@@ -78,32 +77,31 @@ IGNORED_CHANGES = ["spec.volumeClaimTemplates", "spec.revisionHistoryLimit"]
 
 
 def statefulset_spec(
-    names: Names,
-    shard: int,
+    service: str,
+    labels: Mapping[str, str],
     template: Input[PodTemplateSpecArgsDict],
     *,
-    replicas: int,
+    pods: int,
     claim: PersistentVolumeClaimSpecArgsDict | None,
-    paused: bool = False,
 ) -> StatefulSetSpecArgsDict:
-    """Return the StatefulSet spec of a shard: a primary and `replicas` replicas, or no Pods if `paused`.
+    """Return the StatefulSet spec of a shard or a set of Sentinels, whose Pods have `labels` and a headless `service`.
 
     A change to an immutable field would make Pulumi replace the StatefulSet and all its Pods at once. Each such field
-    is therefore constant for a given instance and shard, or is listed in `IGNORED_CHANGES`.
+    is therefore constant for a given StatefulSet, or is listed in `IGNORED_CHANGES`.
     """
     spec: StatefulSetSpecArgsDict = {
-        "service_name": names.headless,
-        "selector": {"match_labels": selector(names.instance, shard)},
-        # No member needs to wait for another one to be ready.
+        "service_name": service,
+        "selector": {"match_labels": dict(labels)},
+        # No Pod needs to wait for another one to be ready.
         "pod_management_policy": "Parallel",
-        # `pulumi up` replaces the Pods itself, because the order depends on which one is the primary.
+        # `pulumi up` replaces the Pods itself, because the order depends on the primary and on the Sentinels' quorum.
         "update_strategy": {"type": "OnDelete"},
         "revision_history_limit": 10,
         "template": template,
     }
     # One Pod is the default. Without this field, a resumed update does not remove a temporary replica (ADR 32).
-    if paused or replicas:
-        spec["replicas"] = 0 if paused else 1 + replicas
+    if pods != 1:
+        spec["replicas"] = pods
     if claim is not None:
         spec["volume_claim_templates"] = [{"metadata": {"name": DATA_VOLUME}, "spec": claim}]
     return spec

@@ -14,9 +14,9 @@ from valkey_components import ClusterArgs, ReplicaArgs
 from valkey_components.config.render import base_file, live_file, settings_input
 from valkey_components.config.reserved import (
     OBSOLETE_DIRECTIVES,
+    RESERVED,
     UNLISTED_DIRECTIVES,
     fixed_values,
-    reserved_directives,
     reserved_reason,
 )
 from valkey_components.config.validate import ALIASES, canonical, value_problem
@@ -100,7 +100,7 @@ def test_server_accepts_rendered_config(version: str, persistent: bool, tmp_path
     assert config_error(version, text.replace('dir "/data"', f'dir "{tmp_path}"'), tmp_path) is None
 
 
-@pytest.mark.parametrize("pattern", [pattern for pattern, _ in reserved_directives()])
+@pytest.mark.parametrize("pattern", [pattern for patterns, _ in RESERVED for pattern in patterns.split()])
 def test_every_reserved_pattern_matches_a_server_directive(pattern: str) -> None:
     known = {name for table in SETTINGS.values() for name in table}
     assert pattern in UNLISTED_DIRECTIVES or fnmatch.filter(known, pattern)

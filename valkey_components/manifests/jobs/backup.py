@@ -41,9 +41,9 @@ from ...names import Names
 from ..metadata import Identity
 from ..network import tls
 from ..pod.code import INSTALLER_MOUNTS, job_code
-from ..pod.customize import added_container, customize, restricted_security_context
+from ..pod.customize import added_container, customize
 from ..pod.scheduling import job_scheduling
-from ..pod.template import SYSTEM_DIR, TOKEN_DIR, base_pod_spec, from_field, resource_requirements, token_volume
+from ..pod.template import SYSTEM_DIR, TOKEN_DIR, base_container, base_pod_spec, from_field, token_volume
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import PodTemplateSpecArgsDict
@@ -193,10 +193,10 @@ def job_pod_template(pod: JobPod) -> Object:
         _Part(pod.env, pod.mounts, pod.volumes),
     ]
     container = {
-        **_container(JOB_CONTAINER, spec.agent.image, job_code(pod.names).python_command()),
+        **base_container(JOB_CONTAINER, spec.agent.image, pod.settings.resources),
+        "command": job_code(pod.names).python_command(),
         "args": list(pod.args),
         "env": [variable for part in parts for variable in part.env],
-        "resources": resource_requirements(pod.settings.resources),
         "volumeMounts": [mount for part in parts for mount in part.mounts],
     }
     init_containers = [item for part in parts for item in part.init_containers]
@@ -232,17 +232,6 @@ def _customization(pod: JobPod, containers: set[str]) -> PodCustomization:
     for name in ("containers", "init_containers"):
         values[name] = [item for item in values[name] or () if item["name"] not in absent]
     return PodCustomization(**values)
-
-
-def _container(name: str, image: str, command: Sequence[str]) -> Object:
-    return {
-        "name": name,
-        "image": image,
-        "imagePullPolicy": "IfNotPresent",
-        "command": list(command),
-        "securityContext": restricted_security_context(),
-        "terminationMessagePolicy": "FallbackToLogsOnError",
-    }
 
 
 def _variables(values: Mapping[str, str | None]) -> list[Object]:
@@ -329,9 +318,9 @@ def _s3_part(pod: JobPod, s3: S3) -> _Part:
         mounts.append(_read_only("job-storage-ca", _CA_DIR))
         volumes.append(_secret_volume("job-storage-ca", ca.name, ca.key, CA_FILE))
     install = {
-        **_container(RCLONE_CONTAINER, pod.settings.rclone_image, ["cp", _RCLONE_IN_IMAGE, _RCLONE_DIR]),
-        # It ends before the Job's container starts, so this adds nothing to the Pod's requests.
-        "resources": resource_requirements(pod.settings.resources),
+        # It ends before the Job's container starts, so its resources add nothing to the Pod's requests.
+        **base_container(RCLONE_CONTAINER, pod.settings.rclone_image, pod.settings.resources),
+        "command": ["cp", _RCLONE_IN_IMAGE, _RCLONE_DIR],
         "volumeMounts": [{"name": "job-rclone", "mountPath": _RCLONE_DIR}],
     }
     return _Part(env, mounts, volumes, [install])
@@ -353,10 +342,10 @@ def _scratch_part(pod: JobPod) -> _Part:
     modules = [(module.path, *(module.args or ())) for module in spec.modules or ()]
     sources, arguments = _module_sources(spec), scratch.server_arguments(config, modules)
     server = {
-        **_container(SCRATCH_CONTAINER, spec.server_image, ["valkey-server", *arguments]),
+        **base_container(SCRATCH_CONTAINER, spec.server_image, spec.resources),
+        "command": ["valkey-server", *arguments],
         "env": _variables(scratch.ENVIRONMENT),
         "restartPolicy": "Always",
-        "resources": resource_requirements(spec.resources),
         "volumeMounts": [mount, *sources.mounts],
     }
     return _Part(

@@ -38,14 +38,14 @@ def role_service_spec(access: Access, suffix: str) -> ServiceSpecArgsDict:
     return spec
 
 
-def headless_spec(instance: str) -> ServiceSpecArgsDict:
-    """Return the headless Service. It includes unready Pods, because members must connect before they can be ready."""
+def headless_spec(labels: Mapping[str, str], port: ServicePortArgsDict = _CLIENTS) -> ServiceSpecArgsDict:
+    """Return a headless Service. It includes unready Pods, because peers must connect before they can be ready."""
     return {
         "type": "ClusterIP",
         "cluster_ip": "None",
         "publish_not_ready_addresses": True,
-        "selector": selector(instance),
-        "ports": [_CLIENTS],
+        "selector": dict(labels),
+        "ports": [port],
     }
 
 

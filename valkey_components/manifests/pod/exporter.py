@@ -22,7 +22,7 @@ from ...args.instance import Exporter
 from ..network.tls import MOUNT as TLS_MOUNT
 from ..network.tls import TLS_DIR
 from .customize import patched_security_context
-from .template import ServerPod, resource_requirements
+from .template import ServerPod, base_container, variables
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import (
@@ -64,13 +64,14 @@ def with_exporter(pod: ServerPod, settings: Exporter, *, tls: bool) -> ServerPod
         secret=system_secret_name(pod.names.instance),
         tls=tls,
     )
-    agent = replace(
-        pod.agent,
-        environment={**pod.agent.environment, EXPORTER_PASSWORD_VARIABLE: _PASSWORD_FILE},
-        mounts=[*pod.agent.mounts, mount],
-    )
     volume: VolumeArgsDict = {"name": _VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}}
-    return replace(pod, agent=agent, sidecars=[*pod.sidecars, container], volumes=[*pod.volumes, volume])
+    return replace(
+        pod,
+        agent_environment={EXPORTER_PASSWORD_VARIABLE: _PASSWORD_FILE},
+        agent_mounts=[*pod.agent_mounts, mount],
+        sidecars=[*pod.sidecars, container],
+        volumes=[*pod.volumes, volume],
+    )
 
 
 def sentinel_exporter(settings: Exporter, set_name: str, *, tls: bool) -> ContainerArgsDict:
@@ -89,24 +90,20 @@ def _container(
     secret: str,
     tls: bool,
 ) -> ContainerArgsDict:
-    variables = {
+    values = {
         "REDIS_ADDR": server_uri(port, tls=tls),
         **_ENVIRONMENT,
         **(_TLS_ENVIRONMENT if tls else {}),
         **environment,
     }
     container: ContainerArgsDict = {
-        "name": EXPORTER_CONTAINER,
-        "image": settings.image,
-        "image_pull_policy": "IfNotPresent",
+        **base_container(EXPORTER_CONTAINER, settings.image, settings.resources),
         "env": [
-            *({"name": name, "value": value} for name, value in variables.items()),
+            *variables(values),
             {"name": "REDIS_PASSWORD", "value_from": {"secret_key_ref": {"name": secret, "key": EXPORTER}}},
         ],
         "ports": [{"name": PORT_NAME, "container_port": EXPORTER_PORT, "protocol": "TCP"}],
-        "resources": resource_requirements(settings.resources),
         "security_context": patched_security_context(settings.security_context),
-        "termination_message_policy": "FallbackToLogsOnError",
     }
     if settings.args:
         container["args"] = list(settings.args)

@@ -32,6 +32,7 @@ from ...args.pod import PodSettings
 from ...args.resources import Amounts, Resources
 from ...args.validation import SecretKey, size_bytes
 from ...config.render import DATA_DIR
+from ...config.versions import aof_checks_acl
 from ...names import Names
 from ..metadata import CONFIG_ANNOTATION, RESTART_ANNOTATION, Identity, selector
 from .code import (
@@ -51,13 +52,11 @@ if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import (
         ContainerArgsDict,
         EnvVarArgsDict,
-        HTTPGetActionArgsDict,
         KeyToPathArgsDict,
         LifecycleArgsDict,
         PodSpecArgsDict,
         PodTemplateSpecArgsDict,
         ProbeArgsDict,
-        ResourceRequirementsArgsDict,
         VolumeArgsDict,
         VolumeMountArgsDict,
         VolumeProjectionArgsDict,
@@ -97,31 +96,32 @@ def base_pod_spec(containers: Sequence[ContainerArgsDict], *, grace_s: int) -> P
     }
 
 
-def resource_requirements(resources: Resources) -> ResourceRequirementsArgsDict:
-    """Return the resource requirements of a container, omitting unset values."""
-    return {"requests": _amounts(resources.requests), "limits": _amounts(resources.limits)}
+def base_container(name: str, image: str, resources: Resources) -> ContainerArgsDict:
+    """Return the fields that all built-in containers share."""
+    return {
+        "name": name,
+        "image": image,
+        "image_pull_policy": "IfNotPresent",
+        "resources": {"requests": _amounts(resources.requests), "limits": _amounts(resources.limits)},
+        "security_context": restricted_security_context(),
+        # If the container fails, its last log lines then appear in the Pod status.
+        "termination_message_policy": "FallbackToLogsOnError",
+    }
 
 
-def pod_environment(names: Names, extra: Mapping[str, str] | None = None, hostname: str = "") -> list[EnvVarArgsDict]:
-    """Return the variables that identify the Pod, followed by `extra`, which can reference them as in `$(POD_NAME)`.
-
-    `hostname` is the Pod's host name, if that differs from its name.
-    """
-    cluster_domain = (extra or {}).get(CLUSTER_DOMAIN_VARIABLE)
-    host = pod_host(names.instance, "$(POD_NAMESPACE)", hostname or "$(POD_NAME)", cluster_domain)
-    return [
-        from_field("POD_NAME", "metadata.name"),
-        from_field("POD_NAMESPACE", "metadata.namespace"),
-        from_field("POD_IP", "status.podIP"),
-        # The host name that peers and clients use, and verify the TLS certificate against.
-        {"name": "POD_HOST", "value": host},
-        *({"name": name, "value": value} for name, value in (extra or {}).items()),
-    ]
+def probe(action: ProbeArgsDict, *, period_s: int, failures: int) -> ProbeArgsDict:
+    """Return a probe that runs `action` every `period_s` seconds, and fails after `failures` failed runs."""
+    return {**action, "period_seconds": period_s, "timeout_seconds": 5, "failure_threshold": failures}
 
 
 def from_field(name: str, path: str) -> EnvVarArgsDict:
     """Return an environment variable whose value is the Pod field at `path`, through the downward API."""
     return {"name": name, "value_from": {"field_ref": {"api_version": "v1", "field_path": path}}}
+
+
+def variables(values: Mapping[str, str]) -> list[EnvVarArgsDict]:
+    """Return an environment variable for each entry."""
+    return [{"name": name, "value": value} for name, value in values.items()]
 
 
 def _amounts(amounts: Amounts) -> dict[str, str]:
@@ -137,91 +137,6 @@ TOKEN_LIFETIME_S = 3607
 #: Mount path of the desired state. It only shows the agent that one exists; the agent reads it from the API server.
 DESIRED_STATE_DIR = "/etc/valkey-declared"
 _DESIRED_STATE, _TOKEN = "declared", "agent-api"
-
-
-@dataclass(frozen=True)
-class PodAgent:
-    """The inputs of the agent container.
-
-    `code` is what the agent installs, for itself and for the server container. `environment` and `mounts` are the
-    additions for the topology and TLS. `memory_limit` is the server's. `aof_checks_acl` and `has_volume` are as in
-    the agent's `Environment`.
-    """
-
-    names: Names
-    settings: Agent
-    password: SecretKey
-    code: Code
-    environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
-    mounts: Sequence[VolumeMountArgsDict] = ()
-    memory_limit: str | None = None
-    aof_checks_acl: bool = False
-    has_volume: bool = False
-
-
-def agent_container(agent: PodAgent, hostname: str = "") -> ContainerArgsDict:
-    """Return the agent as a native sidecar: an init container that keeps running (Kubernetes 1.29 or later).
-
-    The kubelet starts it before the server, restarts it whenever it exits, and stops it after the server. It has no
-    startup probe, which would delay the server container by a second; the start script waits for the agent anyway. It
-    is the only container with credentials for the API server. `hostname` is as for `pod_environment`.
-    """
-    flags = {AOF_ACL_VARIABLE: agent.aof_checks_acl, VOLUME_VARIABLE: agent.has_volume}
-    set_flags: list[EnvVarArgsDict] = [{"name": name, "value": "yes"} for name, is_set in flags.items() if is_set]
-    return {
-        "name": AGENT_CONTAINER,
-        "image": agent.settings.image,
-        "image_pull_policy": "IfNotPresent",
-        "restart_policy": "Always",
-        "command": agent.code.python_command(),
-        "env": [
-            *pod_environment(agent.names, agent.environment, hostname),
-            from_field("NODE_NAME", "spec.nodeName"),
-            from_field("NODE_IP", "status.hostIP"),
-            # The variable of a missing label is empty.
-            from_field("POD_ZONE", f"metadata.labels['{ZONE_LABEL}']"),
-            from_field("SERVER_VERSION", f"metadata.labels['{VERSION_LABEL}']"),
-            *set_flags,
-            {"name": "INSTANCE", "value": agent.names.instance},
-            {"name": "AGENT_LOG", "value": agent.settings.log},
-            # A reference instead of the value, so that the agent reads a new password from the API within seconds.
-            {"name": "PASSWORD_SECRET", "value": agent.password.name},
-            {"name": "PASSWORD_KEY", "value": agent.password.key},
-            # A literal, so that the agent can tell when admission has changed the container's limit.
-            {"name": MEMORY_LIMIT_VARIABLE, "value": str(size_bytes(limit)) if (limit := agent.memory_limit) else ""},
-        ],
-        "ports": [
-            {"name": "agent", "container_port": AGENT_PORT, "protocol": "TCP"},
-            {"name": AGENT_METRICS_PORT_NAME, "container_port": METRICS_PORT, "protocol": "TCP"},
-        ],
-        "resources": resource_requirements(agent.settings.resources),
-        "security_context": restricted_security_context(),
-        "termination_message_policy": "FallbackToLogsOnError",
-        "liveness_probe": {
-            "http_get": agent_http_get("/alive"),
-            "period_seconds": 10,
-            "timeout_seconds": 5,
-            "failure_threshold": 6,
-        },
-        "volume_mounts": [
-            {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
-            {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},
-            {"name": SYSTEM_VOLUME, "mount_path": SYSTEM_DIR, "read_only": True},
-            {"name": "run", "mount_path": RUN_DIR},
-            {"name": SAVED_CONFIG_VOLUME, "mount_path": SAVED_CONFIG_DIR},
-            # The agent reads the replication offset from the files of a stopped server.
-            {"name": DATA_VOLUME, "mount_path": DATA_DIR, "read_only": True},
-            *INSTALLER_MOUNTS,
-            {"name": _DESIRED_STATE, "mount_path": DESIRED_STATE_DIR, "read_only": True},
-            {"name": _TOKEN, "mount_path": TOKEN_DIR, "read_only": True},
-            *agent.mounts,
-        ],
-    }
-
-
-def agent_http_get(path: str) -> HTTPGetActionArgsDict:
-    """Return an HTTP GET of `path` on the Pod's agent, for a probe or hook of any container."""
-    return {"path": path, "port": AGENT_PORT, "scheme": "HTTP"}
 
 
 def agent_volumes(names: Names) -> list[VolumeArgsDict]:
@@ -267,6 +182,8 @@ class ServerPod:
     """The inputs of the Pod template of one shard.
 
     Attributes:
+        code: What the agent installs, for itself and for the server container.
+        has_volume: Whether the data is on a persistent volume.
         config_hash: Hash of the files that require a server restart.
         grace_s: Termination grace period in seconds.
         restart: Arbitrary string. A new value replaces the Pods.
@@ -276,7 +193,9 @@ class ServerPod:
         cluster: Whether the server runs in cluster mode.
         script: Name of the script that the server container runs.
         revision: Hash of the template, recorded in an annotation to identify outdated Pods.
-        environment: Additional environment variables of the server container.
+        environment: Additional environment variables of the server and the agent.
+        agent_environment: Further environment variables of the agent.
+        agent_mounts: Additional volume mounts of the agent.
         member: The one member that the template is for, under a Deployment. None under a StatefulSet.
         registry: The value of `imageRegistry`.
     """
@@ -287,7 +206,9 @@ class ServerPod:
     image: str
     resources: Resources
     password: SecretKey
-    agent: PodAgent
+    agent: Agent
+    code: Code
+    has_volume: bool
     config_hash: str
     grace_s: int
     settings: PodSettings = field(default=PodSettings(), hash=False)
@@ -299,6 +220,8 @@ class ServerPod:
     script: str = "start.sh"
     revision: str = ""
     environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
+    agent_environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
+    agent_mounts: Sequence[VolumeMountArgsDict] = ()
     member: Member | None = None
     registry: str | None = None
 
@@ -316,7 +239,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
     It must be deterministic, because any change marks the Pods as outdated.
     """
     groups = PodGroups(selector(pod.names.instance), selector(pod.names.instance, pod.shard), cluster=pod.cluster)
-    agent = agent_container(pod.agent, pod.hostname)
+    agent = _agent_container(pod)
     spec: PodSpecArgsDict = {
         "service_account_name": pod.names.agent,
         **base_pod_spec([_server_container(pod), *pod.sidecars], grace_s=pod.grace_s),
@@ -330,7 +253,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
             "annotations": {
                 **NO_MESH_ANNOTATIONS,
                 CONFIG_ANNOTATION: pod.config_hash,
-                CODE_ANNOTATION: pod.agent.code.version,
+                CODE_ANNOTATION: pod.code.version,
                 # Otherwise this emptyDir, which holds only a copy of the settings, blocks the autoscaler's scale-down.
                 "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes": SAVED_CONFIG_VOLUME,
                 **({RESTART_ANNOTATION: pod.restart} if pod.restart else {}),
@@ -342,35 +265,96 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
     return customize(template, pod.settings, instance=pod.names.instance, registry=pod.registry)
 
 
+def _agent_container(pod: ServerPod) -> ContainerArgsDict:
+    """Return the agent as a native sidecar: an init container that keeps running (Kubernetes 1.29 or later).
+
+    The kubelet starts it before the server, restarts it whenever it exits, and stops it after the server. It has no
+    startup probe, which would delay the server container by a second; the start script waits for the agent anyway. It
+    is the only container with credentials for the API server.
+    """
+    limit = pod.resources.limits.memory
+    flags = {AOF_ACL_VARIABLE: pod.has_volume and aof_checks_acl(pod.image), VOLUME_VARIABLE: pod.has_volume}
+    return {
+        **base_container(AGENT_CONTAINER, pod.agent.image, pod.agent.resources),
+        "restart_policy": "Always",
+        "command": pod.code.python_command(),
+        "env": [
+            *_environment(pod),
+            *variables(pod.agent_environment),
+            from_field("NODE_NAME", "spec.nodeName"),
+            from_field("NODE_IP", "status.hostIP"),
+            # The variable of a missing label is empty.
+            from_field("POD_ZONE", f"metadata.labels['{ZONE_LABEL}']"),
+            from_field("SERVER_VERSION", f"metadata.labels['{VERSION_LABEL}']"),
+            *variables({name: "yes" for name, is_set in flags.items() if is_set}),
+            {"name": "INSTANCE", "value": pod.names.instance},
+            {"name": "AGENT_LOG", "value": pod.agent.log},
+            # A reference instead of the value, so that the agent reads a new password from the API within seconds.
+            {"name": "PASSWORD_SECRET", "value": pod.password.name},
+            {"name": "PASSWORD_KEY", "value": pod.password.key},
+            # A literal, so that the agent can tell when admission has changed the container's limit.
+            {"name": MEMORY_LIMIT_VARIABLE, "value": str(size_bytes(limit)) if limit else ""},
+        ],
+        "ports": [
+            {"name": "agent", "container_port": AGENT_PORT, "protocol": "TCP"},
+            {"name": AGENT_METRICS_PORT_NAME, "container_port": METRICS_PORT, "protocol": "TCP"},
+        ],
+        "liveness_probe": probe(_agent_get("/alive"), period_s=10, failures=6),
+        "volume_mounts": [
+            {"name": "config", "mount_path": CONFIG_DIR, "read_only": True},
+            {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},
+            {"name": SYSTEM_VOLUME, "mount_path": SYSTEM_DIR, "read_only": True},
+            {"name": "run", "mount_path": RUN_DIR},
+            {"name": SAVED_CONFIG_VOLUME, "mount_path": SAVED_CONFIG_DIR},
+            # The agent reads the replication offset from the files of a stopped server.
+            {"name": DATA_VOLUME, "mount_path": DATA_DIR, "read_only": True},
+            *INSTALLER_MOUNTS,
+            {"name": _DESIRED_STATE, "mount_path": DESIRED_STATE_DIR, "read_only": True},
+            {"name": _TOKEN, "mount_path": TOKEN_DIR, "read_only": True},
+            *pod.agent_mounts,
+        ],
+    }
+
+
+def _environment(pod: ServerPod) -> list[EnvVarArgsDict]:
+    """Return the variables that identify the Pod, followed by those that can reference them as in `$(POD_NAME)`."""
+    cluster_domain = pod.environment.get(CLUSTER_DOMAIN_VARIABLE)
+    host = pod_host(pod.names.instance, "$(POD_NAMESPACE)", pod.hostname or "$(POD_NAME)", cluster_domain)
+    return [
+        from_field("POD_NAME", "metadata.name"),
+        from_field("POD_NAMESPACE", "metadata.namespace"),
+        from_field("POD_IP", "status.podIP"),
+        # The host name that peers and clients use, and verify the TLS certificate against.
+        {"name": "POD_HOST", "value": host},
+        *variables(pod.environment),
+    ]
+
+
 def _with_hosts_file(agent: ContainerArgsDict) -> ContainerArgsDict:
     """Return the agent with a hook that creates the server's `/etc/hosts`, before the kubelet has to mount it."""
-    variables = cast("list[EnvVarArgsDict]", agent.get("env"))
+    existing = cast("list[EnvVarArgsDict]", agent.get("env"))
     return {
         **agent,
-        "env": [*variables, {"name": HOSTS_VARIABLE, "value": HOSTS_FILE}],
+        "env": [*existing, {"name": HOSTS_VARIABLE, "value": HOSTS_FILE}],
         "lifecycle": {"post_start": {"exec_": {"command": [*PYTHON, "-c", f"open('{HOSTS_FILE}', 'a')"]}}},
     }
 
 
 def _server_container(pod: ServerPod) -> ContainerArgsDict:
     return {
-        "name": SERVER_CONTAINER,
-        "image": pod.image,
-        "image_pull_policy": "IfNotPresent",
+        **base_container(SERVER_CONTAINER, pod.image, pod.resources),
         "command": command_after_install(SCRIPT_DIR, pod.script),
-        "env": pod_environment(pod.names, pod.environment, pod.hostname),
+        "env": _environment(pod),
         "ports": [{"name": "valkey", "container_port": CLIENT_PORT, "protocol": "TCP"}],
-        "resources": resource_requirements(pod.resources),
-        "security_context": restricted_security_context(),
-        # If the server fails to start, its last log lines then appear in the Pod status.
-        "termination_message_policy": "FallbackToLogsOnError",
         # Allow an hour, because the startup gate may wait for a failover, and a large dataset loads slowly. Probe every
         # second, so that a small one is not delayed.
-        "startup_probe": _agent_probe("/started", period_s=1, failures=3600),
-        "readiness_probe": _agent_probe("/ready", period_s=2, failures=2),
+        "startup_probe": probe(_agent_get("/started"), period_s=1, failures=3600),
+        "readiness_probe": probe(_agent_get("/ready"), period_s=2, failures=2),
         # Probe the server directly, so that an agent failure does not restart a healthy server. An exec probe costs
         # more than everything else in an idle Pod, so it runs rarely. A hung server is restarted after a minute.
-        "liveness_probe": _exec_probe("live", period_s=20, failures=3),
+        "liveness_probe": probe(
+            {"exec_": {"command": ["sh", f"{SCRIPT_DIR}/probe.sh", "live"]}}, period_s=20, failures=3
+        ),
         "lifecycle": _lifecycle(),
         "volume_mounts": [
             SCRIPT_MOUNT,
@@ -391,24 +375,9 @@ def _lifecycle() -> LifecycleArgsDict:
     return {"pre_stop": {"exec_": {"command": ["sh", f"{SCRIPT_DIR}/prestop.sh"]}}}
 
 
-def _agent_probe(path: str, *, period_s: int, failures: int) -> ProbeArgsDict:
-    """Return a probe that queries the agent for the server's state. Unlike an exec probe, it starts no process."""
-    return {
-        "http_get": agent_http_get(path),
-        "period_seconds": period_s,
-        "timeout_seconds": 5,
-        "failure_threshold": failures,
-    }
-
-
-def _exec_probe(probe: str, *, period_s: int, failures: int) -> ProbeArgsDict:
-    """Return a probe that checks the server directly, by running `probe.sh` in its container."""
-    return {
-        "exec_": {"command": ["sh", f"{SCRIPT_DIR}/probe.sh", probe]},
-        "period_seconds": period_s,
-        "timeout_seconds": 5,
-        "failure_threshold": failures,
-    }
+def _agent_get(path: str) -> ProbeArgsDict:
+    """Return the action of a probe that queries the Pod's agent. Unlike an exec probe, it starts no process."""
+    return {"http_get": {"path": path, "port": AGENT_PORT, "scheme": "HTTP"}}
 
 
 def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
@@ -431,4 +400,4 @@ def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
         # A claim template of the same name takes precedence. The Pod template is thus valid with and without one.
         {"name": DATA_VOLUME, "empty_dir": {}},
     ]
-    return [*volumes, *pod.agent.code.volumes, *agent_volumes(pod.names), *pod.volumes]
+    return [*volumes, *pod.code.volumes, *agent_volumes(pod.names), *pod.volumes]
