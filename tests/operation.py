@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.operation import Operation, Progress
 
 
 @dataclass

@@ -23,8 +23,8 @@ from valkeyctl.dataplane.cluster.reconcile import RETRY_SUFFIX, reconcile_cluste
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_roles, plan_scale_in
 from valkeyctl.dataplane.cluster.steps import ClusterSwitchover
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.operation import Progress
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.view import View
 
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)

@@ -16,11 +16,18 @@ from hashlib import sha256
 from itertools import cycle
 
 from valkeyctl.backup.dataset import volatile_hash_count
-from valkeyctl.backup.manifest import Manifest, ShardFile, list_backups, new_name, write_manifest
+from valkeyctl.backup.manifest import (
+    Creator,
+    Manifest,
+    ShardFile,
+    list_backups,
+    new_name,
+    with_adoptions,
+    write_manifest,
+)
 from valkeyctl.backup.names import MAX_SHRINK_PERCENT
 from valkeyctl.backup.report import PermanentError, Reporter, Throttle, timestamp
 from valkeyctl.backup.retention import delete_backup, hold_before_drop
-from valkeyctl.backup.series import Creator, with_adoptions
 from valkeyctl.backup.snapshot import open_snapshot, rdb_version
 from valkeyctl.backup.sources import Servers, ServerState, Shard, plan_shards
 from valkeyctl.backup.storage import Storage, StorageError

@@ -9,8 +9,8 @@ from functools import cached_property
 from pathlib import Path
 
 from valkeyctl.backup import scratch
+from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.report import PermanentError, Reporter
-from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import S3Storage, Storage, storage_from
 from valkeyctl.dataplane.connection.client import Client, Credentials, DirectDialer
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates

@@ -6,6 +6,9 @@
 
 A name is the UTC start time and a random suffix, such as `20261130-030000-4f9c`.
 
+A *series* is the backups of one instance, across renames and recoveries (ADR 26). Retention and `latest` work within
+one series. Its ID is stored only in the manifests, so it outlives the namespace and Pulumi's state.
+
 Every manifest ever written must stay readable, so a new field needs a default (ADR 31).
 
 The functions that take a `Storage` raise StorageError.
@@ -17,17 +20,22 @@ import json
 import re
 import secrets
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import astuple, dataclass, field, replace
 from datetime import UTC, datetime
+from hashlib import sha256
+from itertools import takewhile
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
 from valkeyctl.backup.report import PermanentError
-from valkeyctl.backup.series import Creator, with_adoptions
 from valkeyctl.backup.storage import CHUNK_BYTES, NotFoundError, Storage, StorageDeniedError, copy_to_file
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.kube.records.compatibility import RELEASE, RELEASE_KEY, refuse_newer
 from valkeyctl.kube.records.serialization import decode, encode
+
+if TYPE_CHECKING:
+    from valkeyctl.kube.records.status import InstanceStatus
 
 MANIFEST_FILE = "manifest.json"
 HOLD_FILE = "hold"
@@ -341,3 +349,70 @@ def download(
     else:
         return
     raise PermanentError(f"{storage.location}/{path} is damaged", cause=cause, remedy="Use another backup.")
+
+
+@dataclass(frozen=True)
+class Creator:
+    """An instance that takes backups. An attribute is "" if it is unknown.
+
+    Attributes:
+        owner: The owner annotation, `<organization>/<project>/<stack>/<instance>`.
+        kubernetes_cluster: See `InstanceStatus.kubernetes_cluster`.
+        last_backup: The name of the last backup that the instance took.
+    """
+
+    namespace: str
+    instance: str
+    owner: str = ""
+    kubernetes_cluster: str = ""
+    last_backup: str = ""
+
+    @classmethod
+    def from_status(cls, namespace: str, instance: str, owner: str, status: InstanceStatus | None) -> Creator:
+        """Return the instance with the facts that its status records."""
+        if status is None:
+            return cls(namespace, instance, owner)
+        last = status.last_backup.name if status.last_backup else ""
+        return cls(namespace, instance, owner, status.kubernetes_cluster, last)
+
+    def series_in(self, backups: Sequence[Manifest]) -> str:
+        """Return the ID of the series that the instance continues, or a new ID. `backups` are ordered oldest first.
+
+        Only the newest backup of a series counts, so an instance leaves a series that a successor has continued.
+        """
+        newest = {backup.series: backup for backup in backups}
+        for backup in reversed(backups):
+            if backup is newest[backup.series] and self._continues(backup):
+                return backup.series
+        # Not random, so that two first backups that run at the same time start the same series.
+        return sha256("\n".join((*astuple(self), *(one.name for one in backups))).encode()).hexdigest()[:8]
+
+    def own_backups(self, backups: Sequence[Manifest]) -> list[Manifest]:
+        """Return the backups among which `latest` chooses: those of the instance's series.
+
+        Before its first backup, the instance also gets every series in which its stack has a newer one. Only a person
+        can distinguish a rehearsal from a recovery there.
+        """
+        own = self.series_in(backups)
+        series = {own} & {backup.series for backup in backups}
+        if not (series and self.last_backup):
+            newer = takewhile(lambda backup: backup.series != own, reversed(backups))
+            series |= {backup.series for backup in newer if self.owner and backup.owner == self.owner}
+        return [backup for backup in backups if backup.series in series]
+
+    def _continues(self, backup: Manifest) -> bool:
+        """Return whether `backup` was taken by this instance, or by one that cannot exist any more."""
+        if (backup.namespace, backup.instance) != (self.namespace, self.instance):
+            return False
+        # One Kubernetes cluster cannot run two instances with these names. In another one, even the stack's name can
+        # be that of a running original.
+        return backup.name == self.last_backup or (
+            backup.kubernetes_cluster == self.kubernetes_cluster
+            and bool(self.kubernetes_cluster or backup.owner == self.owner)
+        )
+
+
+def with_adoptions(backups: Sequence[Manifest]) -> list[Manifest]:
+    """Return `backups`, which are ordered oldest first, with each adopted series replaced by its last adopter."""
+    adopters = {adopted: backup.series for backup in backups for adopted in backup.adopted_series}
+    return [replace(backup, series=adopters.get(backup.series, backup.series)) for backup in backups]

@@ -84,6 +84,7 @@ from valkeyctl.kube.sentinels import sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.advisories import advisory_warnings
 from valkeyctl.operations.memory.limits import PodLimits, read_limits
 from valkeyctl.operations.pods.code import code_conditions
+from valkeyctl.operations.topology.source.reports import request_report
 
 _MAX_PARALLEL = 4
 _UNFINISHED_FENCE = Condition(
@@ -155,6 +156,27 @@ def _find(api: Api, namespace: str | None, instance: str | None) -> list[FoundIn
         )
         for key in sorted({*statuses, *shards})
     ]
+
+
+def not_found_message(
+    api: Api, unfiltered: Sequence[FoundInstance], namespace: str | None, instance: str | None, stack: str | None
+) -> str:
+    """Return the message for an empty result, with hints that help to spot a mistyped name."""
+    where = f"namespace {namespace}" if namespace else "any accessible namespace"
+    of_stack, named = f" of stack {stack}" if stack else "", f" {instance}" if instance else ""
+    lines = [f"No instance{named}{of_stack} in {where} ({api.target.origin})."]
+    if stack and unfiltered:
+        owners = sorted({item.owner.rpartition("/")[0] or "no stack" for item in unfiltered})
+        lines.append(f"The instances there belong to {', '.join(owners)}.")
+    elif namespace and _namespace_missing(api, namespace):
+        lines.append("The namespace does not exist.")
+    return " ".join(lines)
+
+
+def _namespace_missing(api: Api, namespace: str) -> bool:
+    with suppress(ValkeyctlError):
+        return api.find(path_of("v1", "namespaces", None, namespace)) is None
+    return False
 
 
 def _key(item: Object) -> tuple[str, str]:
@@ -252,8 +274,6 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
             tolerance = check.conditions(result.phase, observation.report.primaries, observation.pods)
             result = replace(result, conditions=(*result.conditions, *tolerance))
     if (source := found.desired.source) is not None:
-        from valkeyctl.operations.topology.source.reports import request_report  # noqa: PLC0415 - slow import
-
         observed = None
         with suppress(ValkeyctlError):  # `problem` has the cause.
             observed = request_report(discovery, transport)

@@ -2,15 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
 
+from rich.console import Console
+from rich.text import Text
+
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, KubeError
 from valkeyctl.kube.api.objects import path_of
+from valkeyctl.operations.preflight.checks import check_kubernetes_version
+from valkeyctl.operations.preflight.storage import missing_class
 
 _MAX_PARALLEL = 8
 _MANAGE = ("get", "list", "create", "patch", "delete")
@@ -61,6 +66,9 @@ class Level(StrEnum):
     ERROR = "error"
 
 
+_LEVEL_COLORS = {Level.OK: "green", Level.NOTE: "cyan", Level.WARNING: "yellow", Level.ERROR: "red"}
+
+
 @dataclass(frozen=True)
 class Finding:
     """The result of a check, with the fix if there is a problem."""
@@ -100,8 +108,6 @@ def diagnose(api: Api, namespace: str, storage_class: str = "") -> Iterator[Find
 
 
 def _version(api: Api, version: str) -> Iterator[Finding]:
-    from valkeyctl.operations.preflight.checks import check_kubernetes_version  # noqa: PLC0415 - slow import
-
     check_kubernetes_version(api)
     yield Finding(Level.OK, "version", f"Kubernetes {version}")
 
@@ -152,8 +158,6 @@ def _is_allowed(api: Api, namespace: str, resource: str, verb: str) -> bool:
 
 
 def _storage_class(api: Api, name: str) -> Iterator[Finding]:
-    from valkeyctl.operations.preflight.storage import missing_class  # noqa: PLC0415 - slow import
-
     classes = api.items(path_of("storage.k8s.io/v1", "storageclasses"))
     available = ", ".join(sorted(item["metadata"]["name"] for item in classes)) or "none"
     if missing := missing_class(name, classes):
@@ -198,3 +202,13 @@ def _custom_resources(api: Api) -> Iterator[Finding]:
             yield Finding(Level.OK, "CRDs", f"{kind} is installed")
         else:
             yield Finding(Level.NOTE, "CRDs", f"{kind} is not installed; `{key}` needs {provider}")
+
+
+def print_findings(findings: Iterable[Finding]) -> None:
+    """Print each finding in aligned columns, with its fix on the next line."""
+    console = Console(soft_wrap=True)
+    for finding in findings:
+        level, check = f"{finding.level:<9}", f"{finding.check:<14}"
+        lines = [*finding.detail.splitlines(), *([f"fix: {finding.remedy}"] if finding.remedy else [])]
+        indent = " " * len(level + check)
+        console.print(Text.assemble((level, _LEVEL_COLORS[finding.level]), check, f"\n{indent}".join(lines)))

@@ -4,12 +4,17 @@ from __future__ import annotations
 
 import heapq
 import queue
+import re
 import threading
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from itertools import islice
 from typing import Any
+from zlib import crc32
+
+from rich.console import Console
+from rich.text import Text
 
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import READ_TIMEOUT_S, Api
@@ -24,6 +29,8 @@ _DISCOVERY_INTERVAL_S = 2.0
 _BATCH_S = 0.3
 #: Seconds without a line after which a followed log is reopened, in case its connection has broken silently.
 _IDLE_TIMEOUT_S = 300.0
+_POD_COLORS = ("cyan", "green", "magenta", "yellow", "blue")
+_CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
 
 
 @dataclass(frozen=True, order=True)
@@ -145,3 +152,14 @@ def _batches(lines: queue.SimpleQueue[LogLine], duration_s: float) -> Iterator[L
     """Yield the lines that arrive within `duration_s` seconds, each batch in the order of its timestamps."""
     for _ in islice(Poll("log lines", duration_s, _BATCH_S), 1, None):  # The first batch needs an interval too.
         yield from sorted((lines.get() for _ in range(lines.qsize())), key=lambda line: line.time)
+
+
+def print_log(lines: Iterable[LogLine]) -> None:
+    """Print each line as it arrives, after its time in milliseconds and its container."""
+    console = Console(soft_wrap=True)
+    for line in lines:
+        color = _POD_COLORS[crc32(line.container.pod.encode()) % len(_POD_COLORS)]
+        timestamp = f"{line.time[:23]}Z " if line.time else ""
+        # Clients can write to a server's log, so keep escape sequences from reaching the terminal.
+        text = _CONTROL_CHARACTERS.sub("?", line.text)
+        console.print(Text.assemble((timestamp, "dim"), (str(line.container), color), " ", text))

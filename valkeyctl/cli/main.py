@@ -1,6 +1,7 @@
 """The commands, options and exit codes of `valkeyctl`. It needs a kubeconfig, but neither Pulumi nor the stack.
 
-Imports are most of a command's CPU time, so each command imports only what it needs.
+Imports are most of a command's CPU time, so each command imports only what it needs. Importing everything takes 0.8 s,
+compared with 0.15 s for `--help` or a usage error, and 0.6 s for `status`.
 """
 
 # ruff: noqa: PLC0415
@@ -12,7 +13,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -55,8 +56,6 @@ _API_RETRY_S = 3.0
 #: A Job can take long, so its command outlasts a restart of the API server.
 _JOB_API_RETRY_S = 30.0
 _WATCH_INTERVAL_S = 2.0
-#: Exit codes of `status --exit-code`.
-_READY, _NOT_READY, _UNKNOWN = 0, 1, 2
 
 
 def _print_version(requested: bool) -> None:  # noqa: FBT001 - the signature of a Typer callback
@@ -101,8 +100,8 @@ def status(
 
     Exits with 1 if instances cannot be listed, and otherwise 0. With `--exit-code`, the code reflects their health.
     """
-    from valkeyctl.cli.collect import find_instances, overviews
-    from valkeyctl.cli.tables import as_json, print_overviews
+    from valkeyctl.cli.collect import find_instances, not_found_message, overviews
+    from valkeyctl.cli.tables import EXIT_UNKNOWN, as_json, exit_code_of, print_overviews
 
     if watch and exit_code:
         raise typer.BadParameter("--watch does not end, so it cannot be combined with --exit-code.")
@@ -114,11 +113,11 @@ def status(
             # While watching, print one document per line, so that a reader can parse them as they arrive.
             typer.echo(json.dumps([as_json(item) for item in results], indent=None if watch else 2))
         else:
-            if_empty = "" if results else _not_found_message(api, instances, namespace, instance, stack)
+            if_empty = "" if results else not_found_message(api, instances, namespace, instance, stack)
             print_overviews(results, if_empty=if_empty, clear=watch)
         return results
 
-    with _exit_on_error(_UNKNOWN if exit_code else 1):
+    with _exit_on_error(EXIT_UNKNOWN if exit_code else 1):
         api = _connect(kubeconfig, context)
         results = show(api)
     if watch:
@@ -184,8 +183,7 @@ def logs(
     kubeconfig: Kubeconfig = None,
 ) -> None:
     """Print the logs of all servers, agents and Sentinels of an instance, merged by time."""
-    from valkeyctl.cli.logs import InstanceLogs
-    from valkeyctl.cli.tables import print_log
+    from valkeyctl.cli.logs import InstanceLogs, print_log
 
     query = {name: value for name, value in (("sinceSeconds", since), ("tailLines", tail)) if value is not None}
     with _exit_on_error():
@@ -215,8 +213,7 @@ def doctor(
 
     Changes nothing. Exits with 1 if a check reports an error.
     """
-    from valkeyctl.cli.doctor import Level, diagnose
-    from valkeyctl.cli.tables import print_findings
+    from valkeyctl.cli.doctor import Level, diagnose, print_findings
 
     with _exit_on_error():
         findings = list(diagnose(_connect(kubeconfig, context), namespace, storage_class))
@@ -413,12 +410,12 @@ def _connect(kubeconfig: str | None, context: str | None) -> Api:
 
 def _find_one(api: Api, namespace: str | None, instance: str) -> FoundInstance:
     """Return the only instance with this name. Raises ValkeyctlError if there is none, or more than one."""
-    from valkeyctl.cli.collect import find_instances
+    from valkeyctl.cli.collect import find_instances, not_found_message
 
     found = find_instances(api, namespace, instance)
     if not found:
         raise ValkeyctlError(
-            _not_found_message(api, (), namespace, instance, None), remedy="List the instances with `valkeyctl status`."
+            not_found_message(api, (), namespace, instance, None), remedy="List the instances with `valkeyctl status`."
         )
     if len(found) > 1:
         raise ValkeyctlError(
@@ -449,39 +446,3 @@ def _repeat(action: Callable[[], object]) -> None:
             action()
         except ValkeyctlError as error:
             _print_error(error)
-
-
-def exit_code_of(results: Sequence[Overview]) -> int:
-    """Return the exit code of `status --exit-code`: 0 if all are Ready or Paused, 1 if not, 2 if unknown."""
-    from valkeyctl.dataplane.view import Phase
-
-    if not results:
-        return _UNKNOWN
-    unhealthy = [item for item in results if item.phase not in (Phase.READY, Phase.PAUSED)]
-    if not unhealthy:
-        return _READY
-    # If none of these instances could be observed, their health is unknown.
-    return _UNKNOWN if all(item.problem for item in unhealthy) else _NOT_READY
-
-
-def _not_found_message(
-    api: Api, unfiltered: Sequence[FoundInstance], namespace: str | None, instance: str | None, stack: str | None
-) -> str:
-    """Return the message for an empty result, with hints that help to spot a mistyped name."""
-    where = f"namespace {namespace}" if namespace else "any accessible namespace"
-    of_stack, named = f" of stack {stack}" if stack else "", f" {instance}" if instance else ""
-    lines = [f"No instance{named}{of_stack} in {where} ({api.target.origin})."]
-    if stack and unfiltered:
-        owners = sorted({item.owner.rpartition("/")[0] or "no stack" for item in unfiltered})
-        lines.append(f"The instances there belong to {', '.join(owners)}.")
-    elif namespace and _namespace_missing(api, namespace):
-        lines.append("The namespace does not exist.")
-    return " ".join(lines)
-
-
-def _namespace_missing(api: Api, namespace: str) -> bool:
-    from valkeyctl.kube.api.objects import path_of
-
-    with suppress(ValkeyctlError):
-        return api.find(path_of("v1", "namespaces", None, namespace)) is None
-    return False

@@ -1,24 +1,21 @@
-"""The output of the commands: the tables and JSON of `status`, log lines, and the findings of `doctor`."""
+"""The output of `valkeyctl status`: its tables, its JSON and its exit code."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import asdict
 from typing import Any, cast
-from zlib import crc32
 
 from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
 from valkeyctl.cli.collect import Overview, unhealthy_conditions
-from valkeyctl.cli.doctor import Finding, Level
-from valkeyctl.cli.logs import LogLine
 from valkeyctl.cli.members import MemberOverview, SentinelOverview, SourceOverview
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_age
-from valkeyctl.dataplane.view import Condition
+from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.records.compatibility import is_newer
 from valkeyctl.operations.memory.limits import format_limit
 from valkeyctl.version import VERSION
@@ -27,9 +24,8 @@ _COLORS = {"Ready": "green", "Initializing": "yellow", "Rebalancing": "yellow", 
 _MAX_STEPS_SHOWN = 8
 _PIPED_WIDTH = 160
 _MIB = 1 << 20
-_LEVEL_COLORS = {Level.OK: "green", Level.NOTE: "cyan", Level.WARNING: "yellow", Level.ERROR: "red"}
-_POD_COLORS = ("cyan", "green", "magenta", "yellow", "blue")
-_CONTROL_CHARACTERS = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f]")
+#: Exit codes of `status --exit-code`.
+EXIT_READY, EXIT_NOT_READY, EXIT_UNKNOWN = 0, 1, 2
 
 
 def print_overviews(results: Sequence[Overview], if_empty: str, *, clear: bool = False) -> None:
@@ -222,22 +218,12 @@ def _camel(value: Any) -> Any:
     return value
 
 
-def print_log(lines: Iterable[LogLine]) -> None:
-    """Print each line as it arrives, after its time in milliseconds and its container."""
-    console = Console(soft_wrap=True)
-    for line in lines:
-        color = _POD_COLORS[crc32(line.container.pod.encode()) % len(_POD_COLORS)]
-        timestamp = f"{line.time[:23]}Z " if line.time else ""
-        # Clients can write to a server's log, so keep escape sequences from reaching the terminal.
-        text = _CONTROL_CHARACTERS.sub("?", line.text)
-        console.print(Text.assemble((timestamp, "dim"), (str(line.container), color), " ", text))
-
-
-def print_findings(findings: Iterable[Finding]) -> None:
-    """Print each finding in aligned columns, with its fix on the next line."""
-    console = Console(soft_wrap=True)
-    for finding in findings:
-        level, check = f"{finding.level:<9}", f"{finding.check:<14}"
-        lines = [*finding.detail.splitlines(), *([f"fix: {finding.remedy}"] if finding.remedy else [])]
-        indent = " " * len(level + check)
-        console.print(Text.assemble((level, _LEVEL_COLORS[finding.level]), check, f"\n{indent}".join(lines)))
+def exit_code_of(results: Sequence[Overview]) -> int:
+    """Return the exit code of `status --exit-code`: 0 if all are Ready or Paused, 1 if not, 2 if unknown."""
+    if not results:
+        return EXIT_UNKNOWN
+    unhealthy = [item for item in results if item.phase not in (Phase.READY, Phase.PAUSED)]
+    if not unhealthy:
+        return EXIT_READY
+    # If none of these instances could be observed, their health is unknown.
+    return EXIT_UNKNOWN if all(item.problem for item in unhealthy) else EXIT_NOT_READY

@@ -2,11 +2,28 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from dataclasses import dataclass
 
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.reconcile.progress import Progress
-    from valkeyctl.dataplane.reconcile.steps import CompletedStep
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
+
+
+@dataclass(frozen=True)
+class Progress:
+    """A progress report of a reconcile.
+
+    Attributes:
+        text: A one-line summary of the current state.
+        new: The steps applied since the previous report.
+        done: The descriptions of all steps applied so far, in order.
+        waiting: The conditions that are being waited for.
+        ready: True in the last report of a reconcile that reached the desired state.
+    """
+
+    text: str
+    new: tuple[CompletedStep, ...] = ()
+    done: tuple[str, ...] = ()
+    waiting: tuple[str, ...] = ()
+    ready: bool = False
 
 
 class Operation:

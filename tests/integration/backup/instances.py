@@ -17,9 +17,8 @@ from tests.dataplane.replication_group import FIRST, ReplicationGroup
 from tests.dataplane.servers import Fleet, Server, new_address
 from tests.dataplane.test_scale import formed_spec
 from valkeyctl.backup.create import BackupRun
-from valkeyctl.backup.manifest import Manifest, ShardFile, download
+from valkeyctl.backup.manifest import Creator, Manifest, ShardFile, download
 from valkeyctl.backup.report import Reporter
-from valkeyctl.backup.series import Creator
 from valkeyctl.backup.sources import Servers
 from valkeyctl.backup.storage import Storage
 from valkeyctl.dataplane.auth import acl

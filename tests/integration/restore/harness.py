@@ -23,10 +23,9 @@ from valkeyctl.backup import main, sources
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.job import Job
-from valkeyctl.backup.manifest import Manifest, read_manifest
+from valkeyctl.backup.manifest import Creator, Manifest, read_manifest
 from valkeyctl.backup.report import Record, RecordType, Reporter, parse_record
 from valkeyctl.backup.scratch import ENVIRONMENT, server_arguments
-from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import DirectoryStorage
 from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.cluster.slots.layout import equal_layout

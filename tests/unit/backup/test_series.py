@@ -4,8 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from valkeyctl.backup.manifest import Manifest, ShardFile
-from valkeyctl.backup.series import Creator
+from valkeyctl.backup.manifest import Creator, Manifest, ShardFile
 
 PROD = Creator("valkey", "sessions", "acme/valkey/prod/sessions", "east")
 OTHER_STACK = "acme/valkey/other/sessions"

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from valkeyctl.backup.manifest import (
+    Creator,
     InvalidManifestError,
     Manifest,
     ShardFile,
@@ -33,7 +34,6 @@ from valkeyctl.backup.retention import (
     has_shrunk,
     hold_before_drop,
 )
-from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import DirectoryStorage, NotFoundError, StorageDeniedError, StorageError
 
 NOW = datetime(2026, 11, 30, 3, tzinfo=UTC)

@@ -16,8 +16,8 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, with_memory_limit, workload
 from tests.unit.kube.test_discovery import out_of_memory
 from valkeyctl.cli.collect import Overview, find_instances, unhealthy_conditions
-from valkeyctl.cli.main import app, exit_code_of
-from valkeyctl.cli.tables import _condition_lines, _detail_lines
+from valkeyctl.cli.main import app
+from valkeyctl.cli.tables import _condition_lines, _detail_lines, exit_code_of
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, PlanLine, Steps, lines_of

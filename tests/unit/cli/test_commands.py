@@ -12,10 +12,10 @@ from valkeyctl.cli import doctor, logs
 from valkeyctl.cli.collect import Overview
 from valkeyctl.cli.connect import select_pod
 from valkeyctl.cli.doctor import Level, diagnose
-from valkeyctl.cli.logs import Container, InstanceLogs, LogLine, container_statuses
+from valkeyctl.cli.logs import Container, InstanceLogs, LogLine, container_statuses, print_log
 from valkeyctl.cli.members import MemberOverview
 from valkeyctl.cli.report import REDACTED, redact, sanitized, secret_names
-from valkeyctl.cli.tables import print_log, print_overviews
+from valkeyctl.cli.tables import print_overviews
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError

@@ -16,10 +16,10 @@ from valkeyctl.dataplane.connection import pool
 from valkeyctl.dataplane.connection.pool import MemberTracker
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.operation import Progress
 from valkeyctl.dataplane.reconcile import loop
 from valkeyctl.dataplane.reconcile.loop import MAX_ATTEMPTS, run
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanBuilder, Steps
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import BaseStep, Wait
 from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
 

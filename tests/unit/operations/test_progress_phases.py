@@ -12,7 +12,7 @@ from valkeyctl.dataplane.cluster import steps
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.operation import Progress
 from valkeyctl.dataplane.reconcile.steps import BaseStep
 from valkeyctl.operations.output.progress import PhaseLog, ProgressReporter
 from valkeyctl.operations.props import InstanceRef

@@ -24,8 +24,8 @@ from valkeyctl.dataplane.connection.pool import unreachable
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
+from valkeyctl.dataplane.operation import Progress
 from valkeyctl.dataplane.reconcile.plan import PlanLine, Steps
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.api.client import connect

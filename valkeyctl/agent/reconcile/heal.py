@@ -20,9 +20,8 @@ from valkeyctl.dataplane.cluster.steps import TakeOver
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pluralize
-from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.operation import Operation, Progress
 from valkeyctl.dataplane.placement.tolerance import tolerance_in
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.events import EventRecorder

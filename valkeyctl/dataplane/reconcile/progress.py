@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
-from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.operation import Operation, Progress
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 
 MB = 1_000_000
@@ -44,25 +44,6 @@ REPORT_INTERVAL_S = 0.5
 """The minimum interval between updates of the migration progress line."""
 MEASURE_AFTER_S = 0.5
 """A migration that takes longer than this also reports its progress in bytes."""
-
-
-@dataclass(frozen=True)
-class Progress:
-    """A progress report of a reconcile.
-
-    Attributes:
-        text: A one-line summary of the current state.
-        new: The steps applied since the previous report.
-        done: The descriptions of all steps applied so far, in order.
-        waiting: The conditions that are being waited for.
-        ready: True in the last report of a reconcile that reached the desired state.
-    """
-
-    text: str
-    new: tuple[CompletedStep, ...] = ()
-    done: tuple[str, ...] = ()
-    waiting: tuple[str, ...] = ()
-    ready: bool = False
 
 
 @dataclass

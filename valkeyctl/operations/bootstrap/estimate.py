@@ -18,11 +18,10 @@ from urllib.parse import urlsplit
 from valkeyctl.agent.server.datadir import RDB_HEADER_BYTES, parse_rdb_header
 from valkeyctl.agent.source.connection import read_password, tls_context
 from valkeyctl.backup.dataset import Dataset
-from valkeyctl.backup.manifest import find_backup
+from valkeyctl.backup.manifest import Creator, find_backup
 from valkeyctl.backup.names import LATEST
 from valkeyctl.backup.restore.origin import SourceOrigin
 from valkeyctl.backup.restore.source import Source
-from valkeyctl.backup.series import Creator
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, Storage, storage_from
 from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.errors import ValkeyctlError

@@ -10,11 +10,10 @@ from contextlib import suppress
 from dataclasses import replace
 
 from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, encoding_settings, format_keys
-from valkeyctl.backup.manifest import NewerBackupError
+from valkeyctl.backup.manifest import Creator, NewerBackupError
 from valkeyctl.backup.names import LATEST
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.copy import not_empty
-from valkeyctl.backup.series import Creator
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info

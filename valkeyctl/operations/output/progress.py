@@ -16,8 +16,7 @@ from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import DeadlineExceededError, ReconcileInterruptedError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member, pluralize
-from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.reconcile.progress import Progress
+from valkeyctl.dataplane.operation import Operation, Progress
 from valkeyctl.dataplane.reconcile.steps import BaseStep, CompletedStep
 from valkeyctl.dataplane.replication import steps as replication
 from valkeyctl.dataplane.sentinel import steps as sentinel

@@ -28,8 +28,9 @@ from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, pluralize
+from valkeyctl.dataplane.operation import Progress
 from valkeyctl.dataplane.reconcile.plan import Done, PlanLine, Steps
-from valkeyctl.dataplane.reconcile.progress import Progress, SlotSizes
+from valkeyctl.dataplane.reconcile.progress import SlotSizes
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object

@@ -11,9 +11,8 @@ from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.dataplane.info import candidate_disk_problem, minor_version_tuple
 from valkeyctl.dataplane.model import Member, pluralize, pod_name
-from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.operation import Operation, Progress
 from valkeyctl.dataplane.reconcile.plan import Plan, PlanLine, Steps, lines_of
-from valkeyctl.dataplane.reconcile.progress import Progress
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.conditions import GroupReport
 from valkeyctl.dataplane.replication.election import decide_primary, settled_primary

@@ -11,10 +11,9 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.election import settled_primary
-from valkeyctl.dataplane.replication.lineage import Lineage
 from valkeyctl.dataplane.replication.model import History, Outcome, ReplicationSpec, ReplicationView, SwitchoverState
 from valkeyctl.dataplane.replication.plan import plan
-from valkeyctl.dataplane.replication.state import MAX_LAG_BYTES, ReplicationState
+from valkeyctl.dataplane.replication.state import MAX_LAG_BYTES, Lineage, ReplicationState
 from valkeyctl.dataplane.replication.steps import (
     AbortSwitchover,
     Action,

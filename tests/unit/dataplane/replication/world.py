@@ -12,7 +12,6 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication import steps
-from valkeyctl.dataplane.replication.lineage import Lineage
 from valkeyctl.dataplane.replication.model import (
     History,
     Outcome,
@@ -21,6 +20,7 @@ from valkeyctl.dataplane.replication.model import (
     ServerView,
     SwitchoverState,
 )
+from valkeyctl.dataplane.replication.state import Lineage
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable, UnreachableReason
 
