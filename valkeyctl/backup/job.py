@@ -12,7 +12,7 @@ from valkeyctl.backup import scratch
 from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.report import PermanentError, Reporter
 from valkeyctl.backup.storage import S3Storage, Storage, storage_from
-from valkeyctl.dataplane.connection.client import Client, Credentials, DirectDialer
+from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member
@@ -114,10 +114,6 @@ class Job:
         except OSError as error:
             raise ValkeyctlError(f"cannot read {error.filename}", cause=error.strerror or "") from error
         return Credentials(user, password, Certificates(*pems) if pems else None)
-
-    def connect(self, endpoint: Endpoint, timeout_s: float) -> Client:
-        """Connect to a member. The caller must close the client. Raises UnreachableError or AccessDeniedError."""
-        return Client(endpoint, DirectDialer(self.credentials()), timeout_s)
 
     @cached_property
     def _api(self) -> Api:

@@ -138,29 +138,22 @@ def _scheduled(pod: JobPod, backup: Backup, schedule: str | None) -> Object:
     }
 
 
-def cron_job_spec(pod: JobPod, *, timeout_s: int | None = None, retries: int = 2) -> Object:
-    """Return the spec of a suspended CronJob, which serves as a template for Jobs. See `job_spec`."""
+def cron_job_spec(pod: JobPod, *, timeout_s: int | None = None) -> Object:
+    """Return the spec of a suspended CronJob. Its Jobs start up to two further Pods, all within `timeout_s` seconds."""
+    permanent = {"containerName": JOB_CONTAINER, "operator": "In", "values": [EXIT_PERMANENT]}
+    job = {
+        "backoffLimit": 2,
+        **({"activeDeadlineSeconds": timeout_s} if timeout_s else {}),
+        "podFailurePolicy": {"rules": [{"action": "FailJob", "onExitCodes": permanent}]},
+        "template": job_pod_template(pod),
+    }
     return {
         "schedule": _UNUSED_SCHEDULE,
         "suspend": True,
         "concurrencyPolicy": "Forbid",
         "successfulJobsHistoryLimit": 1,
         "failedJobsHistoryLimit": 1,
-        "jobTemplate": {
-            "metadata": {"labels": job_labels(pod.identity)},
-            "spec": job_spec(pod, timeout_s=timeout_s, retries=retries),
-        },
-    }
-
-
-def job_spec(pod: JobPod, *, timeout_s: int | None = None, retries: int = 2) -> Object:
-    """Return the spec of a Job that starts up to `retries` further Pods, all within `timeout_s` seconds."""
-    permanent = {"containerName": JOB_CONTAINER, "operator": "In", "values": [EXIT_PERMANENT]}
-    return {
-        "backoffLimit": retries,
-        **({"activeDeadlineSeconds": timeout_s} if timeout_s else {}),
-        "podFailurePolicy": {"rules": [{"action": "FailJob", "onExitCodes": permanent}]},
-        "template": job_pod_template(pod),
+        "jobTemplate": {"metadata": {"labels": job_labels(pod.identity)}, "spec": job},
     }
 
 

@@ -49,9 +49,9 @@ def client_context(certificates: Certificates) -> ssl.SSLContext:
 
 
 def context_of(certificates: Certificates, protocol: int) -> ssl.SSLContext:
-    """Return a server or client context that trusts only `authority`, not the system's CAs.
+    """Return a server or client context that trusts only the CA bundle, not the system's CAs.
 
-    Raises ssl.SSLError if `authority` holds no valid certificate.
+    Raises ssl.SSLError if the bundle holds no valid certificate.
     """
     context = ssl.SSLContext(protocol)
     # A CA bundle may have non-ASCII comments between its certificates, which `cadata` rejects.
@@ -91,8 +91,8 @@ def _as_file(text: str) -> Generator[str]:
         Path(name).unlink()
 
 
-#: A certificate expires soon if less than `SOON_S` seconds and less than `EXPIRY_WARNING_FRACTION` of its lifetime
-#: remain. Automatic renewal should have happened by then.
+#: A certificate expires soon if both less than these seconds and less than this fraction of its lifetime remain.
+#: Automatic renewal should have happened by then.
 EXPIRY_WARNING_S, EXPIRY_WARNING_FRACTION = 10 * 86400.0, 0.2
 
 

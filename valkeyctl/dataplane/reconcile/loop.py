@@ -103,7 +103,7 @@ def run(
         deadline: An additional, shared deadline, which may be extended while the loop runs.
 
     Raises:
-        errors.Blocked: The plan stayed blocked for `SETTLE_S` seconds, or all remaining steps exhausted their retries.
+        errors.BlockedError: The plan stayed blocked for `SETTLE_S` seconds, or all steps exhausted their retries.
         errors.DeadlineExceededError: Either deadline has passed.
     """
     return _Loop(work, hooks or Hooks[ViewT, StepT](), operation, deadline_s, deadline).run()
