@@ -120,17 +120,15 @@ def _decide_from_peers(
     """Decide from the peers' data and node tables. `replicas` are the members whose statuses are required."""
     own_data = f"the local data ({_describe(me)})"
     newer = [*_offline_owners(me, peers, timeouts), *_replicas_ahead(me, peers, own_data, timeouts)]
-    awaited = [entry for entry in newer if waited_s < entry.timeout_s]
-    if awaited:
-        return DelayStart("; ".join(entry.why for entry in awaited), max(entry.timeout_s for entry in awaited))
     silent = sorted(replica for replica in replicas if replica not in peers)
     unnamed = sum(1 for entry in me.shard_replicas if entry.primary_id == me.node_id and entry.member is None)
     missing = ", ".join([*map(str, silent), *(["a replica with an unknown hostname"] * unnamed)])
     timeout_s = timeouts.with_aof_s if _was_not_failed_over(me, peers) else timeouts.absent_s
     if silent and me.data.kind not in AOF_KINDS:
         timeout_s = max(timeout_s, timeouts.without_aof_s)
-    if missing and waited_s < timeout_s:
-        return DelayStart(f"no status yet from {missing}", timeout_s)
+    causes = [*newer, _WaitCause(f"no status yet from {missing}", timeout_s)] if missing else newer
+    if awaited := [entry for entry in causes if waited_s < entry.timeout_s]:
+        return DelayStart("; ".join(entry.why for entry in awaited), max(entry.timeout_s for entry in awaited))
     if newer:
         late = "; ".join(entry.why for entry in newer)
         lost = "either its newer writes or those accepted until it returns will be lost"

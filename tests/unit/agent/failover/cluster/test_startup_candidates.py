@@ -120,7 +120,10 @@ def test_replaced_primary_waits_until_running_node_knows_successor(
             Successor.DOWN,
             "s0-1 owns some of its slots with a newer epoch, known only to s0-1 (server down), s1-0 (server down)",
         ),
-        (Successor.UNREACHABLE, "s0-1 owns some of its slots with a newer epoch, known only to s1-0 (server down)"),
+        (
+            Successor.UNREACHABLE,
+            "s0-1 owns some of its slots with a newer epoch, known only to s1-0 (server down); no status yet from s0-1",
+        ),
     ],
 )
 def test_hold_reason_names_nodes_that_know_new_owner(successor: Successor, reason: str) -> None:
