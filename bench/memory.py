@@ -14,23 +14,14 @@ from bench.namespaces import temporary_sandbox
 from bench.record import argument_parser, core_ms, print_sample, save
 from bench.table import Row, report
 from tests.e2e.harness import direct
-from tests.e2e.harness.full_cache import FullCache, deploy_full_cache
+from tests.e2e.harness.full_cache import AMPLE_MEMORY, FullCache, deploy_full_cache
 from tests.e2e.harness.kube import Kube, eventually
-from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
+from valkeyctl.dataplane.memory_budget import MIB
 
 LIMIT = 256 * MIB
 MIN_THROUGHPUT_RATIO, MIN_DATA_PERCENT = 0.95, 60
 REQUESTS = 500_000
 SYNC_TIMEOUT_S = 300
-BASELINE = {
-    "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "4Gi"}},
-    "config": {
-        "maxmemory-policy": "allkeys-lru",
-        "maxmemory": MemoryBudget(LIMIT).maxmemory,
-        "maxmemory-clients": 0,
-        "client-output-buffer-limit": "normal 0 0 0 replica 256mb 64mb 60",
-    },
-}
 
 
 @dataclass(frozen=True)
@@ -110,7 +101,7 @@ def main() -> int:
     arguments = argument_parser("memory", __doc__).parse_args()
     kube, samples = Kube(), list[Sample]()
     with temporary_sandbox(kube, "memory") as first, temporary_sandbox(kube, "memory-base") as second:
-        ours, baseline = deploy_full_cache(first, "replica"), deploy_full_cache(second, "replica", **BASELINE)
+        ours, baseline = deploy_full_cache(first, "replica"), deploy_full_cache(second, "replica", **AMPLE_MEMORY)
         for _ in range(arguments.runs):
             samples.append(Sample(measure(ours), measure(baseline)))
             print_sample(samples[-1])

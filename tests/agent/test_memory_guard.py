@@ -5,20 +5,31 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import time
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, cast
+from unittest.mock import Mock
 
 import pytest
 
-from tests.agent.group_pods import FIRST, SECOND, GroupPods, eventually, run_prestop
-from tests.agent.pods import Pod
+from tests.agent.following import new_instance, source_input, source_server
+from tests.agent.group_pods import FIRST, INSTANCE, SECOND, GroupPods, eventually, run_prestop
+from tests.agent.pods import NAMESPACE, Pod
 from tests.agent.topologies import LEASE, LEASE_DURATION_S, MANUAL, SENTINEL, formed_group
 from tests.core import core_on
+from tests.dataplane.servers import PORT
+from tests.passwords import SYSTEM_PASSWORDS
+from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
+from valkeyctl.cli.memory import guard_conditions
+from valkeyctl.dataplane.auth.acl import ADMIN, REPLICATION
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.replication.model import ServerView
+from valkeyctl.kube.labels import MEMORY_LIMIT_VARIABLE
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 
 LIMIT, IDLE = 256 * MIB, 100 * MIB
 THROTTLED, CRITICAL = MemoryBudget(LIMIT).critical_at - 1, MemoryBudget(LIMIT).critical_at
@@ -56,16 +67,40 @@ def info(pods: GroupPods, member: Member = FIRST) -> dict[str, Any]:
         return cast("dict[str, Any]", client.info())
 
 
-def throttle(pods: GroupPods, member: Member = FIRST, used: int = THROTTLED) -> None:
-    """Start a `BGSAVE` on a member that never ends, report `used` bytes, and wait until the primary is paused."""
+def client_limit(pods: GroupPods) -> int:
+    return int(cast("list[str]", pods.execute(FIRST, "CONFIG", "GET", "maxmemory-clients"))[1])
+
+
+def has_child(pods: GroupPods, member: Member = FIRST) -> bool:
+    fields = info(pods, member)
+    return bool(fields["rdb_bgsave_in_progress"] or fields["aof_rewrite_in_progress"])
+
+
+def fork(pods: GroupPods, *command: str, member: Member = FIRST, used: int = THROTTLED) -> ServerConnection:
+    """Start a child that never ends, report `used` bytes, and return the connection that has sent `command`."""
     pod = pods.pods[member]
-    assert info(pods)["paused_actions"] == "none"
     pods.execute(member, "CONFIG", "SET", "rdb-key-save-delay", 10_000_000)
-    pods.execute(member, "BGSAVE")
+    link = connect_authenticated(pod.address, PORT, [SYSTEM_PASSWORDS[ADMIN].encode()], 5, user=ADMIN)
+    link.send(command)
+    eventually(lambda: has_child(pods, member), pods)
     children = subprocess.check_output(["pgrep", "-P", str(info(pods, member)["process_id"])], text=True)
     _replace(pod.folder / "cgroup.procs", children)
     report(pod, used)
+    return link
+
+
+def throttle(pods: GroupPods, member: Member = FIRST, used: int = THROTTLED) -> None:
+    """Start an AOF rewrite on a member that never ends, and wait until s0-0 is paused."""
+    assert info(pods)["paused_actions"] == "none"
+    fork(pods, "BGREWRITEAOF", member=member, used=used).close()
     eventually(lambda: info(pods)["paused_actions"] == "write", pods)
+
+
+def conditions(pods: GroupPods) -> dict[str, str]:
+    """Return the messages of `valkeyctl status` about the guard, by reason."""
+    discovery = MemberDiscovery(pods.api, NAMESPACE, INSTANCE, PORT)
+    server = Mock(ServerView, endpoint=Mock(pod=pods.pods[FIRST].name), memory=None)
+    return {one.reason: one.message for one in guard_conditions(discovery, Mock(), [server])}
 
 
 @pytest.mark.parametrize("topology", [LEASE, SENTINEL])
@@ -73,10 +108,10 @@ def test_throttling_causes_no_failover_and_ends_a_blocked_child(version: str, to
     with formed_group(version, topology, replicas=1) as (pods, keys):
         throttle(pods)
         started = time.monotonic()
-        eventually(lambda: not info(pods)["rdb_bgsave_in_progress"], pods)
+        eventually(lambda: not has_child(pods), pods)
         assert time.monotonic() - started > LEASE_DURATION_S, "Sentinel and the Lease had the time to fail over"
         assert "writes had waited 10 s" in pods.pods[FIRST].log()
-        assert (info(pods)["role"], info(pods)["rdb_last_bgsave_status"]) == ("master", "ok")
+        assert (info(pods)["role"], info(pods)["aof_last_bgrewrite_status"]) == ("master", "ok")
         assert pods.settled(FIRST)
         assert pods.has_keys(SECOND, keys | pods.fill(60))
 
@@ -89,7 +124,7 @@ def test_guard_keeps_a_longer_pause_and_allows_a_switchover(version: str) -> Non
         throttle(pods)
         pods.execute(FIRST, "CLIENT", "PAUSE", 600_000, "WRITE")
         report(pod, CRITICAL)
-        eventually(lambda: not info(pods)["rdb_bgsave_in_progress"], pods)
+        eventually(lambda: not has_child(pods), pods)
         report(pod, IDLE)
         eventually(lambda: "resuming writes" in pod.log(), pods)
         assert info(pods)["paused_timeout_milliseconds"] > 300_000
@@ -106,14 +141,14 @@ def test_child_is_ended_without_the_agent(version: str) -> None:
         throttle(pods)
         pods.pods[FIRST].kill_agent()
         report(pods.pods[FIRST], CRITICAL)
-        eventually(lambda: not info(pods)["rdb_bgsave_in_progress"] and info(pods)["paused_actions"] == "none", pods)
+        eventually(lambda: not has_child(pods) and info(pods)["paused_actions"] == "none", pods)
 
 
 def test_replica_pauses_its_primary_and_keeps_applying_the_stream(version: str) -> None:
     with formed_group(version, SENTINEL, replicas=1) as (pods, _):
         throttle(pods, SECOND)
         assert info(pods, SECOND)["paused_actions"] == "none"
-        eventually(lambda: not info(pods, SECOND)["rdb_bgsave_in_progress"], pods)
+        eventually(lambda: not has_child(pods, SECOND), pods)
         assert pods.settled(FIRST)
 
 
@@ -123,12 +158,13 @@ def test_client_that_keeps_sending_during_the_pause_is_disconnected(version: str
         with pods.open_connection(FIRST) as patient, pods.open_connection(FIRST) as streaming:
             patient.send(("SET", "patient", "1"))
             with suppress(ConnectionResetError):
-                for _ in range(16):  # Half of `maxmemory-clients`.
+                for _ in range(16):
                     streaming.send(*[("SET", "streaming", b"x" * 1024)] * 1024)
             eventually(streaming.is_closed, pods)
             assert not patient.is_closed()
             assert info(pods)["evicted_clients"] == 1
-            assert pods.execute(FIRST, "CONFIG", "GET", "maxmemory-clients") == ["maxmemory-clients", str(LIMIT // 8)]
+            assert client_limit(pods) >= LIMIT // 8
+            eventually(lambda: "queued in a pause" in conditions(pods).get("ClientsDisconnected", ""), pods)
 
 
 def test_full_sync_delays_writes_for_the_replica_buffer_but_not_for_a_full_backlog(version: str) -> None:
@@ -136,14 +172,100 @@ def test_full_sync_delays_writes_for_the_replica_buffer_but_not_for_a_full_backl
         for _ in range(mib):
             pods.execute(FIRST, "SET", "large", "x" * MIB)
 
-    with formed_group(version, MANUAL, replicas=1) as (pods, _), pods.client(FIRST) as client:
-        # The backlog alone exceeds half of the replicas' buffer limit, which is 38 MiB.
-        pods.execute(FIRST, "CONFIG", "SET", "repl-backlog-size", "20mb", "rdb-key-save-delay", 1_000_000)
-        write(24)
-        client.connection_pool.get_connection("PSYNC").send_command("PSYNC", "?", "-1")
-        eventually(lambda: info(pods)["rdb_bgsave_in_progress"], pods)
+    with formed_group(version, MANUAL, replicas=1) as (pods, _), ExitStack() as connections:
+        # The backlog alone exceeds half of the replicas' buffer limit, which is 80 MiB with the loan.
+        pods.execute(FIRST, "CONFIG", "SET", "repl-backlog-size", "42mb", "rdb-key-save-delay", 1_000_000)
+        write(46)
+        password = SYSTEM_PASSWORDS[REPLICATION].encode()
+        replica = connections.enter_context(
+            connect_authenticated(pods.pods[FIRST].address, PORT, [password], 5, user=REPLICATION)
+        )
+        replica.send(("PSYNC", "?", "-1"))
+        eventually(lambda: has_child(pods), pods)
         time.sleep(3)
         assert "delaying writes" not in pods.pods[FIRST].log()
-        write(10)
+        write(32)
         pods.execute(FIRST, "SET", "large", "x" * 12 * MIB)
         eventually(lambda: info(pods)["paused_actions"] == "write", pods)
+
+
+@pytest.mark.parametrize("command", ["PSYNC ? -1", "SYNC", "BGSAVE"])
+def test_guest_stalls_writes_once_and_briefly_and_fails_with_a_limit(version: str, command: str) -> None:
+    with formed_group(version, MANUAL, replicas=1) as (pods, _):
+        for _attempt in range(3):
+            with fork(pods, *command.split()):
+                eventually(lambda: not has_child(pods), pods)
+            report(pods.pods[FIRST], IDLE)
+        (stall_s,) = re.findall(r"resuming writes after (\S+) s", pods.pods[FIRST].log())
+        assert 1 < float(stall_s) < 2
+        eventually(lambda: "a memory limit of about" in conditions(pods).get("ChildProcessEnded", ""), pods)
+        assert pods.has_keys(SECOND, pods.fill(60))
+        throttle(pods)  # The instance's own redundancy is not affected.
+
+
+def test_client_buffers_borrow_the_memory_that_the_data_does_not_use(version: str) -> None:
+    with formed_group(version, MANUAL, replicas=1) as (pods, _), ExitStack() as connections:
+        eventually(lambda: client_limit(pods) > LIMIT // 4, pods)
+        links = [connections.enter_context(pods.open_connection(FIRST)) for _ in range(4)]
+        links[0].execute(("SET", "small", bytes(1000)), ("SET", "large", bytes(15_000_000)))
+        assert links[0].execute(*[("GET", "small")] * 60_000) == [bytes(1000)] * 60_000
+        for link in links[1:]:
+            link.send(("GET", "large"))
+        assert links[0].execute(("GET", "large")) == [bytes(15_000_000)]
+        assert links[0].execute(("SET", "large", bytes(40_000_000)), ("WAIT", 1, 0)) == [b"OK", 1]
+        fields = info(pods)
+        assert (fields["evicted_clients"], fields["client_output_buffer_limit_disconnections"]) == (0, 0)
+
+        for link in links[1:]:
+            link.close()
+        links[0].execute(*(("SETRANGE", f"filler{number}", 7 * MIB - 64, "x") for number in range(17)))
+        eventually(lambda: client_limit(pods) == LIMIT // 8, pods)
+
+
+def test_standby_stops_reading_from_its_source_while_a_member_forks(version: str, tmp_path: Path) -> None:
+    with source_server(tmp_path, version) as source, new_instance(version, 1) as pods, source.client() as client:
+        client.mset({f"key{number}": "value" for number in range(100)})
+        pods.pulumi_up(source_input(source))
+        assert info(pods)["master_host"] == "127.0.0.1"
+        for member in (FIRST, SECOND):
+            fork(pods, "BGREWRITEAOF", member=member).close()
+            eventually(lambda member=member: "delaying writes" in pods.pods[member].log(), pods)
+            client.set("first", "value")
+            time.sleep(2)  # A real cgroup would show the growth of a buffer sooner.
+            for _ in range(30):
+                client.set("large", bytes(MIB))
+            client.set("last", str(member))
+            time.sleep(1)
+            assert not pods.has_keys(SECOND, {"last": str(member)})
+            assert info(pods)["mem_clients_normal"] < 4 * MIB, "the stream waits in the source"
+            report(pods.pods[member], CRITICAL)
+            eventually(lambda member=member: pods.has_keys(SECOND, {"last": str(member)}), pods)
+            report(pods.pods[member], IDLE)
+        assert cast("dict[str, Any]", client.info())["sync_full"] == 1
+
+
+def test_standby_stops_following_a_source_that_outgrows_it(
+    version: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    environment = cast("Any", Pod).environment.fget
+    monkeypatch.setattr(
+        Pod, "environment", property(lambda pod: environment(pod) | {MEMORY_LIMIT_VARIABLE: str(LIMIT)})
+    )
+    with (
+        source_server(tmp_path, version) as source,
+        new_instance(version, 1, maxmemory="20mb") as pods,
+        source.client() as client,
+    ):
+        client.set("first", "value")
+        pods.pulumi_up(source_input(source))
+        # The hash tables take half of the memory of these keys.
+        for first in range(0, 900_000, 10_000):
+            client.eval(f"for n = {first}, {first + 9999} do server.call('set', n, n, 'ex', 9999) end", 0)
+            time.sleep(0.05)
+        eventually(lambda: "does not fit into `maxmemory`" in pods.pods[FIRST].log(), pods)
+        for member in (FIRST, SECOND):
+            assert pods.has_keys(member, {"first": "value"})
+            assert info(pods, member)["used_memory"] < 45 * MIB
+        client.flushall()
+        client.set("again", "value")
+        eventually(lambda: pods.has_keys(SECOND, {"again": "value"}), pods)

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import signal
+import socket
+import time
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from subprocess import Popen
 
@@ -12,8 +14,10 @@ import pytest
 import valkey
 
 from tests.agent.group_pods import FIRST, SECOND
+from tests.agent.pods import PASSWORD
 from tests.cgroup_v2.cache import LIMIT, VALUE_BYTES, Cache, running_cache
 from tests.cgroup_v2.containers import read_counters
+from tests.dataplane.servers import PORT
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 
 KILLED = 128 + signal.SIGKILL
@@ -59,32 +63,57 @@ def test_usage_is_what_the_kernel_cannot_reclaim() -> None:
         assert pod.metric("write_throttle_seconds_total") == pod.memory_events()["oom_kill"] == 0
 
 
-def test_full_cache_survives_a_full_sync_and_a_snapshot_under_writes() -> None:
+def test_full_cache_survives_a_full_sync_and_a_rewrite_under_writes() -> None:
     with running_cache(replicas=1) as cache:
         primary = cache.pod()
         with full_sync_under_writes(cache) as client:
             assert primary.exit_codes == []
             assert primary.metric("write_throttle_seconds_total") > 0
+            assert cache.stats(SECOND)["db0"]["keys"] > MIN_KEYS
+            assert (cache.pod(SECOND).exit_codes, cache.pod(SECOND).memory_events()["oom_kill"]) == ([], 0)
+            # On one CPU, the writer outruns the replica, whose further full syncs would keep the rewrite waiting.
+            cache.kill_pod(SECOND)
 
-            # A snapshot also fills the page cache. The guard may end an attempt.
+            # A rewrite also fills the page cache. The guard may end an attempt.
             def has_saved() -> bool:
-                if not (saved := (primary.folder / "data" / "dump.rdb").exists()):
-                    cache.execute(FIRST, "BGSAVE")
+                if not (saved := any(primary.folder.glob("data/appendonlydir/*.base.rdb"))):
+                    cache.execute(FIRST, "BGREWRITEAOF")
                 return saved
 
             cache.wait_for(has_saved)
             evicted = cache.stats()["evicted_keys"]
             cache.wait_for(lambda: cache.stats()["evicted_keys"] > evicted + 1000)
             assert client.poll() is None, "no write failed"
-        for member in (FIRST, SECOND):
-            assert (cache.pod(member).exit_codes, cache.pod(member).memory_events()["oom_kill"]) == ([], 0)
-            assert cache.stats(member)["db0"]["keys"] > MIN_KEYS
+        assert (primary.exit_codes, primary.memory_events()["oom_kill"]) == ([], 0)
+        assert cache.stats()["db0"]["keys"] > MIN_KEYS
 
 
 def test_full_sync_without_the_guard_kills_the_whole_container() -> None:
     """The control for the test above."""
     with running_cache(replicas=1, environment=NO_GUARD) as cache, full_sync_under_writes(cache):
         assert (cache.pod().exit_codes, cache.pod().memory_events()["oom_group_kill"]) == ([KILLED], 1)
+
+
+@pytest.mark.parametrize("state", ["empty", "full"])
+def test_subscribers_that_read_nothing_are_disconnected(state: str) -> None:
+    with running_cache(replicas=0) as cache:
+        if state == "full":
+            cache.fill_up()
+        keys = cache.stats().get("db0", {}).get("keys", 0)
+        publish_to_idle_subscribers(cache)
+        assert (cache.pod().exit_codes, cache.pod().memory_events()["oom_kill"]) == ([], 0)
+        assert cache.stats()["pubsub_clients"] == 0
+        assert cache.stats().get("db0", {}).get("keys", 0) >= 0.9 * keys
+        cache.wait_for(lambda: "they had stopped reading" in cache.pod().log())
+
+
+def test_subscribers_that_read_nothing_kill_a_full_cache_without_the_guard() -> None:
+    """The control for the test above."""
+    with running_cache(replicas=0, environment=NO_GUARD) as cache:
+        cache.fill_up()
+        with suppress(valkey.ConnectionError, valkey.TimeoutError):
+            publish_to_idle_subscribers(cache)
+        cache.wait_for(lambda: cache.pod().exit_codes == [KILLED])
 
 
 def test_child_is_ended_without_the_agent() -> None:
@@ -131,6 +160,21 @@ def full_sync_under_writes(cache: Cache) -> Generator[Popen[bytes]]:
         cache.start_pod(SECOND, empty=True)
         cache.wait_for(lambda: cache.pod().exit_codes or cache.settled(FIRST))
         yield client
+
+
+def publish_to_idle_subscribers(cache: Cache) -> None:
+    """Send 320 kB a second to each of 300 subscribers that read nothing, until none is left or each was sent 8 MB."""
+    with ExitStack() as sockets, cache.client(FIRST) as client:
+        for _ in range(300):
+            subscriber = sockets.enter_context(socket.create_connection((cache.pod().address, PORT)))
+            subscriber.sendall(b'AUTH "%s"\r\nSUBSCRIBE news\r\n' % PASSWORD)
+        cache.wait_for(lambda: cache.stats()["pubsub_clients"] == 300)
+        for _ in range(500):
+            if not client.publish("news", bytes(16384)):
+                break
+            time.sleep(0.05)
+        stat = read_counters(cache.pod().server.cgroup / "memory.stat")
+        print({name: stat[name] // MIB for name in ("sock", "anon")})  # noqa: T201 - pytest shows it
 
 
 def start_blocked_child(cache: Cache) -> None:

@@ -189,13 +189,13 @@ def defaults() -> Iterator[str]:
             ),
             (
                 "`maxmemory-clients`",
-                "An eighth of the memory limit",
+                "An eighth of the memory limit; the agent raises it while `maxmemory` has more free",
                 "Clients that read their replies too slowly are disconnected before the server runs out of memory.",
             ),
             (
                 "`client-output-buffer-limit`",
                 "An eighth of the memory limit; for replicas, half of the memory that `maxmemory` leaves free",
-                "It bounds one large reply, and the writes that a primary buffers for a lost replica.",
+                "It bounds one large reply, and the buffer for a lost replica. It rises with `maxmemory-clients`.",
             ),
             (
                 "`client-query-buffer-limit`, `proto-max-bulk-len`",

@@ -4,9 +4,9 @@
 # memory limit.
 #
 # It writes the limit to the file `memory-limit`, and leaves two loops in the background:
-# - One answers each line on the FIFO `memory-request` with "LIMIT USED CHILD ENDED" on `memory-reply`, using builtins
-#   only. Sizes are in bytes. CHILD is the PID of the server's child process, and ENDED that of the last one that this
-#   script ended; both can be 0. The request `end-child` ends the child first.
+# - One answers each line on the FIFO `memory-request` with "LIMIT USED SOCKETS CHILD ENDED" on `memory-reply`, using
+#   builtins only. Sizes are in bytes, and USED includes SOCKETS. CHILD is the PID of the server's child, and ENDED that
+#   of the last one that this script ended; both can be 0. The request `end-child` ends the child first.
 # - The other ends the child shortly before the container would be OOM-killed. It does not depend on the agent, which
 #   may be restarting or short of CPU.
 set -u
@@ -34,6 +34,7 @@ read_used() {
     case "$name" in
     inactive_file | active_file | slab_reclaimable) used=$((used - value)) ;;
     dirty | writeback | file_dirty | file_writeback) used=$((used + value)) ;;
+    sock) sockets="$value" ;;
     esac
     case "$name" in slab_reclaimable | hierarchical_*) break ;; esac
   done <"$cgroup/memory.stat"
@@ -59,7 +60,7 @@ answer_requests() {
     if [ "$request" = end-child ]; then end_child; fi
     read -r ended <"$run/memory-ended"
     read_limit
-    echo "$limit $used $child ${ended:-0}" >&4
+    echo "$limit $used ${sockets:-0} $child ${ended:-0}" >&4
   done 3<>"$run/memory-request" 4<>"$run/memory-reply"
 }
 

@@ -175,6 +175,8 @@ class LocalMember:
         self.monitor = ServerPoller(*environment.local_server, self.files.passwords, log, query)
         self.reserve = ReservedConnection(self.monitor, self.open)
         self.start_channel = IpcChannel(environment.run / START_DIR)
+        self.stream_held = threading.Event()
+        """Set by the memory guard while the relay must not read from the instance's source."""
         # After an agent restart, a previously permitted server may be running or about to start.
         self.failsafe = Failsafe(environment.run / GUARANTEE_FILE, permitted=bool(self.start_channel.answered_token()))
 

@@ -85,7 +85,8 @@ def _until_mark(stream: BufferedReader, mark: bytes, endpoint: Endpoint) -> Iter
             # Returns less only at the end, where the server closes the connection.
             chunk = stream.read(_CHUNK_BYTES)
         if not chunk:
-            raise ConnectFailedError("the transfer of the snapshot ended early", where=describe_endpoint(endpoint))
+            what = "the transfer of the snapshot ended early; if memory ran short, `valkeyctl status` suggests a limit"
+            raise ConnectFailedError(what, where=describe_endpoint(endpoint))
         data = tail + chunk
         tail = data[-len(mark) :]
         yield data[: -len(mark)]

@@ -22,13 +22,13 @@ from valkeyctl.cli.members import (
     source_overview,
     with_limits,
 )
-from valkeyctl.cli.memory import MEMORY_HEADROOM, limit_conditions, memory_conditions
+from valkeyctl.cli.memory import MEMORY_HEADROOM, guard_conditions, limit_conditions, memory_conditions
 from valkeyctl.dataplane.cluster.conditions import Report, report
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.cluster.slots.layout import Layout, planned_layout
-from valkeyctl.dataplane.connection.client import Credentials
+from valkeyctl.dataplane.connection.client import Credentials, Dialer
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S
 from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pluralize
@@ -265,6 +265,7 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
         try:
             observation = _OBSERVERS[found.architecture](discovery, found, transport)
             limits = read_limits(discovery)
+            guard = tuple(guard_conditions(discovery, observation.dialer, observation.outcomes.values()))
         except ValkeyctlError as error:
             result = _unreachable(recorded, discovery, found, error)
         else:
@@ -272,7 +273,7 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
             zones = {**(found.status.zones if found.status else {}), **observation.zones}
             check = ToleranceCheck(api, found.namespace, found.desired, zones)
             tolerance = check.conditions(result.phase, observation.report.primaries, observation.pods)
-            result = replace(result, conditions=(*result.conditions, *tolerance))
+            result = replace(result, conditions=(*result.conditions, *guard, *tolerance))
     if (source := found.desired.source) is not None:
         observed = None
         with suppress(ValkeyctlError):  # `problem` has the cause.
@@ -403,6 +404,7 @@ def _lease_holder(api: Api, found: FoundInstance) -> str:
 class _Observation:
     """The result of querying an instance. `outcomes` has each server's reply or error; `todo` is the plan."""
 
+    dialer: Dialer
     report: Report | GroupReport
     pods: Sequence[PodState]
     zones: Mapping[str, str]
@@ -431,7 +433,8 @@ def _observe_cluster(discovery: MemberDiscovery, found: FoundInstance, transport
     # Plan as `pulumi up` does, which may replace outdated Pods before it migrates slots.
     outdated = any(pod.outdated for pod in pods if pod.member in spec.members)
     todo = lines_of(plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view))
-    return _Observation(report(spec, view), pods, zones, view.outcomes, todo, cluster_rows(spec, view, pods, zones))
+    rows = cluster_rows(spec, view, pods, zones)
+    return _Observation(dialer, report(spec, view), pods, zones, view.outcomes, todo, rows)
 
 
 def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
@@ -442,10 +445,11 @@ def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance,
     members = GroupMembers(
         namespace, instance, desired.replicas, desired.port, desired.cluster_domain, desired.announced
     )
+    dialer = dialer_for(transport, api, namespace, credentials)
     observed = observe_replication_group(
         spec,
         discovery,
-        dialer_for(transport, api, namespace, credentials),
+        dialer,
         timeout_s=STATUS_TIMEOUT_S,
         sentinel_access=None if watch is None else sentinel_access_of(watch, members, api, transport, credentials),
         uses_lease=desired.automatic_failover_s is not None,
@@ -455,6 +459,7 @@ def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance,
         discovery, [*read_pod_states(discovery, observed.spec.members), *_sentinel_pods(observed)]
     )
     return _Observation(
+        dialer,
         observed.report,
         pods,
         zones,

@@ -7,20 +7,29 @@ must not make `pulumi up` fail or detect drift.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 
+from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget, limit_for
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, one_line
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, join_truncated
-from valkeyctl.kube.labels import SERVER_CONTAINER
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import age_s, path_of
+from valkeyctl.kube.labels import SERVER_CONTAINER, MemoryEvent
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.memory.limits import PodLimits, format_limit, is_lower
+from valkeyctl.operations.memory.stall import SMALL_BYTES, stall_warning
 
 MEMORY_HEADROOM = "MemoryHeadroom"
 CROWDED_SHARE = 0.85
 """The share of the limit above which resident memory uses up what the budget keeps for copy-on-write."""
+_REPORTED = (MemoryEvent.CHILD_ENDED, MemoryEvent.LOWERED, MemoryEvent.DISCONNECTED)
+RECENT_S = 600
+"""Seconds for which an action of the memory guard is reported."""
 _EXECUTABLE_BYTES = 8 * MIB
 """The part of the resident memory that the executable and its libraries take. The kernel can reclaim it."""
 
@@ -46,6 +55,27 @@ def memory_conditions(outcomes: Iterable[object]) -> tuple[Condition, ...]:
         "`resources.limits.memory` or `config.maxmemory`, or delete keys"
     )
     return (Condition("MemoryAvailable", Status.FALSE, "MaxmemoryReached", message),)
+
+
+def guard_conditions(discovery: MemberDiscovery, dialer: Dialer, outcomes: Iterable[object]) -> Iterator[Condition]:
+    """Yield false conditions for what the memory guard has recently taken, and for a stall that it would cause.
+
+    Raises KubeError, unless only the Events cannot be read.
+    """
+    servers = [one for one in outcomes if isinstance(one, NodeView | ServerView)]
+    latest: dict[str, str] = {}
+    with suppress(KubeError):
+        query = {"fieldSelector": "type=Warning,involvedObject.kind=Pod"}
+        events = discovery.api.items(path_of("v1", "events", discovery.namespace), query)
+        pods = {server.endpoint.pod for server in servers}
+        for event in sorted(events, key=lambda one: str(one.get("lastTimestamp"))):
+            is_ours = event.get("reason") in _REPORTED and event["involvedObject"].get("name") in pods
+            if is_ours and (seconds := age_s(event.get("lastTimestamp"))) < RECENT_S:
+                latest[event["reason"]] = f"{seconds:.0f} s ago, {one_line(str(event.get('message')), 500)}"
+    yield from (Condition("MemorySufficient", Status.FALSE, reason, message) for reason, message in latest.items())
+    is_large = any(server.memory and server.memory.data >= SMALL_BYTES for server in servers)
+    if is_large and (warning := stall_warning(discovery, dialer)):
+        yield Condition("MemoryForFullSync", Status.FALSE, "WritesWouldStall", warning)
 
 
 def limit_conditions(

@@ -147,6 +147,11 @@ class Memory:
         """Return the estimated part of `data` that keys with a TTL take."""
         return self.data * min(1.0, self.expiring / self.keys) if self.keys else 0.0
 
+    @property
+    def evictable(self) -> int:
+        """Return the estimated part of `data` that the policy can evict."""
+        return {"allkeys": self.data, "volatile": int(self.expiring_data)}.get(self.policy.partition("-")[0], 0)
+
     def can_evict(self, policy: str) -> bool:
         """Return whether this `maxmemory-policy` would find a key to evict."""
         return policy.startswith("allkeys-") or (policy.startswith("volatile-") and self.expiring > 0)

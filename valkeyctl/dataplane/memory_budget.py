@@ -21,11 +21,13 @@ QUERY_BUFFER_LIMIT = "client-query-buffer-limit"
 MAX_BULK_LENGTH = "proto-max-bulk-len"
 DIRECTIVES = (MAXMEMORY, MAXMEMORY_CLIENTS, OUTPUT_BUFFER_LIMIT, QUERY_BUFFER_LIMIT, MAX_BULK_LENGTH)
 """The directives whose defaults depend on the memory limit."""
+LOAN_DIRECTIVES = (MAXMEMORY_CLIENTS, OUTPUT_BUFFER_LIMIT, QUERY_BUFFER_LIMIT)
+"""The directives that `with_loan` changes."""
 
 MAXMEMORY_PERCENT = 70
 """The default `maxmemory`, as a percentage of the limit."""
 LARGEST_VALUE_PERCENT = 5
-"""The largest request or reply that the defaults allow, as a percentage of the limit.
+"""The largest request or reply that the defaults allow on a full server, as a percentage of the limit.
 
 One client can hold a buffer of that size for each direction, and the allocator rounds both up by as much as a quarter.
 """
@@ -33,6 +35,9 @@ One client can hold a buffer of that size for each direction, and the allocator 
 _VALKEY_QUERY_BUFFER, _VALKEY_BULK_LENGTH = 1024 * MIB, 512 * MIB
 _VALKEY_PUBSUB_HARD, _VALKEY_PUBSUB_SOFT, _VALKEY_PUBSUB_SOFT_S = 32 * MIB, 8 * MIB, 60
 _MAX_RESERVE = 512 * MIB
+_LIMIT_STEP = 64 * MIB
+_LOAN_S = "601"
+"""Seconds for which one client may exceed its default output buffer limit. The unusual number identifies a loan."""
 
 
 @dataclass(frozen=True)
@@ -102,8 +107,58 @@ class MemoryBudget:
 
 def limit_for(maxmemory: int) -> int:
     """Return the smallest limit, in bytes and a multiple of 64 MiB, whose default `maxmemory` is at least this."""
-    step = 64 * MIB
-    return max(1, math.ceil(maxmemory * 100 / MAXMEMORY_PERCENT / step)) * step
+    return max(1, math.ceil(maxmemory * 100 / MAXMEMORY_PERCENT / _LIMIT_STEP)) * _LIMIT_STEP
+
+
+def limit_for_fork(resident: int, maxmemory: int, *, copied: float, buffered: float) -> int:
+    """Return the smallest limit, a multiple of 64 MiB, with which a fork delays no write if `maxmemory` is kept.
+
+    `copied` is the copy-on-write of the whole fork, and `buffered` what a replica's output buffer takes meanwhile.
+    """
+    peak = resident + copied + buffered
+    return math.ceil(max(peak + min(peak / 7, _MAX_RESERVE), maxmemory + 4 * buffered) / _LIMIT_STEP) * _LIMIT_STEP
+
+
+def with_loan(settings: Mapping[str, str], spare: int, *, has_aof: bool) -> dict[str, str]:
+    """Return `settings` with client buffers that may use `spare` bytes of `maxmemory`, unless `config` has set them.
+
+    The default output buffer limits become the soft limits, so that `without_loan` needs no other state.
+    """
+    own, output = settings[MAXMEMORY_CLIENTS], buffer_limits(settings[OUTPUT_BUFFER_LIMIT])
+    is_default = output["normal"] == (own, "0", "0") and settings[QUERY_BUFFER_LIMIT] == _query_buffer_for(own)
+    if not (is_default and 0 < int(own) < spare):
+        return dict(settings)
+    # `maxmemory-clients` is checked only between commands, so one reply of the same size can come on top of it.
+    lent = (spare + int(own)) // 2
+    # Each member holds a write twice while it replicates it, and four times with an AOF (measured on 8.1 and 9.1).
+    request = min(max(int(own), lent // (2 if has_aof else 1)), int(settings[QUERY_BUFFER_LIMIT]))
+    output["normal"], (replica, *soft) = (str(lent), own, _LOAN_S), output["replica"]
+    if soft == ["0", "0"] and 0 < int(replica) < request * 5 // 4:  # The allocator rounds up by as much as a quarter.
+        output["replica"] = (str(request * 5 // 4), replica, _LOAN_S)
+    return {**settings, **dict(zip(LOAN_DIRECTIVES, (str(lent), _format_limits(output), str(request)), strict=True))}
+
+
+def without_loan(settings: Mapping[str, str]) -> dict[str, str]:
+    """Return the reply to `CONFIG GET` as it was before `with_loan`, or unchanged if it is not a result of that."""
+    output = buffer_limits(settings.get(OUTPUT_BUFFER_LIMIT, ""))
+    lent, own, seconds = output.get("normal", ("", "", ""))
+    if seconds != _LOAN_S or not set(LOAN_DIRECTIVES) <= settings.keys():
+        return dict(settings)
+    defaults = {name: (limits[1], "0", "0") if limits[2] == _LOAN_S else limits for name, limits in output.items()}
+    values = (own, _format_limits(defaults), _query_buffer_for(own))
+    before = {**settings, **dict(zip(LOAN_DIRECTIVES, values, strict=True))}
+    is_loan = settings in [with_loan(before, 2 * int(lent) - int(own), has_aof=has_aof) for has_aof in (False, True)]
+    return before if is_loan else dict(settings)
+
+
+def _query_buffer_for(clients: str) -> str:
+    """Return the default `client-query-buffer-limit` that goes with a default `maxmemory-clients`."""
+    return str(min(MemoryBudget(8 * int(clients)).largest_request, _VALKEY_QUERY_BUFFER))
+
+
+def _format_limits(classes: Mapping[str, tuple[str, ...]]) -> str:
+    """Return `client-output-buffer-limit` as `CONFIG GET` does."""
+    return " ".join(" ".join((name, *limits)) for name, limits in classes.items()).replace("replica", "slave")
 
 
 def fit_to_limit(settings: Mapping[str, str], *, spec_limit: int | None, actual_limit: int | None) -> dict[str, str]:

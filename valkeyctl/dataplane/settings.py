@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
 
-from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits
+from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits, without_loan
 
 #: Settings that take several arguments in valkey.conf, so their value must not be quoted as a whole.
 MULTI_ARG_SETTINGS = frozenset({"bind", "save", OUTPUT_BUFFER_LIMIT, "latency-tracking-info-percentiles"})
@@ -41,7 +41,8 @@ def same_value(name: str, desired: str, actual: str) -> bool:
 
 
 def changed_settings(desired: Mapping[str, str], actual: Mapping[str, str]) -> dict[str, str]:
-    """Return the entries of `desired` whose value in `actual` is different or missing."""
+    """Return the entries of `desired` whose value in `actual` is different or missing. A loan is no difference."""
+    actual = without_loan(actual)
     return {
         name: value
         for name, value in desired.items()

@@ -117,8 +117,6 @@ MEMORY_LIMIT_VARIABLE = "SPEC_MEMORY_LIMIT"
 REFUSED_REASON = "ConfigRejected"
 #: The reason of the Event with which an agent reports that it reverted a manual change to its server.
 DRIFT_REASON = "DriftReverted"
-#: The reasons of the Events with which an agent reports that it delayed writes, or ended a fork, to save memory.
-THROTTLED_REASON, CHILD_ENDED_REASON = "WritesThrottled", "ChildProcessEnded"
 #: The reason of the Event with which an agent reports that a user's Secret has no password.
 SECRET_MISSING_REASON = "PasswordMissing"  # noqa: S105 - not a password
 #: The reason of the Event with which an agent reports that it cannot update a connection Secret.
@@ -292,3 +290,12 @@ def sentinel_host(name: str, namespace: str, ordinal: int, cluster_domain: str |
 def monitored_name(instance: str, namespace: str) -> str:
     """Return a replication group's Sentinel master name, which is unique among the groups that may share Sentinels."""
     return f"{namespace}.{instance}"
+
+
+class MemoryEvent(StrEnum):
+    """The reasons of the Events with which an agent reports what it took to stay within the memory limit."""
+
+    THROTTLED = "WritesThrottled"
+    CHILD_ENDED = "ChildProcessEnded"
+    LOWERED = "MaxmemoryLowered"
+    DISCONNECTED = "ClientsDisconnected"

@@ -66,9 +66,11 @@ class AssignmentProvider(Provider):
         return EMPTY
 
     def log_plan(self, olds: Props, news: Props, observed: Observation, steps: Iterable[str]) -> None:  # noqa: ARG002
-        """Log the repair and rollout `steps` of a preview."""
+        """Log the repair and rollout `steps` of a preview, and warn if a rollout's full syncs would stall writes."""
         for line in steps:
             engine().log_planned(line)
+        if observed.rollout and not engine().in_refresh and (stall := operations().memory.stall.preview_stall(olds)):
+            engine().warn(stall)
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed or the instance has drifted, and log the planned steps.

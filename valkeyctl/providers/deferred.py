@@ -19,6 +19,7 @@ def operations():
     import valkeyctl.operations.change
     import valkeyctl.operations.downtime
     import valkeyctl.operations.drift
+    import valkeyctl.operations.memory.stall
     import valkeyctl.operations.namespaces
     import valkeyctl.operations.pods.code
     import valkeyctl.operations.preflight.chain

@@ -86,8 +86,21 @@ class Session:
 
         Raises RefusedError on an error reply, and UnreachableError if there is no reply.
         """
+        return self._request(words)
+
+    def receive(self) -> str:
+        """Return the next reply to `send`, or the next message. Raises as `execute`."""
+        return self._request(())
+
+    @property
+    def stream(self) -> socket.socket:
+        """The socket, for a reply that is not RESP."""
+        return vars(self._connection)["_sock"]
+
+    def _request(self, words: tuple[str, ...]) -> str:
         try:
-            self._connection.send_command(*words)
+            if words:
+                self._connection.send_command(*words)
             reply = self._connection.read_response()
         except valkey.ResponseError as error:
             raise CommandRejectedError(f"{' '.join(words)}: {error}") from None

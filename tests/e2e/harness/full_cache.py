@@ -10,12 +10,25 @@ from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.replication import RECOVERY_TIMEOUT_S, ReplicationGroup
 from tests.e2e.harness.sandbox import Sandbox, tiny
+from tests.e2e.harness.scraping import AGENT_PORT, Scraper
 from tests.e2e.harness.writer import Flood
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 
 CLUSTER = "cluster"
 #: More values of 1 kB than fit into the default limit of 256Mi, and a number that remains after eviction.
 VALUES, MIN_KEYS = 220_000, 100_000
 WRITES_PER_S = 5000
+MAXMEMORY = MemoryBudget(256 * MIB).maxmemory
+#: The same `maxmemory` with Valkey's own buffer limits, and a limit at which the memory guard never acts.
+AMPLE_MEMORY = {
+    "resources": {"requests": {"cpu": "100m", "memory": "256Mi"}, "limits": {"memory": "4Gi"}},
+    "config": {
+        "maxmemory-policy": "allkeys-lru",
+        "maxmemory": MAXMEMORY,
+        "maxmemory-clients": 0,
+        "client-output-buffer-limit": "normal 0 0 0 replica 256mb 64mb 60",
+    },
+}
 
 
 @dataclass(frozen=True)
@@ -31,6 +44,16 @@ class FullCache:
     def command(self, pod: str, text: str) -> str:
         """Send a command to a server, and return the reply."""
         return probe.command(self.instance.kube, self.instance.stack.namespace, pod, text)
+
+    def events(self, reason: str) -> set[str]:
+        """Return the Pods that have an Event with this reason."""
+        found = self.instance.kube.items("events", self.instance.stack.namespace)
+        return {event["involvedObject"]["name"] for event in found if event.get("reason") == reason}
+
+    def metric(self, pod: str, name: str) -> float:
+        """Return the value of the agent's metric `valkey_agent_<name>`."""
+        scraper = Scraper(self.instance.kube, self.instance.stack.namespace, self.instance.client.name)
+        return scraper.scrape(self.instance.pods()[pod], AGENT_PORT).value(f"valkey_agent_{name}")
 
     def roles(self) -> tuple[str, str]:
         """Wait until the instance is Ready, and return the Pods of the primary and the replica."""

@@ -1,7 +1,9 @@
 """A full cache with the default limit of 256Mi survives forks, greedy clients and fragmentation."""
 
+import time
 from collections.abc import Generator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 
 import pytest
 
@@ -10,7 +12,7 @@ from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.full_cache import CLUSTER, MIN_KEYS, FullCache, deploy_full_cache
 from tests.e2e.harness.kube import eventually
 from tests.e2e.harness.sandbox import Sandbox
-from tests.e2e.harness.scraping import AGENT_PORT, Scraper
+from tests.e2e.journeys.commands import status
 from valkeyctl.dataplane.memory_budget import LARGEST_VALUE_PERCENT, MIB
 
 TIMEOUT_S = 120
@@ -24,18 +26,6 @@ VARIANTS = {
     "cluster-8.1": (CLUSTER, {"version": "8.1"}),
     "cluster-9.1-volumes": (CLUSTER, {"persistence": VOLUMES}),
 }
-
-
-def events(cache: FullCache, reason: str) -> set[str]:
-    """Return the Pods that have an Event with this reason."""
-    found = cache.instance.kube.items("events", cache.instance.stack.namespace)
-    return {event["involvedObject"]["name"] for event in found if event.get("reason") == reason}
-
-
-def metric(cache: FullCache, pod: str, name: str) -> float:
-    instance = cache.instance
-    scraper = Scraper(instance.kube, instance.stack.namespace, instance.client.name)
-    return scraper.scrape(instance.pods()[pod], AGENT_PORT).value(f"valkey_agent_{name}")
 
 
 @contextmanager
@@ -65,31 +55,32 @@ def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
     cache = deploy_full_cache(sandbox, "failover", persistence=VOLUMES)
     primary, replica = cache.roles()
 
-    def is_idle(pod: str) -> bool:
-        info = cache.info(pod)
-        return info["aof_rewrite_in_progress"] == info["aof_rewrite_scheduled"] == info["rdb_bgsave_in_progress"] == "0"
+    def rewrite(pod: str) -> None:
+        with suppress(direct.CommandRejectedError):  # One may be running already.
+            cache.command(pod, "BGREWRITEAOF")
+
+    def base(pod: str) -> str:
+        return cache.info(pod)["aof_base_size"]
+
+    def rewritten(pod: str, old_base: str) -> bool:
+        if base(pod) == old_base:
+            rewrite(pod)
+        return base(pod) != old_base
 
     with cache.under_load() as flood:
         cache.command(primary, "CONFIG SET rdb-key-save-delay 1000000")
-        cache.command(primary, "BGSAVE SCHEDULE")
-        eventually("the child is ended", lambda: primary in events(cache, "ChildProcessEnded"), timeout_s=TIMEOUT_S)
+        rewrite(primary)
+        eventually("the child is ended", lambda: primary in cache.events("ChildProcessEnded"), timeout_s=TIMEOUT_S)
         cache.command(primary, "CONFIG SET rdb-key-save-delay 0")
         for pod in (primary, replica):
-            saves = int(cache.info(pod)["rdb_saves"])
-            eventually("no child is running", lambda pod=pod: is_idle(pod), timeout_s=TIMEOUT_S)
-            cache.command(pod, "BGSAVE SCHEDULE")
-            eventually(
-                f"{pod} has saved",
-                lambda pod=pod, saves=saves: int(cache.info(pod)["rdb_saves"]) > saves and is_idle(pod),
-                timeout_s=TIMEOUT_S,
-            )
+            eventually(f"{pod} has rewritten its AOF", partial(rewritten, pod, base(pod)), timeout_s=TIMEOUT_S)
     assert (cache.roles()[0], flood.errors) == (primary, {})
-    assert replica in events(cache, "WritesThrottled")
-    assert primary in events(cache, "WritesThrottled")
-    assert metric(cache, primary, "write_throttle_seconds_total") > 0
-    assert metric(cache, primary, "children_ended_total") > 0
-    assert 0.7 * 256 * MIB < metric(cache, primary, "memory_usage_bytes") < 256 * MIB
-    assert metric(cache, primary, "memory_limit_bytes") == 256 * MIB
+    assert replica in cache.events("WritesThrottled")
+    assert primary in cache.events("WritesThrottled")
+    assert cache.metric(primary, "write_throttle_seconds_total") > 0
+    assert cache.metric(primary, "children_ended_total") > 0
+    assert 0.7 * 256 * MIB < cache.metric(primary, "memory_usage_bytes") < 256 * MIB
+    assert cache.metric(primary, "memory_limit_bytes") == 256 * MIB
     assert "username\n_" not in cache.command(primary, "ACL LOG")
 
 
@@ -108,6 +99,7 @@ def test_greedy_clients_and_fragmentation(sandbox: Sandbox, version: str) -> Non
     # A client that reads no replies.
     make_room()
     script("for _ = 1, 1000 do server.call('rpush', 'list', string.rep('x', 1000)) end")
+    time.sleep(2)  # The agent lends the free memory to the clients.
     before = cache.info(primary)
     with unread(cache, primary, *["LRANGE list 0 -1"] * 400):
 
@@ -135,7 +127,7 @@ def test_greedy_clients_and_fragmentation(sandbox: Sandbox, version: str) -> Non
         script(f"for n = {first}, {first + 19_999} do if n % 8 > 0 then server.call('del', n) end end")
     with cache.instance.client.flooding(cache.instance.endpoints[0], 5000):
         default = int(before["maxmemory"])
-        eventually("maxmemory is lowered", lambda: int(cache.info(primary)["maxmemory"]) < default, timeout_s=TIMEOUT_S)
+        eventually("maxmemory is lowered", lambda: primary in cache.events("MaxmemoryLowered"), timeout_s=TIMEOUT_S)
         assert stack.up("--expect-no-changes").changes() == {}
     assert cache.info(primary)["run_id"] == before["run_id"]
     cache.command(primary, "FLUSHALL SYNC")
@@ -160,3 +152,18 @@ def test_greedy_clients_and_fragmentation(sandbox: Sandbox, version: str) -> Non
         eventually("the primary is OOM-killed", lambda: cache.restarts() > restarts, timeout_s=TIMEOUT_S)
     assert cache.roles() == (replica, primary)
     assert min(int(cache.command(pod, "DBSIZE")) for pod in (primary, replica)) > MIN_KEYS
+
+
+def test_status_and_preview_warn_of_a_long_stall(sandbox: Sandbox) -> None:
+    cache = deploy_full_cache(sandbox, "replica", resources={"limits": {"memory": "1Gi"}})
+    stack, name, (primary, _) = cache.instance.stack, cache.instance.name, cache.roles()
+    for first in range(0, 4000, 100):
+        script = f"for n = {first}, {first + 99} do server.call('set', n, string.rep('x', 1e5)) end"
+        cache.command(primary, f'EVAL "{script}" 0')
+    stack.merge(name, restart="again")
+    warning = "would stall its writes for about"
+    assert warning not in str(status(stack, name)["conditions"]) + stack.run("preview").output, "nothing writes"
+    with cache.instance.client.flooding(cache.instance.endpoints[0], 10_000):
+        for output in (str(status(stack, name)["conditions"]), stack.run("preview").output):
+            assert warning in output
+            assert "`config.maxmemory` to 716mb" in output

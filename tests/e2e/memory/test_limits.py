@@ -66,7 +66,8 @@ def assert_survives_more_than_the_limit(kube: Kube, stack: Stack, instance: str)
 
 
 def memory_reasons(report: dict[str, Any]) -> list[str]:
-    return [condition["reason"] for condition in report["conditions"] if condition["type"].startswith("Memory")]
+    types = ("MemoryAvailable", "MemoryHeadroom", "MemoryLimitAsSpecified")
+    return [condition["reason"] for condition in report["conditions"] if condition["type"] in types]
 
 
 @pytest.mark.parametrize(

@@ -1,105 +1,167 @@
-"""The decisions of the memory guard about buffers and fragmentation. `tests/agent` covers child processes."""
+"""The decisions of the memory guard about forks, buffers and fragmentation. `tests/agent` has the real servers."""
 
-import io
+import socket
+import time
+from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
 
 from valkeyctl.agent.files import AppliedConfig
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.memory import fragmentation
-from valkeyctl.agent.memory.container import Usage
-from valkeyctl.agent.memory.guard import Pressure, buffer_pressure
-from valkeyctl.dataplane.memory_budget import MIB
+from valkeyctl.agent.memory import clients, fragmentation
+from valkeyctl.agent.memory.guard import Cause, Pressure, find_pressure
+from valkeyctl.agent.memory.reading import Reading, Usage
+from valkeyctl.dataplane.info import parse_memory
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
+from valkeyctl.dataplane.model import Address
 
-LIMIT, MAXMEMORY, REPLICA_LIMIT = 256 * MIB, 179 * MIB, 40 * MIB
-
-
-def replica(state: str, offset: int, buffered_mib: int) -> dict[str, str]:
-    return {
-        "slave0": f"ip=10.0.0.2,port=6379,state={state},offset={offset},lag=0",
-        "mem_total_replication_buffers": str(buffered_mib * MIB),
-        "mem_clients_slaves": str(max(0, buffered_mib - 10) * MIB),
-    }
+LIMIT, MAXMEMORY = 256 * MIB, 179 * MIB
+SAVING = {"rdb_bgsave_in_progress": 1, "rdb_current_bgsave_time_sec": 5, "rdb_changes_since_last_save": 10}
+BEYOND_BACKLOG = {"mem_clients_slaves": MIB}
+FOLLOWING = {"master_host": "127.0.0.1", "master_port": 40000}
 
 
-@pytest.mark.parametrize(
-    ("used_mib", "info", "expected"),
-    [
-        pytest.param(200, replica("wait_bgsave", 0, 19), None, id="the buffer has room"),
-        pytest.param(200, replica("wait_bgsave", 0, 31), Pressure.FULL_SYNC, id="the RDB is being sent"),
-        pytest.param(200, replica("online", 0, 31), Pressure.FULL_SYNC, id="the RDB is being loaded"),
-        pytest.param(230, replica("online", 0, 19), Pressure.FULL_SYNC, id="the container is nearly full"),
-        pytest.param(230, replica("online", 7, 39), None, id="a replica that was in sync is lost"),
-        pytest.param(230, {"mem_aof_buffer": str(20 * MIB)}, Pressure.AOF_BUFFER, id="the volume is slow"),
-        pytest.param(200, {"mem_aof_buffer": str(20 * MIB)}, None, id="the AOF buffer has room"),
-    ],
-)
-def test_writes_wait_only_for_buffers_that_will_drain(
-    used_mib: int, info: dict[str, str], expected: Pressure | None
-) -> None:
-    replicas = f"id=7 omem=0\nid=8 omem={info.get('mem_total_replication_buffers', 0)}\n".encode()
-    assert buffer_pressure(Usage(LIMIT, used_mib * MIB), info, replicas, REPLICA_LIMIT) is expected
+def replica(user: str = "_replication", buffered_mib: int = 0, *, cmd: str = "psync", age: int = 5) -> dict[str, str]:
+    return {"id": user, "user": user, "cmd": cmd, "age": str(age), "omem": str(buffered_mib * MIB), "flags": "S"}
+
+
+def reading(used_mib: int, *links: dict[str, str], child: int = 0, save: str = "", **fields: object) -> Reading:
+    info = {name: str(value) for name, value in {"maxmemory": MAXMEMORY, "used_memory": MAXMEMORY, **fields}.items()}
+    budget, memory = MemoryBudget(LIMIT), parse_memory(info)
+    assert memory is not None
+    usage = Usage(LIMIT, used_mib * MIB, child=child)
+    return Reading(usage, budget, memory, info, {**budget.directives(), "save": save}, links)
+
+
+OWN_CHILD, MANUAL, STANDBY = (Pressure(Cause.CHILD, *more) for more in ((), (True,), (True, ("standby",))))
+PRESSURES = {
+    "a child has room": (reading(200, replica(), child=7, **SAVING), None),
+    "a full sync": (reading(230, replica(), child=7, **SAVING), OWN_CHILD),
+    "an AOF rewrite, for which a standby waits": (reading(230, replica("standby"), child=7), OWN_CHILD),
+    "a snapshot that `save` schedules": (reading(230, child=7, save="60 1", **SAVING), OWN_CHILD),
+    "BGSAVE before one is due": (reading(230, child=7, save="60 1000", **SAVING), MANUAL),
+    "BGSAVE": (reading(230, replica(cmd="replconf"), child=7, **SAVING), MANUAL),
+    "BGSAVE, for which a replica waits": (reading(230, replica(age=1), child=7, **SAVING), MANUAL),
+    "a standby": (reading(230, replica("standby"), child=7, save="60 1", **SAVING), STANDBY),
+    "a standby shares a fork": (reading(230, replica(), replica("standby"), child=7, **SAVING), STANDBY),
+    "the buffer has room": (reading(200, replica(buffered_mib=19), **BEYOND_BACKLOG), None),
+    "the buffer is half full": (reading(200, replica(buffered_mib=20), **BEYOND_BACKLOG), Pressure(Cause.FULL_SYNC)),
+    "the backlog holds it": (reading(200, replica(buffered_mib=20)), None),
+    "the container is full": (reading(230, replica(buffered_mib=12), **BEYOND_BACKLOG), Pressure(Cause.FULL_SYNC)),
+    "a standby's is half full": (reading(200, replica("standby", 20), **BEYOND_BACKLOG), None),
+    "a standby's is nearly full": (
+        reading(200, replica("standby", 35), **BEYOND_BACKLOG),
+        replace(STANDBY, cause=Cause.FULL_SYNC),
+    ),
+    "a replica in sync is lost": (reading(230, replica(buffered_mib=37, cmd="replconf"), **BEYOND_BACKLOG), None),
+    "the volume is slow": (reading(230, mem_aof_buffer=20 * MIB), Pressure(Cause.AOF_BUFFER)),
+    "the AOF buffer has room": (reading(200, mem_aof_buffer=20 * MIB), None),
+    "the source is as full": (reading(230, used_memory=181 * MIB, **FOLLOWING), None),
+    "a full sync replaces it": (reading(230, used_memory=190 * MIB, master_sync_in_progress=1, **FOLLOWING), None),
+    "the source has yet to evict": (reading(210, used_memory=190 * MIB, **FOLLOWING), None),
+    "the source is larger": (reading(230, used_memory=190 * MIB, **FOLLOWING), Pressure(Cause.SOURCE)),
+}
+
+
+@pytest.mark.parametrize("case", PRESSURES)
+def test_what_writes_wait_for(case: str) -> None:
+    observed, expected = PRESSURES[case]
+    assert find_pressure(observed) == expected
+
+
+def test_only_the_own_redundancy_gets_a_whole_attempt_without_writes() -> None:
+    assert find_pressure(reading(200, replica(), child=7, **SAVING), retrying=True) == OWN_CHILD
+    assert find_pressure(reading(200, replica("standby"), child=7, **SAVING), retrying=True) is None
+
+
+def test_guest_is_not_held_responsible_for_the_usage_before_its_fork() -> None:
+    assert find_pressure(reading(230, replica("standby"), child=7, **SAVING), 228 * MIB) is None
+    assert find_pressure(reading(235, replica("standby"), child=7, **SAVING), 228 * MIB) == STANDBY
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "::1"])
+def test_peer_that_reads_nothing_is_named_as_the_server_names_it(host: str) -> None:
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    with (
+        socket.create_server((host, 0), family=family) as listener,
+        socket.create_connection(listener.getsockname()[:2]) as client,
+        listener.accept()[0] as server,
+    ):
+        peer, deadline = str(Address(*client.getsockname()[:2])), time.monotonic() + 30
+        assert peer not in dict(clients.unread_bytes(0))
+        sent = server.send(bytes(32 * MIB), socket.MSG_DONTWAIT)
+        while peer not in (unread := dict(clients.unread_bytes(0))) and time.monotonic() < deadline:
+            time.sleep(0.05)
+        assert 0 < unread[peer] < sent
 
 
 class Server:
-    """A full primary whose resident memory the test chooses. It evicts down to `maxmemory` at once."""
+    """A primary whose pages the test chooses. It evicts down to `maxmemory` at once, if its policy allows that."""
 
     def __init__(self, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-        self.applied, self._clock = AppliedConfig(folder / "run"), Mock(return_value=0.0)
+        self.applied, self._clock = AppliedConfig(folder / "run"), Mock(return_value=1.0)
         for directory in (self.applied.run, self.applied.kept):
             directory.mkdir()
         self.applied.write_live(f"maxmemory {MAXMEMORY}\n")
-        self.maxmemory, self.run_id = MAXMEMORY, "first"
-        self.cap = fragmentation.FragmentationCap(self.applied, Log(to=io.StringIO()))
+        self.history, self.data, self.policy = [MAXMEMORY], MAXMEMORY, "allkeys-lru"
+        self.cap = fragmentation.FragmentationCap(self.applied)
         monkeypatch.setattr(fragmentation, "time", Mock(monotonic=self._clock))
 
-    def run(self, seconds: float, *, rss_mib: int, container_mib: int = 0) -> None:
-        link = Mock()
+    @property
+    def maxmemory(self) -> int:
+        return self.history[-1]
+
+    def run(self, seconds: float, *, pages_mib: int, lua_mib: int = 0, other_mib: int = 10) -> None:
         for _ in range(round(seconds * 10)):
             self._clock.return_value += 0.1
-            sizes = {"used_memory": self.maxmemory, "maxmemory": self.maxmemory, "used_memory_rss": rss_mib * MIB}
-            info = {"role": "master", "run_id": self.run_id, "loading": 0, **sizes}
-            info |= {"mem_not_counted_for_evict": 0, "mem_clients_normal": 0}
-            usage = Usage(LIMIT, max(rss_mib, container_mib) * MIB)
-            self.cap.adjust(link, usage, {name: str(value) for name, value in info.items()})
-            if link.execute.called and (command := link.execute.call_args.args[0])[0] == "CONFIG":
-                self.maxmemory = command[-1]
+            self.data = min(self.data, self.maxmemory) if self.policy == "allkeys-lru" else self.data
+            observed = reading(
+                pages_mib + lua_mib + other_mib,
+                role="master",
+                maxmemory=self.maxmemory,
+                maxmemory_policy=self.policy,
+                used_memory=self.data,
+                allocator_allocated=self.data + lua_mib * MIB,
+                allocator_active=(pages_mib + lua_mib) * MIB,
+            )
+            self.cap.adjust(link := Mock(), observed)
+            self.history += [call.args[0][-1] for call in link.execute.call_args_list if call.args[0][0] == "CONFIG"]
 
 
 @pytest.fixture
 def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Server:
-    started = Server(tmp_path, monkeypatch)
-    started.run(1, rss_mib=190)
-    return started
+    return Server(tmp_path, monkeypatch)
 
 
-def test_eviction_does_not_feed_itself_and_ends_with_the_fragmentation(server: Server) -> None:
-    server.run(1, rss_mib=236)
+def test_eviction_takes_small_steps_does_not_feed_itself_and_ends_with_the_fragmentation(server: Server) -> None:
+    server.run(3, pages_mib=224)
     lowered = server.maxmemory
-    assert MAXMEMORY / 10 < lowered < MAXMEMORY
+    assert MAXMEMORY / 4 < lowered < MAXMEMORY * 3 / 4
+    assert max(before - after for before, after in pairwise(server.history)) <= MAXMEMORY / 20
     assert server.applied.fit({"maxmemory": str(MAXMEMORY)}) == {"maxmemory": str(lowered)}, "it is not drift"
-    server.run(60, rss_mib=236)
+    server.run(60, pages_mib=224)
     assert server.maxmemory == lowered
-    server.run(60, rss_mib=200)
-    assert (server.maxmemory, server.cap.active, server.applied.maxmemory_cap) == (MAXMEMORY, False, None)
+    server.run(0.1, pages_mib=200)
+    assert (server.maxmemory, server.cap.cap, server.applied.maxmemory_cap) == (MAXMEMORY, 0, None)
 
 
-def test_memory_of_other_processes_evicts_nothing(server: Server) -> None:
-    server.run(5, rss_mib=190, container_mib=250)
+@pytest.mark.parametrize("policy", ["noeviction", "volatile-lru"])
+def test_maxmemory_stays_above_the_data_that_cannot_be_evicted(server: Server, policy: str) -> None:
+    server.policy, server.data = policy, 120 * MIB
+    server.run(10, pages_mib=240)
+    assert min(server.history) == 120 * MIB
+    server.run(0.1, pages_mib=200)
     assert server.maxmemory == MAXMEMORY
 
 
-def test_short_peak_evicts_nothing(server: Server) -> None:
-    server.run(0.2, rss_mib=250)
-    server.run(0.2, rss_mib=190)
-    server.run(0.2, rss_mib=250)
-    assert server.maxmemory == MAXMEMORY
-
-
-def test_restarted_server_gets_its_maxmemory_back_and_keeps_what_it_loaded(server: Server) -> None:
-    server.run(1, rss_mib=236)
-    server.run_id = "second"
-    server.run(5, rss_mib=239)
-    assert server.maxmemory == MAXMEMORY
+@pytest.mark.parametrize("policy", ["allkeys-lru", "noeviction"])
+def test_only_fragmentation_lowers_maxmemory(server: Server, policy: str) -> None:
+    server.policy, server.data = policy, 145 * MIB
+    server.run(5, pages_mib=160, lua_mib=78)
+    server.run(1, pages_mib=160)
+    server.run(5, pages_mib=160, other_mib=90)
+    for pages_mib in (160, 240, 160, 240, 160):  # Short peaks.
+        server.run(0.2, pages_mib=pages_mib)
+    assert server.history == [MAXMEMORY]

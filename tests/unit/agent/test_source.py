@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import socket
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -54,6 +55,8 @@ def test_source_must_fit_into_maxmemory_and_databases() -> None:
     assert capacity_problem(info, {"maxmemory": "0", "databases": "21"}) is None
     assert "about 9 MB" in str(capacity_problem(info, {"maxmemory": "8000000", "databases": "21"}))
     assert "at least 21" in str(capacity_problem(info, {"maxmemory": "9000000", "databases": "16"}))
+    small_keys = {**info, "used_memory": "20000000", "maxmemory": "0"}
+    assert "about 20 MB" in str(capacity_problem(small_keys, {"maxmemory": "15000000", "databases": "21"}))
 
 
 @dataclass
@@ -71,7 +74,12 @@ def link() -> Iterator[Link]:
         listener = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         listener.settimeout(TIMEOUT_S)
         port: int = listener.getsockname()[1]
-        relay = Relay(lambda: ServerConnection("127.0.0.1", port, TIMEOUT_S), lambda: [b"own\r\nsecret"], lambda: None)
+        relay = Relay(
+            lambda: ServerConnection("127.0.0.1", port, TIMEOUT_S),
+            lambda: [b"own\r\nsecret"],
+            lambda: None,
+            threading.Event(),
+        )
         stack.callback(relay.close)
         server = stack.enter_context(ServerConnection(relay.address.host, relay.address.port, TIMEOUT_S))
         yield Link(relay, server, listener)

@@ -4,7 +4,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget, fit_to_limit, limit_for
+from valkeyctl.dataplane.memory_budget import (
+    MIB,
+    OUTPUT_BUFFER_LIMIT,
+    MemoryBudget,
+    buffer_limits,
+    fit_to_limit,
+    limit_for,
+    with_loan,
+)
+from valkeyctl.dataplane.settings import changed_settings
 
 SPEC = MemoryBudget(256 * MIB).directives()
 
@@ -36,3 +45,30 @@ def test_lower_values_from_the_spec_are_kept() -> None:
     fitted = fit_to_limit(own, spec_limit=None, actual_limit=128 * MIB)
     assert (fitted["maxmemory"], fitted["maxmemory-clients"]) == (str(MIB), "5%")
     assert fitted[OUTPUT_BUFFER_LIMIT].startswith(f"normal {16 * MIB} 0 0 replica 100 50 60 ")
+
+
+@pytest.mark.parametrize("limit", [64 * MIB, 500_000_000, 16384 * MIB])
+@pytest.mark.parametrize("has_aof", [False, True])
+def test_loan_is_no_drift_but_a_change_to_it_is(limit: int, *, has_aof: bool) -> None:
+    desired = MemoryBudget(limit).directives()
+    lent = with_loan(desired, limit // 2, has_aof=has_aof)
+    clients, reply = int(lent["maxmemory-clients"]), int(buffer_limits(lent[OUTPUT_BUFFER_LIMIT])["normal"][0])
+    assert min(clients, reply) > limit // 4
+    assert MemoryBudget(limit).maxmemory - limit // 2 + clients + reply < MemoryBudget(limit).throttle_at
+    assert int(lent["client-query-buffer-limit"]) * (4 if has_aof else 2) <= limit // 2 + limit // 8
+    assert changed_settings(desired, lent) == {}
+    assert "maxmemory-clients" in changed_settings(desired, {**lent, "maxmemory-clients": "0"})
+    assert with_loan(desired, limit // 16, has_aof=has_aof) == desired
+
+
+@pytest.mark.parametrize(
+    "own",
+    [
+        {"maxmemory-clients": "5%"},
+        {"client-query-buffer-limit": str(MIB)},
+        {OUTPUT_BUFFER_LIMIT: "normal 0 0 0 replica 0 0 0"},
+        {"maxmemory-clients": "0", OUTPUT_BUFFER_LIMIT: "normal 0 0 0 replica 0 0 0"},
+    ],
+)
+def test_limits_in_config_get_no_loan(own: dict[str, str]) -> None:
+    assert with_loan(SPEC | own, 150 * MIB, has_aof=False) == SPEC | own

@@ -127,7 +127,7 @@ def test_the_lease_is_freed_only_while_the_primary_is_undecided(
 def test_status_omits_waits_for_pods_that_cannot_start() -> None:
     report: Any = SimpleNamespace(phase=Phase.DEGRADED, conditions=(), server_version="")
     todo = [PlanLine(TEXT, wait_reason=WaitReason.POD_MISSING), PlanLine("wait until it has a running Pod")]
-    observation = collect._Observation(report, [BAD_IMAGE], {}, {}, todo)
+    observation = collect._Observation(Mock(), report, [BAD_IMAGE], {}, {}, todo)
     assert collect._current(collect.Overview("valkey", "sessions", ""), None, observation, {}).todo == (todo[1],)
 
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.info import listed_replicas
-from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
+from valkeyctl.dataplane.memory_budget import DIRECTIVES, LOAN_DIRECTIVES, MAXMEMORY
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.settings import changed_settings, is_partly_reported, parse_config_get
 
@@ -172,13 +172,15 @@ def config_set(link: ServerConnection, settings: Mapping[str, str]) -> dict[str,
     differently. Also raises as `ServerConnection.execute`, in which case the outcome is unknown.
     """
     changed = changed_settings(settings, config_get(link, settings))
-    sent = {name: value for name, value in settings.items() if name in changed or is_partly_reported(name, value)}
+    # A change to one directive of the memory guard's loan ends it for all.
+    names = {*changed, *(LOAN_DIRECTIVES if changed.keys() & LOAN_DIRECTIVES else ())}
+    sent = {name: value for name, value in settings.items() if name in names or is_partly_reported(name, value)}
     if not sent:
         return {}
     reply = link.execute(("CONFIG", "SET", *(word for pair in sent.items() for word in pair)))[0]
     if isinstance(reply, RawErrorReply):
         raise ConfigSetError(reply.text)
-    actual = config_get(link, changed)
+    actual = config_get(link, names)
     for name, value in changed_settings(changed, actual).items():
         raise ConfigSetError(f"CONFIG GET {name} returns {actual.get(name)!r} after it was set to {value!r}")
     return changed

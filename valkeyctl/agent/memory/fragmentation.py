@@ -1,107 +1,63 @@
-"""A temporary reduction of `maxmemory` for a primary whose memory is too fragmented to fit its limit (ADR 0030).
-
-`maxmemory` counts allocations, not pages. When the sizes of the values change, the container can reach its limit while
-the server is below `maxmemory`, and its replicas follow. Delaying writes would not help, so `maxmemory-policy` has to
-apply earlier.
-"""
-
-from __future__ import annotations
+"""A temporary reduction of `maxmemory` for a primary whose memory is too fragmented to fit its limit (ADR 0030)."""
 
 import time
-from collections.abc import Mapping
 
 from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.files import AppliedConfig
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.memory.container import Usage
+from valkeyctl.agent.memory.reading import Reading
 from valkeyctl.agent.server.client import ServerConnection
-from valkeyctl.dataplane.memory_budget import MAXMEMORY, MIB, MemoryBudget
+from valkeyctl.dataplane.memory_budget import MAXMEMORY
 
-SOURCE = "memory"
-INTERVAL_S = 1.0
-"""Seconds between two increases of a lowered `maxmemory`."""
-CONFIRM_S = 0.3
-"""Seconds for which growth must last before anything is evicted. The server samples its resident memory at 10 Hz."""
-REMAINING = 0.1
-"""The share of the dataset that remains if the usage grows from `throttle_at` to `critical_at`.
-
-A page is freed only when all of its values are gone, so a cache may have to evict most of its old keys.
-"""
-MIN_GROWTH = 0.05
-"""The share of that range by which the usage must grow before `maxmemory` is lowered again."""
-RECOVERY = 0.02
-"""The share of the configured `maxmemory` that is restored per interval, in the lower half of that range and below."""
+CONFIRM_S = 0.25
+"""Seconds until the allocator's figures, which the server samples at 10 Hz, show growth. Fast writers wait."""
+STEP, REMAINING = 0.05, 0.1
+"""The largest reduction per check, and the lowest result, as shares of the configured `maxmemory`."""
 
 
 class FragmentationCap:
     """The reduction of the local server's `maxmemory`. It is stored, so that the config sync does not revert it.
 
-    Only growth of the usage lowers `maxmemory`, not its level: eviction may free no page, and must not feed itself.
+    It is a function of the allocator's pages in use, which eviction cannot increase, so it does not feed itself.
     """
 
-    def __init__(self, applied: AppliedConfig, log: Log) -> None:
-        """Continue from the reduction that a previous agent process left, if any."""
-        self._applied, self._log = applied, log
-        self._cap = applied.maxmemory_cap
-        self._run_id = ""
-        self._level = 0
-        """The lowest usage in bytes since the last growth was handled."""
-        self._raised_at = float("-inf")
-        self._growing_since: float | None = None
+    def __init__(self, applied: AppliedConfig) -> None:
+        self._applied = applied
+        self.cap = self._target = applied.maxmemory_cap or 0
+        """The lowered `maxmemory` in bytes, or 0."""
+        self._level, self._since = 0, 0.0  # The usage and the time at the start of the current measurement.
 
-    @property
-    def active(self) -> bool:
-        """Return whether `maxmemory` is lowered."""
-        return self._cap is not None
+    def adjust(self, link: ServerConnection, reading: Reading) -> bool:
+        """Change `maxmemory` if needed, and return whether writes must wait. Only for a server without a child."""
+        budget, memory, now = reading.budget, reading.memory, time.monotonic()
+        buffers = reading["used_memory"] - memory.used
+        used, pages = reading.usage.used - reading.usage.sockets - buffers, reading["allocator_active"] - buffers
+        is_near_limit, is_fragmented = used > budget.throttle_at, reading.fragmented > budget.reserve // 4
+        if not is_near_limit and not self.cap:
+            self._since = self._target = self._level = 0
+            return False
+        configured = int(self._applied.fit(read_directives(self._applied.live), capped=False).get(MAXMEMORY, "0"))
 
-    def adjust(self, link: ServerConnection, usage: Usage, info: Mapping[str, str]) -> bool:
-        """Lower or raise `maxmemory`, and return whether writes must wait while growth is being confirmed.
+        def allowed(size: int) -> int:
+            """Return the `maxmemory` for this many bytes of pages. It falls over half of the reserve."""
+            excess = min(max(2 * (size - budget.throttle_at) / budget.reserve + 0.5, 0), 1)
+            return int(configured * (1 - (1 - REMAINING) * excess))
 
-        `info` has the sections `server`, `persistence`, `memory` and `replication`. Call it only while the server has
-        no child process. Raises as `ServerConnection.execute`.
-        """
-        budget, now = MemoryBudget(usage.limit), time.monotonic()
-        span = budget.critical_at - budget.throttle_at
-        # Buffers have their own limits, and are no reason to evict.
-        uncounted = int(info["mem_not_counted_for_evict"])
-        buffers = uncounted + int(info["mem_clients_normal"])
-        used = usage.used - buffers
-        if info["run_id"] != self._run_id or info["loading"] != "0":
-            if self._cap and self._run_id:
-                self._set(link, self._configured())
-            self._run_id, self._level = info["run_id"], used
-        self._level = max(min(self._level, used), budget.throttle_at)
-        if (used - self._level) / span >= MIN_GROWTH:
-            if self._growing_since is None:
-                # The allocator keeps freed pages for ten seconds, such as those of a large reply.
-                link.execute(("MEMORY", "PURGE"))
-                self._growing_since = now
-            if now - self._growing_since < CONFIRM_S:
-                return True
-            # Other processes do not count, such as a child that is still releasing its pages.
-            growth = (min(used, int(info["used_memory_rss"]) - buffers) - self._level) / span
-            self._level, self._raised_at = used, now
-            # A replica ignores `maxmemory`, and 0 means that the spec wants no limit.
-            if growth > 0 and info["role"] == "master" and info[MAXMEMORY] != "0":
-                dataset = min(int(info["used_memory"]) - uncounted, int(info[MAXMEMORY]))
-                self._set(link, max(MIB, int(dataset * REMAINING ** min(growth, 1))))
-        elif self._cap and used < budget.throttle_at + span / 2 and now - self._raised_at >= INTERVAL_S:
-            self._raised_at = now
-            self._set(link, self._cap + int(self._configured() * RECOVERY))
-        self._growing_since = None
-        return False
-
-    def _configured(self) -> int:
-        return int(self._applied.fit(read_directives(self._applied.live), capped=False).get(MAXMEMORY, "0"))
-
-    def _set(self, link: ServerConnection, maxmemory: int) -> None:
-        """Set `maxmemory`, but not above the configured value."""
-        configured = self._configured()
-        cap = maxmemory if maxmemory < configured else None
-        if cap and not self._cap:
-            self._log.warning(SOURCE, "lowering maxmemory: fragmentation is using up the memory limit")
-        elif self._cap and not cap:
-            self._log.info(SOURCE, "restored maxmemory")
-        self._applied.write_maxmemory_cap(cap)
-        link.execute(("CONFIG", "SET", MAXMEMORY, cap or configured))
-        self._cap = cap
+        if not is_near_limit or (self._since and now - self._since >= CONFIRM_S):
+            self._level, self._since = used, 0.0
+            if is_near_limit and is_fragmented:
+                self._target = min(self._target or configured, allowed(memory.used + reading.fragmented))
+        elif not self._since:
+            # The server keeps the garbage of scripts until more scripts run, and freed pages for ten seconds.
+            link.execute(("EVAL_RO", "collectgarbage()", 0), ("MEMORY", "PURGE"))
+            self._since = now
+        # A replica ignores `maxmemory`. The figures may be outdated now, so they can only raise the target.
+        target = self._target if self._target and reading.info["role"] == "master" else configured
+        self._target = max(target, allowed(pages))
+        # Below the data that the policy cannot evict, the server would only refuse writes for longer.
+        floor = min(memory.used - memory.evictable, memory.limit)
+        maxmemory = min(max(self._target, floor, min(memory.used, memory.limit) - int(STEP * configured)), configured)
+        if maxmemory != (self.cap or configured):
+            self.cap = maxmemory if maxmemory < configured else 0
+            self._applied.write_maxmemory_cap(self.cap)
+            link.execute(("CONFIG", "SET", MAXMEMORY, maxmemory))
+        return is_fragmented and used - max(self._level, budget.throttle_at) > budget.reserve // 6

@@ -48,6 +48,7 @@ class Relay:
         connect: Callable[[], ServerConnection],
         passwords: Callable[[], Collection[bytes]],
         tls: Callable[[], ssl.SSLContext | None],
+        held: threading.Event,
     ) -> None:
         """Listen on a free port. Raises OSError.
 
@@ -55,8 +56,9 @@ class Relay:
             connect: Returns an authenticated connection to the source, or raises OSError to refuse the local server.
             passwords: Returns the passwords with which the local server may authenticate.
             tls: Returns the server-side context if the local server replicates over TLS, and otherwise None.
+            held: While it is set, the stream stays in the source's output buffer.
         """
-        self._connect, self._passwords, self._tls = connect, passwords, tls
+        self._connect, self._passwords, self._tls, self._held = connect, passwords, tls, held
         self._closed = threading.Event()
         self._streams: set[socket.socket] = set()
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -93,6 +95,7 @@ class Relay:
         with suppress(OSError, ValueError, MalformedReplyError), ExitStack() as sockets:
             sockets.enter_context(replica).settimeout(HANDSHAKE_TIMEOUT_S)
             replica.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            replica.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, CHUNK_BYTES)  # Little may arrive after a hold.
             if (context := self._tls()) is not None:
                 replica = sockets.enter_context(context.wrap_socket(replica, server_side=True))
             self._authenticate(replica)
@@ -138,12 +141,12 @@ class Relay:
         Neither direction may block the other. A server that is loading an RDB reads nothing, but sends newlines to keep
         the source from timing out. Two threads cannot share a TLS socket, so one thread uses nonblocking sockets.
         """
-        directions = ((source, replica), (replica, source))
         unsent = {replica: b"", source: b""}
         for side in unsent:
             side.setblocking(False)  # noqa: FBT003 - a positional-only argument
         while not self._closed.is_set():
             progressed = False
+            directions = [(replica, source)] if self._held.is_set() else [(source, replica), (replica, source)]
             for sender, receiver in directions:
                 with suppress(BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                     unsent[receiver] = data = unsent[receiver] or sender.recv(CHUNK_BYTES)
@@ -154,7 +157,7 @@ class Relay:
                     self.received_bytes += count if sender is source else 0
             if not progressed:
                 readable = [sender for sender, receiver in directions if not unsent[receiver]]
-                select.select(readable, [side for side, data in unsent.items() if data], [], POLL_S)
+                select.select(readable, [receiver for _, receiver in directions if unsent[receiver]], [], POLL_S)
 
 
 def _forward(command: Sequence[bytes], replica: socket.socket, source: socket.socket) -> bytes:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, server_version
+from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, parse_memory, server_version
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.replication.model import History
@@ -139,7 +139,9 @@ def capacity_problem(source: Mapping[str, str], settings: Mapping[str, str]) -> 
 
     A replica does not evict keys, and it exits if an RDB has a database that it lacks. Raises KeyError or ValueError.
     """
-    used, maxmemory = int(source.get("used_memory_dataset", "0")), int(settings.get("maxmemory", "0"))
+    # `used_memory_dataset` omits the hash tables, which are half of the memory of small keys.
+    memory, maxmemory = parse_memory(source), int(settings.get("maxmemory", "0"))
+    used = max(int(source.get("used_memory_dataset", "0")), memory.data if memory else 0)
     if 0 < maxmemory < used:
         return SourceProblem(
             "the source's data does not fit into `maxmemory`",

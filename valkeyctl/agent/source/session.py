@@ -53,7 +53,8 @@ FULL_SYNC_RETRY_S, REFUSAL_RETRY_S = 60.0, 15.0
 _FAILED_SYNCS = SourceProblem(
     f"the full sync from the source failed {MAX_FULL_SYNCS} times, and is now retried once a minute",
     "the server cannot load the source's RDB, or the source closes the connection",
-    "See the logs of both servers. Add the source's `modules`, or raise its `client-output-buffer-limit replica`.",
+    "See the logs of both servers. Add the source's `modules`, or raise its memory limit as its `valkeyctl status` "
+    "suggests. For a source outside this project, raise its `client-output-buffer-limit replica`.",
 )
 
 
@@ -166,7 +167,7 @@ class SourceSession:
     def __init__(self, local: LocalMember, source: SourceConfig) -> None:
         self._local, self._env, self.source = local, local.environment, source
         passwords = AppliedConfig(self._env.run).passwords
-        self.relay = Relay(self._open, lambda: passwords(REPLICATION).accepted, self._tls_context)
+        self.relay = Relay(self._open, lambda: passwords(REPLICATION).accepted, self._tls_context, local.stream_held)
         self._retries = RetryLimit(self.relay)
         self._position, self._lock = Position(), threading.Lock()
         self._stored: SourceRecord | None = None
@@ -246,10 +247,12 @@ class SourceSession:
             problem=problem or verdict.problem,
             diverged=verdict.diverged and problem is None,
         )
+        if lacks_capacity := capacity_problem(info, self._capacity()):
+            self.relay.disconnect()
+        # Before the divergence, so that nobody consents to a sync that cannot succeed.
+        if lacks_capacity or (problem and local is None):
+            return replace(report, problem=problem or lacks_capacity, diverged=False)
         if local is None:
-            # Before the divergence, so that nobody consents to a sync that cannot succeed.
-            if problem := problem or capacity_problem(info, self._capacity()):
-                return replace(report, problem=problem, diverged=False)
             return replace(report, problem=report.problem or self._retries.problem())
         self.relay.full_syncs = 0
         if sample.history.replication_id != local.history.replication_id:

@@ -40,6 +40,7 @@ from valkeyctl.dataplane.memory_budget import (
     QUERY_BUFFER_LIMIT,
     MemoryBudget,
     buffer_limits,
+    without_loan,
 )
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, PlanBuilder, Steps
@@ -433,7 +434,8 @@ class LargeKeyCheck:
 
 def _query_server(session: Client) -> Server:
     info, config = raise_errors(session.execute([_STATE, _CONFIG]))
-    return Server(session.endpoint.member, parse_info(info), parse_config_get(cast("list[object]", config)))
+    settings = without_loan(parse_config_get(cast("list[object]", config)))  # The arriving data can end a loan.
+    return Server(session.endpoint.member, parse_info(info), settings)
 
 
 def _has_data(source: NodeView) -> bool:
