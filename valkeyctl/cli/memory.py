@@ -27,7 +27,12 @@ from valkeyctl.operations.memory.stall import SMALL_BYTES, stall_warning
 MEMORY_HEADROOM = "MemoryHeadroom"
 CROWDED_SHARE = 0.85
 """The share of the limit above which resident memory uses up what the budget keeps for copy-on-write."""
-_REPORTED = (MemoryEvent.CHILD_ENDED, MemoryEvent.LOWERED, MemoryEvent.DISCONNECTED)
+_REPORTED: Mapping[str, str] = {
+    MemoryEvent.CHILD_ENDED: "",
+    MemoryEvent.LOWERED: ". Keys may be evicted or writes rejected. Raise `resources.limits.memory`",
+    MemoryEvent.DISCONNECTED: ". Use smaller requests and replies and read them, or raise `resources.limits.memory`",
+}
+"""The Events of the memory guard that are reported, and the fix that their message lacks."""
 RECENT_S = 600
 """Seconds for which an action of the memory guard is reported."""
 _EXECUTABLE_BYTES = 8 * MIB
@@ -58,7 +63,7 @@ def memory_conditions(outcomes: Iterable[object]) -> tuple[Condition, ...]:
 
 
 def guard_conditions(discovery: MemberDiscovery, dialer: Dialer, outcomes: Iterable[object]) -> Iterator[Condition]:
-    """Yield false conditions for what the memory guard has recently taken, and for a stall that it would cause.
+    """Yield false conditions for the recent actions of the memory guard, and for a stall that it would cause.
 
     Raises KubeError, unless only the Events cannot be read.
     """
@@ -72,7 +77,8 @@ def guard_conditions(discovery: MemberDiscovery, dialer: Dialer, outcomes: Itera
             is_ours = event.get("reason") in _REPORTED and event["involvedObject"].get("name") in pods
             if is_ours and (seconds := age_s(event.get("lastTimestamp"))) < RECENT_S:
                 latest[event["reason"]] = f"{seconds:.0f} s ago, {one_line(str(event.get('message')), 500)}"
-    yield from (Condition("MemorySufficient", Status.FALSE, reason, message) for reason, message in latest.items())
+    for reason, message in latest.items():
+        yield Condition("MemorySufficient", Status.FALSE, reason, message + _REPORTED[reason])
     is_large = any(server.memory and server.memory.data >= SMALL_BYTES for server in servers)
     if is_large and (warning := stall_warning(discovery, dialer)):
         yield Condition("MemoryForFullSync", Status.FALSE, "WritesWouldStall", warning)
