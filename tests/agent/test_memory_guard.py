@@ -223,7 +223,11 @@ def test_client_buffers_borrow_the_memory_that_the_data_does_not_use(version: st
 
 
 def test_standby_stops_reading_from_its_source_while_a_member_forks(version: str, tmp_path: Path) -> None:
-    with source_server(tmp_path, version) as source, new_instance(version, 1) as pods, source.client() as client:
+    with (
+        source_server(tmp_path, version) as source,
+        new_instance(version, 1, lease=True, **{"repl-timeout": "60"}) as pods,
+        source.client() as client,
+    ):
         client.mset({f"key{number}": "value" for number in range(100)})
         pods.pulumi_up(source_input(source))
         assert info(pods)["master_host"] == "127.0.0.1"

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
 from copy import copy
+from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -165,6 +167,13 @@ class Failsafe:
         return granted_at if granted_at <= now else now
 
 
+@dataclass
+class StreamCredit:
+    """The bytes that the relay may still read from the instance's source. The memory guard sets it with each check."""
+
+    remaining: float = math.inf
+
+
 class LocalMember:
     """The Pod in which the agent runs: its identity and log, its server, and its access to the API server."""
 
@@ -175,8 +184,7 @@ class LocalMember:
         self.monitor = ServerPoller(*environment.local_server, self.files.passwords, log, query)
         self.reserve = ReservedConnection(self.monitor, self.open)
         self.start_channel = IpcChannel(environment.run / START_DIR)
-        self.stream_held = threading.Event()
-        """Set by the memory guard while the relay must not read from the instance's source."""
+        self.stream_credit = StreamCredit()
         # After an agent restart, a previously permitted server may be running or about to start.
         self.failsafe = Failsafe(environment.run / GUARANTEE_FILE, permitted=bool(self.start_channel.answered_token()))
 

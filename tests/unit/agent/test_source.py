@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
@@ -12,6 +11,7 @@ from typing import Any
 import pytest
 
 from tests.timeouts import TIMEOUT_S
+from valkeyctl.agent.local_member import StreamCredit
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.source.follower import designated_replica
@@ -78,7 +78,7 @@ def link() -> Iterator[Link]:
             lambda: ServerConnection("127.0.0.1", port, TIMEOUT_S),
             lambda: [b"own\r\nsecret"],
             lambda: None,
-            threading.Event(),
+            StreamCredit(),
         )
         stack.callback(relay.close)
         server = stack.enter_context(ServerConnection(relay.address.host, relay.address.port, TIMEOUT_S))

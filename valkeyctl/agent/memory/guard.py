@@ -111,6 +111,14 @@ class MemoryGuard:
                 # The monitor reports a server that is down or busy. The next query connects again.
                 self._connection.close()
                 interval_s = BUSY_INTERVAL_S if usage and usage.child else IDLE_INTERVAL_S
+            self._local.stream_credit.remaining = self._stream_credit(usage)
+
+    def _stream_credit(self, usage: Usage | None) -> float:
+        """Return the bytes that a relay may pass until the next check. The server can hold each of them four times."""
+        if usage is None:
+            return math.inf
+        is_held = self._waiting or (self._last and self._last.is_held)
+        return 0 if is_held else max((MemoryBudget(usage.limit).throttle_at - usage.used) // 4, MIB // 8)
 
     def _check(self, usage: Usage) -> float:
         """Act on the usage, and return the seconds until the next check."""
@@ -150,10 +158,6 @@ class MemoryGuard:
         self._gave_up &= pressure is not None and not pressure.is_guest and not reading.usage.child
         if pressure and not self._gave_up:
             self._throttle(pressure, reading)
-        if self._waiting or reading.is_held:
-            self._local.stream_held.set()
-        else:
-            self._local.stream_held.clear()
         if self._cap.cap and not was_capped:
             self._warn(MemoryEvent.LOWERED, f"lowering `maxmemory`: {Cause.FRAGMENTATION}")
         for cause in clients.bound_buffers(link, reading, last):

@@ -16,14 +16,15 @@ import threading
 from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, suppress
 
+from valkeyctl.agent.local_member import StreamCredit
 from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection
 from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.model import Address
 
 HANDSHAKE_TIMEOUT_S = 60.0
 """Seconds that either side may be silent during the handshake. It equals Valkey's default `repl-timeout`."""
-POLL_S = 0.2
-"""Seconds between checks of whether the relay was closed."""
+POLL_S, HELD_POLL_S = 0.2, 0.01
+"""Seconds between checks of whether the relay was closed, and of whether it has new credit."""
 CHUNK_BYTES = 256 << 10
 MAX_LINE_BYTES = 4096
 _OK = b"+OK\r\n"
@@ -48,7 +49,7 @@ class Relay:
         connect: Callable[[], ServerConnection],
         passwords: Callable[[], Collection[bytes]],
         tls: Callable[[], ssl.SSLContext | None],
-        held: threading.Event,
+        credit: StreamCredit,
     ) -> None:
         """Listen on a free port. Raises OSError.
 
@@ -56,9 +57,9 @@ class Relay:
             connect: Returns an authenticated connection to the source, or raises OSError to refuse the local server.
             passwords: Returns the passwords with which the local server may authenticate.
             tls: Returns the server-side context if the local server replicates over TLS, and otherwise None.
-            held: While it is set, the stream stays in the source's output buffer.
+            credit: While it is used up, the stream stays in the source's output buffer.
         """
-        self._connect, self._passwords, self._tls, self._held = connect, passwords, tls, held
+        self._connect, self._passwords, self._tls, self._credit = connect, passwords, tls, credit
         self._closed = threading.Event()
         self._streams: set[socket.socket] = set()
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -146,7 +147,8 @@ class Relay:
             side.setblocking(False)  # noqa: FBT003 - a positional-only argument
         while not self._closed.is_set():
             progressed = False
-            directions = [(replica, source)] if self._held.is_set() else [(source, replica), (replica, source)]
+            is_held = self._credit.remaining <= 0
+            directions = [(replica, source)] if is_held else [(source, replica), (replica, source)]
             for sender, receiver in directions:
                 with suppress(BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
                     unsent[receiver] = data = unsent[receiver] or sender.recv(CHUNK_BYTES)
@@ -154,10 +156,13 @@ class Relay:
                         return
                     count = receiver.send(data)
                     unsent[receiver], progressed = data[count:], True
-                    self.received_bytes += count if sender is source else 0
+                    if sender is source:
+                        self.received_bytes += count
+                        self._credit.remaining -= count
             if not progressed:
                 readable = [sender for sender, receiver in directions if not unsent[receiver]]
-                select.select(readable, [receiver for _, receiver in directions if unsent[receiver]], [], POLL_S)
+                writable = [receiver for _, receiver in directions if unsent[receiver]]
+                select.select(readable, writable, [], HELD_POLL_S if is_held else POLL_S)
 
 
 def _forward(command: Sequence[bytes], replica: socket.socket, source: socket.socket) -> bytes:

@@ -167,7 +167,7 @@ class SourceSession:
     def __init__(self, local: LocalMember, source: SourceConfig) -> None:
         self._local, self._env, self.source = local, local.environment, source
         passwords = AppliedConfig(self._env.run).passwords
-        self.relay = Relay(self._open, lambda: passwords(REPLICATION).accepted, self._tls_context, local.stream_held)
+        self.relay = Relay(self._open, lambda: passwords(REPLICATION).accepted, self._tls_context, local.stream_credit)
         self._retries = RetryLimit(self.relay)
         self._position, self._lock = Position(), threading.Lock()
         self._stored: SourceRecord | None = None
