@@ -26,7 +26,12 @@ UNKNOWN_NAME_ERROR = "No such master"
 
 def reply_commands(name: str) -> list[tuple[str, ...]]:
     """Return the commands that query a Sentinel's ID and, for `sentinel_reply`, its view of the monitored `name`."""
-    return [("SENTINEL", "MYID"), *(("SENTINEL", what, name) for what in ("MASTER", "REPLICAS", "SENTINELS"))]
+    return [
+        ("SENTINEL", "MYID"),
+        ("SENTINEL", "MASTER", name),
+        ("SENTINEL", "REPLICAS", name),
+        ("SENTINEL", "SENTINELS", name),
+    ]
 
 
 def sentinel_reply(primary: object, replicas: object, others: object, *, strict: bool) -> SentinelReply:
