@@ -10,7 +10,7 @@ from unittest.mock import Mock
 import pytest
 
 from valkeyctl.agent.files import AppliedConfig
-from valkeyctl.agent.memory import clients, fragmentation
+from valkeyctl.agent.memory import clients, fragmentation, guard
 from valkeyctl.agent.memory.guard import Cause, Pressure, find_pressure
 from valkeyctl.agent.memory.reading import Reading, Usage
 from valkeyctl.dataplane.info import parse_memory
@@ -74,6 +74,18 @@ def test_what_writes_wait_for(case: str) -> None:
 def test_only_the_own_redundancy_gets_a_whole_attempt_without_writes() -> None:
     assert find_pressure(reading(200, replica(), child=7, **SAVING), retrying=True) == OWN_CHILD
     assert find_pressure(reading(200, replica("standby"), child=7, **SAVING), retrying=True) is None
+
+
+def test_guest_is_not_ended_for_a_wait_that_it_did_not_cause(monkeypatch: pytest.MonkeyPatch) -> None:
+    """After a failover, a standby's fork starts while writes wait for a replica that is still loading."""
+    for name in ("WritePause", "KeptConnection", "PodEvents", "AppliedConfig", "FragmentationCap"):
+        monkeypatch.setattr(guard, name, Mock())
+    monkeypatch.setattr(clients, "bound_buffers", Mock(return_value=()))
+    checker, loading = guard.MemoryGuard(Mock()), replica(buffered_mib=20)
+    checker._act(reading(200, loading, **BEYOND_BACKLOG), retrying=False)
+    since = checker._since
+    checker._act(reading(200, loading, replica("standby"), child=7, **SAVING, **BEYOND_BACKLOG), retrying=False)
+    assert (checker._waiting, checker._since) == (Pressure(Cause.FULL_SYNC), since)
 
 
 def test_guest_is_not_held_responsible_for_the_usage_before_its_fork() -> None:

@@ -179,7 +179,7 @@ class MemoryGuard:
             if not waited_s:
                 self._warn(MemoryEvent.THROTTLED, f"delaying writes: {pressure.cause}")
             return
-        cause = "writes wait only once a minute, for 2 s, for a standby, a backup, an outside replica or BGSAVE"
+        cause = "memory ran short, and a standby, backup, outside replica or BGSAVE may delay writes only 2 s a minute"
         if pressure.guest_ids:  # The child ends with its last connection.
             self._connection.open().execute(*(("CLIENT", "KILL", "ID", one) for one in pressure.guest_ids))
             self._report_end(reading, cause)
