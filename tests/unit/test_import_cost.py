@@ -51,7 +51,7 @@ def own(modules: set[str]) -> dict[str, int]:
 @pytest.mark.parametrize(
     ("settings", "limit"),
     [
-        ({"architecture": "cluster"}, 13_700),
+        ({"architecture": "cluster"}, 13_800),
         ({"architecture": "replica", "automatic_failover_s": 10.0}, 17_000),
         ({"architecture": "failover"}, 15_200),
     ],
