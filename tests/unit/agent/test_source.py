@@ -168,6 +168,7 @@ def replica(ordinal: int, offset: int | None, **changes: Any) -> MemberStatus:
         pytest.param(replica(0, None), replica(1, None), True, 0, id="new instance"),
         pytest.param(replica(1, None), replica(0, None), True, None, id="only one attaches"),
         pytest.param(replica(0, None), replica(1, None), False, None, id="a silent peer may be attached"),
+        pytest.param(replica(0, None, data=DataState(DataKind.AOF)), replica(1, None), False, None, id="restarted"),
         pytest.param(replica(1, 90), replica(0, 80), False, 1, id="most data"),
         pytest.param(replica(0, 90), replica(1, None, is_designated=True), True, 1, id="a full sync is not abandoned"),
         pytest.param(replica(1, 80), replica(0, 90, is_designated=True, stopping=True), True, 1, id="rollout"),

@@ -26,7 +26,7 @@ LOG_SOURCE = "source"
 SILENCE_S = PING_S + 2
 """Seconds without data after which a link that counts as up may lead to a lost Kubernetes node."""
 PEER_DISCOVERY_S = 10.0
-"""Seconds for which a server without data waits for the peers, one of which may already be attached to the source."""
+"""Seconds for which a server that has not synced waits for the peers, one of which may be attached to the source."""
 
 
 def designated_replica(me: MemberStatus, peers: Mapping[Member, MemberStatus], *, all_known: bool) -> Member | None:
@@ -47,7 +47,7 @@ def designated_replica(me: MemberStatus, peers: Mapping[Member, MemberStatus], *
         return max(
             attached, key=lambda one: (one.linked, one.data.kind is not DataKind.NONE, -one.member.ordinal)
         ).member
-    if me.stopping or (me.data.kind is DataKind.NONE and not all_known):
+    if me.stopping or (me.data.kind is not DataKind.IN_MEMORY and not all_known):
         return None
     # The member with the most data has the best chance of a partial resynchronization, and serves the reads meanwhile.
     rivals = (one for one in running if not (one.linked and one.upstream == me.member))
