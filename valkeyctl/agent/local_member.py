@@ -45,8 +45,8 @@ POLL_WAIT_S = 5.0
 class ReservedConnection:
     """The source of connections to the local server, which keeps one open in reserve. Thread-safe.
 
-    Valkey exempts no user or socket from that limit. Without a connection that is already open, the agent could neither
-    raise the limit nor change the server's role.
+    Valkey exempts no user or socket from `maxclients`. Without a connection that is already open, the agent could
+    neither raise the limit nor change the server's role.
     """
 
     def __init__(self, monitor: ServerPoller, connect: Callable[[], ServerConnection]) -> None:
