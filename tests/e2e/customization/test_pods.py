@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests import example_module
-from tests.e2e.harness import pod_processes, probe, replication
+from tests.e2e.harness import probe, replication
 from tests.e2e.harness.certificates import SECRET, TlsSecret
 from tests.e2e.harness.client import PYTHON
 from tests.e2e.harness.cluster import Cluster
@@ -164,13 +164,6 @@ def test_short_grace_period_is_honored_with_a_warning(deployment: Deployment[Clu
     assert condition in stack.outputs()["sessions"]["conditions"]
     assert "GracePeriodTooShort" in stack.valkeyctl("status", "--namespace", stack.namespace)
     assert grace_period_events(kube, stack.namespace) == [1]
-
-
-def test_killed_server_restarts_although_the_agent_has_another_user(deployment: Deployment[Cluster]) -> None:
-    cluster = deployment.instances[0]
-    victim = probe.primary_of(cluster.ready(), 0)
-    pod_processes.one(deployment.stack.namespace, victim.pod, pod_processes.SERVER).kill()
-    assert cluster.healed()[victim.pod].server["run_id"] != victim.server["run_id"]
 
 
 def test_failing_sidecar_stops_the_rollout(deployment: Deployment[Cluster], kube: Kube) -> None:

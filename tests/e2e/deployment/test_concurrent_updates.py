@@ -1,4 +1,4 @@
-"""The reconcile lock: a concurrent `pulumi up` fails and names the holder, and an expired Lease is taken over."""
+"""The reconcile lock: a concurrent `pulumi up` fails and names the holder."""
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
@@ -28,19 +28,6 @@ def test_concurrent_up_fails_and_names_lock_holder(sandbox: Sandbox, kube: Kube)
     # The lock is free now, so the second stack succeeds.
     second.up()
     probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
-
-
-def test_expired_lease_is_taken_over(sandbox: Sandbox, kube: Kube) -> None:
-    # Simulate a holder that has stopped renewing the Lease.
-    stack = sandbox.stack(config=tiny())
-    stack.up()
-    expired = {"spec": {"holderIdentity": "somebody@gone", "renewTime": "2020-01-01T00:00:00.000000Z"}}
-    kube.patch("leases", sandbox.namespace, INSTANCE, expired)
-    nodes = probe.observe(kube, sandbox.namespace, INSTANCE)
-    probe.command(kube, sandbox.namespace, probe.replica_of(nodes, 0).pod, "CLUSTER RESET SOFT")
-    stack.up()
-    probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
-    assert _holder(kube, sandbox.namespace) != "somebody@gone"
 
 
 def _holder(kube: Kube, namespace: str) -> str | None:

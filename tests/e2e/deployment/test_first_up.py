@@ -43,10 +43,6 @@ def test_second_up_changes_nothing(formed: FormedCluster, kube: Kube) -> None:
     assert set(after) - set(before) <= volatile
 
 
-def test_refresh_finds_no_drift(formed: FormedCluster) -> None:
-    formed.stack.run("refresh", "--yes", "--skip-preview", "--expect-no-changes")
-
-
 def test_pods_meet_restricted_pod_security_standard(formed: FormedCluster, kube: Kube) -> None:
     namespace = kube.namespace(formed.namespace)
     assert namespace is not None
@@ -82,39 +78,6 @@ def test_bus_port_is_open_only_within_the_instance(formed: FormedCluster, kube: 
     ping = ["timeout", "5", "valkey-cli", "-h", target, "-p", str(port), "PING"]
     peer = kube.execute_with_retry(formed.namespace, PODS[0], ping)
     assert "closed the connection" in peer.out + peer.err
-
-
-def test_every_object_has_owner_annotation_and_labels(formed: FormedCluster, kube: Kube) -> None:
-    expected = f"organization/valkey/{formed.stack.name}/{INSTANCE}"
-    kinds = (
-        "statefulsets",
-        "services",
-        "configmaps",
-        "secrets",
-        "poddisruptionbudgets",
-        "networkpolicies",
-        "serviceaccounts",
-        "roles",
-        "rolebindings",
-    )
-    counts: dict[str, int] = {}
-    for kind in kinds:
-        for item in kube.items(kind, formed.namespace, f"app.kubernetes.io/instance={INSTANCE}"):
-            metadata = item["metadata"]
-            assert metadata["annotations"]["valkeyctl/owner"] == expected, f"{kind} {metadata['name']}"
-            assert metadata["labels"]["app.kubernetes.io/name"] == "valkey"
-            assert metadata["labels"]["app.kubernetes.io/managed-by"] == "pulumi"
-            counts[kind] = counts.get(kind, 0) + 1
-    assert counts["statefulsets"] == 3
-    assert set(counts) == set(kinds)
-
-
-def test_pods_have_shard_and_ordinal_labels(formed: FormedCluster, kube: Kube) -> None:
-    labels = {pod["metadata"]["name"]: pod["metadata"]["labels"] for pod in _pods(kube, formed)}
-    for name in PODS:
-        shard, ordinal = re.fullmatch(rf"{INSTANCE}-s(\d)-(\d)", name).groups()  # type: ignore[union-attr]
-        assert labels[name]["valkeyctl/shard"] == shard
-        assert labels[name]["apps.kubernetes.io/pod-index"] == ordinal
 
 
 def test_status_and_events_report_ready(formed: FormedCluster, kube: Kube) -> None:

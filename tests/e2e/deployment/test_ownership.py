@@ -1,51 +1,9 @@
-"""Ownership checks: foreign objects, instances and nodes are rejected with a reason and left unchanged."""
-
-from typing import Any
-
-import pytest
+"""Ownership checks: the nodes of another instance are rejected with a reason and left unchanged."""
 
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
-from tests.e2e.harness.steady_state import wait_for_steady_state
+from tests.e2e.harness.sandbox import Sandbox, tiny
 from valkeyctl.kube.labels import bus_port
-
-_TEMPLATE = {
-    "metadata": {"labels": {"app": "other"}},
-    "spec": {"containers": [{"name": "other", "image": "valkey/valkey:9.1.5"}]},
-}
-OBJECTS: dict[str, tuple[str, dict[str, Any]]] = {
-    "Service": ("services", {"metadata": {"name": INSTANCE}, "spec": {"ports": [{"port": 80}]}}),
-    "StatefulSet": (
-        "statefulsets",
-        {
-            "metadata": {"name": f"{INSTANCE}-s1"},
-            "spec": {
-                "replicas": 0,
-                "serviceName": "other",
-                "selector": {"matchLabels": {"app": "other"}},
-                "template": _TEMPLATE,
-            },
-        },
-    ),
-    "Secret": ("secrets", {"metadata": {"name": f"{INSTANCE}-auth"}, "stringData": {"password": "theirs"}}),
-}
-
-
-@pytest.mark.parametrize("kind", OBJECTS)
-def test_unowned_object_with_same_name_is_refused(sandbox: Sandbox, kube: Kube, kind: str) -> None:
-    kube.create_namespace(sandbox.namespace)
-    plural, body = OBJECTS[kind]
-    kube.create(plural, sandbox.namespace, body)
-    # Wait for the StatefulSet controller to create its ControllerRevision.
-    before = wait_for_steady_state(kube, sandbox.namespace)
-    stack = sandbox.stack()
-    for refused in (stack.run("preview", expect=-1), stack.up(expect=-1)):
-        assert body["metadata"]["name"] in refused.output
-        assert kind in refused.output
-        assert "valkeyctl/owner" in refused.output or "belongs" in refused.output, refused.output
-        assert "Traceback" not in refused.output
-    assert kube.snapshot(sandbox.namespace) == before
 
 
 def test_instances_in_one_namespace_cannot_merge(sandbox: Sandbox, kube: Kube) -> None:

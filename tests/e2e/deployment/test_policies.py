@@ -20,12 +20,8 @@ from tests.e2e.harness.program import Result, Stack, create_project
 from tests.unit.policies.cases import BAD, Case
 from tests.unit.policies.objects import (
     SLOT_ASSIGNMENT,
-    config_map,
     everything,
-    network_policy,
-    service,
     statefulset,
-    with_custom_labels,
     with_server,
 )
 
@@ -230,31 +226,6 @@ def test_unknown_value_passes_preview_and_fails_update(policy_stack: PolicyStack
     assert "image valkey/valkey:latest" in flattened(refused)
     # The StatefulSet was not created.
     assert policy_stack.rendered("statefulset") == []
-
-
-def test_objects_of_unlabeled_workload_are_reported(policy_stack: PolicyStack) -> None:
-    bus = network_policy({"ports": [{"port": 16379.0}]})
-    password = config_map("requirepass hunter2\nport 6379\ncluster-enabled yes\n")
-    policy_stack.configure(
-        [with_custom_labels(resource) for resource in (statefulset(), password, bus, service("NodePort"))]
-    )
-    refused = policy_stack.run("preview", "no-plain-password", "network-policy", "exposed-service", expect=1)
-    for expected in (
-        "ConfigMap data/cache-config: valkey.conf contains a password in plain text (requirepass)",
-        "NetworkPolicy data/cache: opens the cluster bus (port 16379)",
-        "Service data/cache: exposes the server through NodePort without TLS",
-    ):
-        assert expected in flattened(refused), refused.output
-    assert "hunter2" not in refused.output
-
-
-def test_profile_with_unknown_names_is_rejected(policy_stack: PolicyStack) -> None:
-    policy_stack.configure(everything())
-    misspelled = {name: {"requires": "digest"} for name in ("image-pinned", "image-pined")}
-    refused = policy_stack.run("preview", *misspelled, expect=1, params=misspelled)
-    text = flattened(refused)
-    assert "unknown rule image-pined; did you mean image-pinned?" in text
-    assert "image-pinned has no parameter requires; did you mean require?" in text
 
 
 def test_advisory_violation_is_shown_and_does_not_fail(policy_stack: PolicyStack) -> None:

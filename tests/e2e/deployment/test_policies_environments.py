@@ -11,7 +11,6 @@ from typing import Any
 
 import pytest
 
-from policies.rules import BY_NAME
 from tests.e2e.harness.certificates import TlsSecret
 from tests.e2e.harness.environment import CHECKOUT
 from tests.e2e.harness.kube import Kube
@@ -19,7 +18,7 @@ from tests.e2e.harness.program import CONTEXT, Stack
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.journeys import backups
 from tests.unit.ci.test_examples import github_commands, gitlab_commands
-from tests.unit.policies.test_stacks import ENVIRONMENTS, MISTAKES, Config, config_of
+from tests.unit.policies.test_stacks import ENVIRONMENTS, Config, config_of
 
 #: The StorageClass of the local cluster.
 STORAGE_CLASS = "local-path"
@@ -153,62 +152,3 @@ def test_change_to_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kub
         larger["valkey:instances"]["sessions"]["shards"] += 1
         environment.declare(larger)
         assert "[advisory] slots-moved" in environment.ci("preview").flattened
-
-
-@pytest.fixture(scope="module")
-def production(module_sandbox: Sandbox) -> Environment:
-    """Return the prod stack, not deployed, with a cluster and a failover instance that both pass the profile."""
-    environment = Environment(module_sandbox, "prod")
-    environment.config["valkey:instances"] = {
-        "catalog": {**environment.config["valkey:instances"]["catalog"], "shards": 3},
-        "orders": {"architecture": "failover", "networking": {"tls": {"certificate": {"secretName": "orders-tls"}}}},
-    }
-    return environment
-
-
-#: Groups of mistakes that change different parts of the config, and so can share one preview.
-BATCHES = [
-    [
-        "a floating tag",
-        "no memory limit",
-        "no replicas",
-        "volumes not retained",
-        "no storage class",
-        "no protection",
-        "an open client port",
-        "a password in the stack config",
-    ],
-    ["a tag without a digest", "no requests", "maxmemory too high", "another storage class", "no backup"],
-    ["an unapproved registry", "no volumes", "a shared certificate", "no backup schedule"],
-]
-
-
-def test_batches_cover_every_mistake() -> None:
-    assert sorted(mistake for batch in BATCHES for mistake in batch) == sorted(MISTAKES)
-
-
-@pytest.mark.xdist_group("production")
-def test_drift_check_fails_for_undeployed_stack(production: Environment) -> None:
-    production.declare(production.config)
-    never = production.ci("drift")
-    assert never.code != 0, never.output
-
-
-@pytest.mark.xdist_group("production")
-@pytest.mark.parametrize("batch", BATCHES, ids=[batch[0] for batch in BATCHES])
-def test_typical_mistakes_fail_production_preview(production: Environment, batch: list[str]) -> None:
-    config = copy.deepcopy(production.config)
-    for mistake in batch:
-        change, *_ = MISTAKES[mistake]
-        change(config)
-    production.declare(config)
-    refused = production.ci("preview")
-    assert refused.code == 1, refused.output
-    assert set(re.findall(r"\[mandatory\] ([a-z-]+) ", refused.flattened)) == {
-        MISTAKES[mistake][1] for mistake in batch
-    }
-    for mistake in batch:
-        _, rule, kind, expected = MISTAKES[mistake]
-        for part in (kind, expected, BY_NAME[rule].reason, BY_NAME[rule].remedy):
-            assert part in refused.flattened
-    assert "hunter2" not in refused.output

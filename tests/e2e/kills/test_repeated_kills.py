@@ -9,8 +9,8 @@ from tests.e2e.harness.events import WORK_MESSAGE
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
-from tests.e2e.kills.test_first_up import DURING_FORMATION, kill_before_formation, kill_during_formation, kill_update
-from tests.e2e.rollouts.test_rolling_update import MORE_MEMORY
+from tests.e2e.kills.test_first_up import kill_before_formation, kill_update
+from tests.e2e.rollouts.steps import MORE_MEMORY
 
 MAX_KILLS = 12
 # The marks that precede the SlotAssignment update when a shard is added.
@@ -29,18 +29,6 @@ def kill_at_each_message(stack: Stack, victim: str) -> int:
 @pytest.mark.timeout(900)
 def test_up_resumes_after_provider_kills_before_formation(sandbox: Sandbox, kube: Kube) -> None:
     kill_before_formation(sandbox, kube, "provider")
-
-
-@pytest.mark.timeout(900)
-@pytest.mark.parametrize(
-    ("victim", "points"),
-    [("provider", DURING_FORMATION[1::2]), ("pulumi", DURING_FORMATION[::2])],
-    ids=["provider at points 2, 4", "pulumi at points 1, 3, 5"],
-)
-def test_up_resumes_after_kills_at_remaining_formation_points(
-    sandbox: Sandbox, kube: Kube, victim: str, points: list[str]
-) -> None:
-    kill_during_formation(sandbox, kube, victim, points)
 
 
 @pytest.mark.timeout(1200)

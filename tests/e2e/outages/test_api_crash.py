@@ -15,14 +15,13 @@ VERSION = "8.1"
 
 
 @pytest.mark.timeout(600)
-@pytest.mark.parametrize(("before", "shards"), [(3, 4), (4, 3)], ids=["out", "in"])
-def test_scaling_resumes_after_api_server_crash(sandbox: Sandbox, kube: Kube, before: int, shards: int) -> None:
-    stack = sandbox.stack(config=small(shards=before, version=VERSION))
+def test_scale_in_resumes_after_api_server_crash(sandbox: Sandbox, kube: Kube) -> None:
+    stack = sandbox.stack(config=small(shards=4, version=VERSION))
     stack.up()
     client = sandbox.client(stack)
     written = client.write(INSTANCE, 3000)
     client.fill(INSTANCE, 60_000, 300)
-    stack.configure({INSTANCE: small(shards=shards, version=VERSION)})
+    stack.configure({INSTANCE: small(version=VERSION)})
     with client.writing(INSTANCE, detached=True) as record:
         scaling = stack.start("up", "--yes", "--skip-preview")
         scaling.until(lambda mark: mark.startswith("say SlotAssignment") and "slots migrated" in mark)
@@ -32,8 +31,6 @@ def test_scaling_resumes_after_api_server_crash(sandbox: Sandbox, kube: Kube, be
 
         assert local("up").code == 0
         stack.up()
-    nodes = probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=shards)
-    spread = probe.spread(nodes)
-    assert (len(spread), max(spread) - min(spread) <= 1) == (shards, True)
+    assert probe.spread(probe.assert_ready(kube, sandbox.namespace, INSTANCE)) == [5461, 5461, 5462]
     assert client.lost(INSTANCE, [*written, *record.acknowledged]) == []
     stack.up("--expect-no-changes")

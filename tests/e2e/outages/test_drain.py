@@ -2,9 +2,8 @@
 
 import pytest
 
+from tests.e2e.changes.steps import deploy
 from tests.e2e.harness import replication
-from tests.e2e.harness.cluster import Cluster
-from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import Sandbox, small
 
@@ -21,22 +20,8 @@ SPECS = {
 
 
 def test_draining_every_node_in_turn_loses_no_acknowledged_write(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack()
-    stack.configure(SPECS)
-    stack.up()
-    clients = {name: replication.client_of(sandbox, stack, instance=name, name=f"{name}-client") for name in SPECS}
-    deployment = Deployment(
-        stack,
-        (
-            Cluster(kube, stack, clients["sessions"]),
-            replication.ReplicationGroup(sandbox, stack, clients["cache"], replication.REPLICA, name="cache"),
-            replication.ReplicationGroup(
-                sandbox, stack, clients["orders"], replication.FAILOVER, sentinels=3, name="orders"
-            ),
-        ),
-    )
-    deployment.write(1000)
-    before = deployment.pod_uids()
+    deployment = deploy(sandbox, SPECS)
+    stack, before = deployment.stack, deployment.pod_uids()
     # The selector leaves the writers and the cluster's own Pods running.
     selector = f"--pod-selector=app.kubernetes.io/managed-by=pulumi,app.kubernetes.io/instance in ({','.join(SPECS)})"
     with deployment.writing(must_recover=True):

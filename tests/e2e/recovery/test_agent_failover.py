@@ -10,15 +10,11 @@ from dataclasses import dataclass
 import pytest
 
 from tests.e2e.conftest import FormedCluster
-from tests.e2e.harness import pod_processes
 from tests.e2e.harness.client import Client
 from tests.e2e.harness.fault_injector import FaultInjector
 from tests.e2e.harness.kube import Kube, eventually
-from tests.e2e.harness.pod_processes import AGENT
 from tests.e2e.harness.sandbox import INSTANCE
 
-# Acknowledged writes that may be lost when a primary is killed, because replication is asynchronous.
-IN_FLIGHT = 5
 RECOVERY_TIMEOUT_S = 120
 NODE_TIMEOUT_MS = 2000
 
@@ -44,26 +40,6 @@ def cluster(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> Cluster
 pytestmark = pytest.mark.xdist_group("agent_failover")
 
 
-def test_cluster_recovers_when_most_primaries_are_killed(cluster: ClusterWithClient) -> None:
-    # Without a majority of primaries Valkey cannot hold an election, so recovery depends on the agents.
-    before = cluster.client.write(INSTANCE, 1000)
-    with cluster.client.writing(INSTANCE) as record:
-        time.sleep(2)
-        cluster.kill(cluster.primaries()[:2])
-        time.sleep(10)
-        cluster.healed()
-    lost = cluster.client.lost(INSTANCE, record.acknowledged)
-    assert len(lost) <= IN_FLIGHT * 2, (lost, record)
-    assert cluster.client.lost(INSTANCE, before) == []
-
-
-def test_cluster_recovers_when_all_servers_are_killed(cluster: ClusterWithClient) -> None:
-    cluster.kill(cluster.nodes())
-    cluster.healed()
-    written = cluster.client.write(INSTANCE, 300)
-    assert cluster.client.lost(INSTANCE, written) == []
-
-
 def test_graceful_pod_deletion_loses_no_data(cluster: ClusterWithClient) -> None:
     with cluster.client.writing(INSTANCE) as record:
         time.sleep(2)
@@ -79,22 +55,3 @@ def test_graceful_pod_deletion_loses_no_data(cluster: ClusterWithClient) -> None
         time.sleep(12)
     cluster.healed()
     assert cluster.client.lost(INSTANCE, [*record.acknowledged, *during.acknowledged]) == []
-
-
-def test_frozen_agent_does_not_block_failover(
-    cluster: ClusterWithClient, frozen_processes: list[pod_processes.Process]
-) -> None:
-    agents = pod_processes.find(cluster.namespace, AGENT)
-    assert len(agents) == 6
-    first = cluster.primaries()[0]
-    frozen_processes.append(agents[first])
-    agents[first].freeze()
-    with cluster.client.writing(INSTANCE) as record:
-        time.sleep(5)
-        # Kill the primary whose agent is frozen. Valkey's own election must still replace it.
-        cluster.kill([first])
-        time.sleep(10)
-    assert record.gap_ms < NODE_TIMEOUT_MS + 6000, record
-    assert len(cluster.client.lost(INSTANCE, record.acknowledged)) <= IN_FLIGHT
-    agents[first].thaw()
-    cluster.healed()

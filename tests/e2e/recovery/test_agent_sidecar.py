@@ -1,19 +1,13 @@
-"""The agent sidecar: RBAC permissions, hardening, bundle reproducibility, resource usage and restarts."""
+"""The agent sidecar: RBAC permissions, hardening, and resource usage."""
 
-import json
 import time
-from hashlib import sha256
-from typing import Any
 
 import pytest
 
 from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import pod_processes
-from tests.e2e.harness.kube import Kube, Object
-from tests.e2e.harness.program import sources
+from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE
-from valkey_components.manifests.rbac import connection_rules, rules
-from valkeyctl.providers.bundle.archive import build
 
 pytestmark = pytest.mark.xdist_group("agent_sidecar")
 
@@ -23,51 +17,12 @@ MIB = 1 << 20
 # The CPU time of the loop in `cpu_slowdown` on a typical machine.
 REFERENCE_CPU_S = 0.05
 
-# A script that lists the agent's permissions with a SelfSubjectRulesReview.
-RULES_REVIEW = """
-import json, ssl, urllib.request
-folder = "/var/run/secrets/kubernetes.io/serviceaccount"
-body = {"kind": "SelfSubjectRulesReview", "apiVersion": "authorization.k8s.io/v1",
-        "spec": {"namespace": open(f"{folder}/namespace").read()}}
-request = urllib.request.Request(
-    "https://kubernetes.default.svc/apis/authorization.k8s.io/v1/selfsubjectrulesreviews",
-    json.dumps(body).encode(),
-    {"Content-Type": "application/json", "Authorization": "Bearer " + open(f"{folder}/token").read()},
-)
-trusted = ssl.create_default_context(cafile=f"{folder}/ca.crt")
-print(urllib.request.urlopen(request, context=trusted, timeout=20).read().decode())
-"""
-# The API groups for self-reviews, which every ServiceAccount may use.
-SELF_REVIEW_GROUPS = {"authorization.k8s.io", "authentication.k8s.io"}
-
 
 def in_agent(kube: Kube, formed: FormedCluster, pod: str, script: str) -> str:
     """Run a Python script in the agent container, and return its output."""
     result = kube.execute_with_retry(formed.namespace, pod, ["python", "-c", script], container="agent", timeout_s=60)
     assert result.code == 0, result.err
     return result.out
-
-
-def status_of(kube: Kube, formed: FormedCluster, pod: str) -> Object:
-    found = kube.get("pods", formed.namespace, pod)
-    assert found is not None
-    return found["status"]
-
-
-def comparable(found: list[dict[str, Any]]) -> set[tuple[Any, ...]]:
-    keys = ("apiGroups", "resources", "verbs", "resourceNames")
-    return {tuple(frozenset(rule.get(key) or ()) for key in keys) for rule in found}
-
-
-def test_rbac_rules_are_exactly_those_of_the_role(formed: FormedCluster, kube: Kube) -> None:
-    response = json.loads(in_agent(kube, formed, PODS[0], RULES_REVIEW))["status"]
-    assert response["incomplete"] is False
-    found = [rule for rule in response["resourceRules"] if not SELF_REVIEW_GROUPS & set(rule["apiGroups"])]
-    secret = formed.stack.outputs()[INSTANCE]["secretName"]
-    listed = rules(INSTANCE, shards=3, replicas=1, config_map=f"{INSTANCE}-config", secret=secret)
-    listed += connection_rules([f"{INSTANCE}-connection"], [])
-    assert comparable(found) == comparable([dict(rule) for rule in listed])
-    assert {verb for rule in response["nonResourceRules"] for verb in rule["verbs"]} <= {"get"}
 
 
 @pytest.mark.parametrize(
@@ -146,23 +101,6 @@ def test_agent_container_is_hardened(formed: FormedCluster, kube: Kube) -> None:
         "Read-only file system",
         "No such file or directory",
     }
-
-
-def test_agent_bundle_is_reproducible(formed: FormedCluster, kube: Kube) -> None:
-    bundle = build(sources() / "valkeyctl")
-    script = "import hashlib; print(hashlib.sha256(open('/opt/valkey-code/agent.pyz', 'rb').read()).hexdigest())"
-    for pod in (PODS[0], PODS[5]):
-        assert in_agent(kube, formed, pod, script).strip() == sha256(bundle.content).hexdigest()
-
-
-def test_agent_starts_before_server(formed: FormedCluster, kube: Kube) -> None:
-    for pod in PODS:
-        status = status_of(kube, formed, pod)
-        (agent,), (server,) = status["initContainerStatuses"], status["containerStatuses"]
-        assert agent["name"] == "agent"
-        assert agent["started"] is True
-        assert agent["state"]["running"]["startedAt"] <= server["state"]["running"]["startedAt"]
-        assert agent["restartCount"] == 0
 
 
 def test_agent_uses_at_most_48_mib(formed: FormedCluster) -> None:

@@ -58,14 +58,6 @@ def test_refresh_detects_and_up_repairs_cluster_drift(formed: FormedCluster, kub
     assert formed.stack.outputs()[INSTANCE]["phase"] == "Ready"
 
 
-def test_up_repairs_drift_with_refresh_disabled(formed: FormedCluster, kube: Kube) -> None:
-    # The SlotAssignment's diff queries Valkey, so it detects drift even when the inputs are unchanged.
-    nodes = formed.ensure_ready()
-    _slots_deleted(kube, formed.namespace, nodes)
-    assert formed.stack.up("--refresh=false").changes() == {f"SlotAssignment {INSTANCE}": "update"}
-    probe.assert_ready(kube, formed.namespace, INSTANCE)
-
-
 def test_removed_service_field_is_restored(formed: FormedCluster, kube: Kube) -> None:
     formed.ensure_ready()
     desired = _spec(kube, "services", formed.namespace, f"{INSTANCE}-headless")

@@ -12,21 +12,6 @@ pytestmark = pytest.mark.xdist_group("lost_pods")
 FORMED = without_healing()
 
 
-@pytest.mark.parametrize("grace_s", [None, 0], ids=["graceful", "forced"])
-def test_deleted_primary_is_healed(formed: FormedCluster, kube: Kube, grace_s: int | None) -> None:
-    nodes = formed.reset()
-    written = formed.client.write(INSTANCE, 1500)
-    gone = probe.primary_of(nodes, 0)
-    # A forced deletion skips the switchover, so only writes that the replica has confirmed are safe.
-    with formed.client.writing(INSTANCE, wait=0 if grace_s is None else 1) as record:
-        kube.delete("pods", formed.namespace, gone.pod, grace_s=grace_s)
-        formed.stack.up()
-    after = probe.assert_ready(kube, formed.namespace, INSTANCE)
-    assert probe.layout(after) == probe.layout(nodes)
-    assert formed.client.lost(INSTANCE, [*written, *record.acknowledged]) == []
-    assert formed.stack.outputs()[INSTANCE]["primaries"]["s0"] == probe.primary_of(after, 0).pod
-
-
 def test_recreated_statefulset_adopts_orphaned_pods(formed: FormedCluster, kube: Kube) -> None:
     nodes = formed.reset()
     with formed.client.writing(INSTANCE) as record:

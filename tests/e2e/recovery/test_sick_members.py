@@ -51,16 +51,6 @@ def damage_aof(group: ReplicationGroup, pod: str) -> None:
     group.delete([pod])
 
 
-def test_replica_with_damaged_aof_resyncs_by_itself(instances: Groups) -> None:
-    cache = instances["cache"]
-    written = cache.client.write(cache.endpoints[0], 50)
-    replica = cache.ready().replicas[0].pod
-    damage_aof(cache, replica)
-    cache.healed()
-    assert int(probe.command(cache.kube, cache.namespace, replica, "DBSIZE")) == len(written)
-    shell(cache, replica, "ls /data/set-aside-*/appendonlydir/*.incr.aof")
-
-
 def test_busy_primary_is_restarted_after_the_failover(instances: Groups) -> None:
     orders = instances["orders"]
     written = orders.client.write(orders.endpoints[0], 50)

@@ -11,7 +11,7 @@ from tests.e2e.harness.client import service
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.replication import FAILOVER, REPLICA
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
-from tests.e2e.rollouts.test_rolling_update import MISSING_IMAGE, REPAIR_TIMEOUT_S, ROLLOUT_TIMEOUT_S
+from tests.e2e.rollouts.steps import MISSING_IMAGE, REPAIR_TIMEOUT_S, ROLLOUT_TIMEOUT_S
 
 VARIANTS = {
     "cluster": tiny(),

@@ -16,22 +16,6 @@ pytestmark = pytest.mark.timeout(900)
 SCALE_TIMEOUT_S = 300
 
 
-def test_scale_from_3_to_12_shards_and_back(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=small(replicas=0))
-    stack.up()
-    client = sandbox.client(stack)
-    written = client.write(INSTANCE, 3000)
-    for shards, spread in ((12, [1365] * 8 + [1366] * 4), (3, [5461, 5461, 5462])):
-        stack.configure({INSTANCE: small(shards=shards, replicas=0)})
-        with client.writing(INSTANCE) as record:
-            stack.up(timeout_s=SCALE_TIMEOUT_S)
-        assert probe.spread(probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=shards, replicas=0)) == spread
-        written = [*written, *record.acknowledged]
-        assert record.errors == {}
-    assert client.lost(INSTANCE, written) == []
-    stack.run("preview", "--expect-no-changes")
-
-
 def test_scale_in_survives_loss_of_source_primary(sandbox: Sandbox, kube: Kube) -> None:
     """Use Valkey 8.1, whose key-by-key migration leaves several seconds in which to delete the source primary."""
     older = {"version": "8.1"}

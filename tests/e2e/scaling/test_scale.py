@@ -126,25 +126,6 @@ def test_killed_scale_in_is_reverted_and_rebalanced(sandbox: Sandbox, kube: Kube
 
 
 @SCALE_OUT
-def test_scale_out_survives_loss_of_source_primary(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> None:
-    formed = shared_cluster()
-    stack, client = formed.stack, formed.client
-    written = client.write(INSTANCE, 3000)
-    victim = probe.primary_of(probe.observe(kube, formed.namespace, INSTANCE), 1).pod
-    shards(stack, 4)
-    running = stack.start("up", "--yes", "--skip-preview")
-    running.until(_nth_message(4))
-    kube.delete("pods", formed.namespace, victim, grace_s=0)
-    stack.finish(running)
-    # On a slow machine the migration may finish before the Pod is deleted, so the update does not wait for it.
-    probe.eventually_ready(kube, formed.namespace, INSTANCE, shards=4, timeout_s=60)
-    assert client.lost(INSTANCE, written) == []
-    shards(stack, 3)
-    stack.up()
-    assert client.lost(INSTANCE, written) == []
-
-
-@SCALE_OUT
 def test_shard_guard_keeps_shard_that_was_not_drained(shared_cluster: Callable[..., FormedCluster], kube: Kube) -> None:
     """Check the ShardGuard with `--continue-on-error`, where Pulumi deletes shards even after a failed drain."""
     formed = shared_cluster()

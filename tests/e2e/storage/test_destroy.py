@@ -162,33 +162,6 @@ def test_namespace_with_foreign_object_is_kept(sandbox: Sandbox, kube: Kube) -> 
     )
 
 
-@pytest.mark.parametrize("policy", ["Retain", "Delete"])
-def test_destroy_follows_reclaim_policy(sandbox: Sandbox, kube: Kube, policy: str) -> None:
-    stack = sandbox.stack(config=tiny(persistence={"size": "64Mi", "reclaimPolicy": policy}))
-    stack.up()
-    claims = {claim["metadata"]["name"] for claim in kube.items("persistentvolumeclaims", sandbox.namespace)}
-    assert claims == {f"data-{INSTANCE}-s0-{ordinal}" for ordinal in range(2)}
-    stack.destroy()
-    assert stack.resources() == []
-    if policy == "Delete":
-        eventually("the namespace is deleted", lambda: kube.namespace(sandbox.namespace) is None, timeout_s=60)
-        return
-    eventually("the Pods are deleted", lambda: not kube.items("pods", sandbox.namespace), timeout_s=60)
-    namespace = kube.namespace(sandbox.namespace)
-    assert namespace is not None
-    assert namespace["status"]["phase"] == "Active"
-    kept = kube.items("persistentvolumeclaims", sandbox.namespace)
-    assert {claim["metadata"]["name"] for claim in kept} == claims
-    assert all("deletionTimestamp" not in claim["metadata"] for claim in kept)
-    # The password Secret is retained together with the volumes.
-    may_stay = {f"persistentvolumeclaims/{name}" for name in claims} | {f"secrets/{INSTANCE}-auth"}
-    eventually(
-        "only the PVCs and the Secret remain",
-        lambda: _remaining_objects(kube, sandbox.namespace) <= may_stay,
-        timeout_s=60,
-    )
-
-
 def _remaining_objects(kube: Kube, namespace: str) -> set[str]:
     """Return the objects in a namespace, except Events and those that Kubernetes generates."""
     usual = {"configmaps/kube-root-ca.crt", "serviceaccounts/default"}

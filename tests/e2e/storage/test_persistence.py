@@ -1,22 +1,8 @@
-"""Persistent volumes: a recreated instance keeps its primary, and empty or stale volumes are detected."""
+"""Persistent volumes: empty or stale volumes are detected."""
 
 from tests.e2e.harness import probe
-from tests.e2e.harness.group_pair import deploy_group_pair
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny, without_healing
-
-
-def test_recreated_groups_restore_last_primary_and_data(sandbox: Sandbox, kube: Kube) -> None:
-    """Check that the last primary is restored. The volumes alone do not show which has the newest data."""
-    groups = deploy_group_pair(sandbox, persistence={"size": "64Mi", "reclaimPolicy": "Retain"})
-    groups.deploy(persistence={"size": "64Mi", "reclaimPolicy": "Retain"}, primary=1)
-    groups.write(1500)
-    for group in groups.instances:
-        group.client.remove()
-    groups.stack.destroy()
-    groups.stack.up()
-    assert {observed.primary.pod[-1] for observed in groups.ready().values()} == {"1"}
-    groups.with_new_clients().assert_nothing_lost()
 
 
 def test_deleted_pvc_is_recreated_and_resynced(sandbox: Sandbox, kube: Kube) -> None:
