@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 import time
 
 from valkeyctl.agent.local_member import LocalMember
@@ -14,7 +15,7 @@ EVENT_INTERVAL_S = 60.0
 
 
 class PodEvents:
-    """The recorder of one part's Events. Its methods block on the API server, and log a failure instead of raising."""
+    """The recorder of one part's Events. It logs a failure instead of raising."""
 
     def __init__(self, local: LocalMember, source: str) -> None:
         """Create the recorder. `source` labels log lines."""
@@ -22,16 +23,20 @@ class PodEvents:
         self._recent: dict[str, float] = {}  # The time of each Event, by message.
 
     def warn(self, reason: str, line: str) -> None:
-        """Log a warning, and record it as an Event unless the same one is less than `EVENT_INTERVAL_S` old."""
+        """Log a warning, and record it as an Event unless the same one is less than `EVENT_INTERVAL_S` old.
+
+        Does not wait for the API server, so that an outage of it cannot hold up the caller's repair.
+        """
         self._local.log.warning(self._source, line)
         now = time.monotonic()
         recent = {text: at for text, at in self._recent.items() if now - at < EVENT_INTERVAL_S}
         self._recent = {line: now, **recent}
         if line not in recent:
-            self.record(reason, f"{self._environment.member}: {line}")
+            message = f"{self._environment.member}: {line}"
+            threading.Thread(target=self.record, args=(reason, message), name="event", daemon=True).start()
 
     def record(self, reason: str, message: str) -> None:
-        """Record an Event."""
+        """Record an Event, and wait for the API server."""
         path = path_of("v1", "pods", self._environment.namespace, self._environment.pod)
         try:
             api = self._local.api()

@@ -13,15 +13,14 @@ import os
 import select
 import stat
 import threading
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from valkeyctl.agent.files import read_shared, replace_file
 
 START_DIR = "start"
 """The IPC directory of the startup gate."""
-
-
+REPLY_TIMEOUT_S = 1.0
 _REVOKED = "-"
 
 
@@ -36,7 +35,7 @@ class IpcChannel:
         for name in ("wake", "go"):
             _make_pipe(folder / name)
         # O_RDWR keeps a writer open, so the pipe does not report EOF when the last script closes it.
-        self._wake = open_pipe(folder / "wake", os.O_RDWR)
+        self._wake = _open_pipe(folder / "wake", os.O_RDWR)
 
     def wait(self, timeout_s: float) -> None:
         """Block until a script or `wake_agent` wakes the agent, for at most `timeout_s` seconds."""
@@ -76,7 +75,7 @@ class IpcChannel:
     def wake_script(self) -> None:
         """Wake the script so that it reads `permit`. Does nothing if no script is waiting."""
         try:
-            go = open_pipe(self._folder / "go", os.O_WRONLY)
+            go = _open_pipe(self._folder / "go", os.O_WRONLY)
         except OSError:  # The pipe has no reader, or was replaced.
             return
         # The reader has exited, or the pipe is full and a wake-up is already pending.
@@ -92,7 +91,20 @@ def _read_token(path: Path) -> str:
         return ""
 
 
-def open_pipe(path: Path, access: int) -> int:
+def exchange_line(request_pipe: Path, reply_pipe: Path, line: str) -> bytes:
+    """Send a line to a script, and return its reply. Raises OSError if it is not running or does not reply in time."""
+    with ExitStack() as pipes:
+        # This fails unless the script is running, so no request is left for the next container.
+        pipes.callback(os.close, request := _open_pipe(request_pipe, os.O_WRONLY))
+        pipes.callback(os.close, reply := _open_pipe(reply_pipe, os.O_RDONLY))
+        with suppress(BlockingIOError):
+            os.read(reply, 1 << 16)  # Discard the replies that came too late.
+        os.write(request, f"{line}\n".encode())
+        select.select([reply], [], [], REPLY_TIMEOUT_S)
+        return os.read(reply, 1 << 16).rstrip().rpartition(b"\n")[2]
+
+
+def _open_pipe(path: Path, access: int) -> int:
     """Open a named pipe without blocking. Raises OSError, also if `path` is a symbolic link or another kind of file."""
     descriptor = os.open(path, access | os.O_NONBLOCK | os.O_NOFOLLOW | os.O_CLOEXEC)
     if not stat.S_ISFIFO(os.fstat(descriptor).st_mode):

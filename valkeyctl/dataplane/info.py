@@ -253,3 +253,9 @@ def minor_version_tuple(version: str) -> tuple[int, int] | None:
     """Return the minor version as a comparable tuple, e.g. (9, 1), or None if `version` does not start with one."""
     match = _MINOR_VERSION.match(version)
     return (int(match[1]), int(match[2])) if match else None
+
+
+def fork_duration_s(fields: Mapping[str, str], elapsed_s: float) -> float:
+    """Estimate the whole duration of the running child from `INFO`. Returns `elapsed_s` if it reports no progress."""
+    progress = float(fields["current_fork_perc"]) / 100  # It includes up to 8 MiB that socket buffers took at once.
+    return elapsed_s / (max(progress - (8 << 20) / int(fields["used_memory"]), progress / 4) or 1)

@@ -91,6 +91,10 @@ class MemoryBudget:
         """Return the container's usage at which `memory.sh` ends the server's child process."""
         return self.limit - self.reserve // 2
 
+    def stream_credit(self, used: int) -> int:
+        """Return what a standby may read from its source between two checks. It can hold each byte four times."""
+        return max((self.throttle_at - used) // 4, MIB // 8)
+
     def directives(self) -> dict[str, str]:
         """Return the value of each of `DIRECTIVES`, in the form that `CONFIG GET` returns."""
         clients = self.client_buffers

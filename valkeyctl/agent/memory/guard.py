@@ -1,9 +1,6 @@
 """The memory guard, which delays writes while memory that `maxmemory` does not count threatens the limit (ADR 0030)."""
 
-from __future__ import annotations
-
 import math
-import threading
 import time
 from dataclasses import dataclass
 from enum import StrEnum
@@ -21,6 +18,7 @@ from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError
 from valkeyctl.agent.threads import Worker
 from valkeyctl.agent.topology.base import AgentTopology
 from valkeyctl.dataplane.auth.acl import REPLICATION
+from valkeyctl.dataplane.info import fork_duration_s
 from valkeyctl.dataplane.memory_budget import MIB, OUTPUT_BUFFER_LIMIT, MemoryBudget, buffer_limits, limit_for_fork
 from valkeyctl.kube.labels import MemoryEvent
 
@@ -111,14 +109,9 @@ class MemoryGuard:
                 # The monitor reports a server that is down or busy. The next query connects again.
                 self._connection.close()
                 interval_s = BUSY_INTERVAL_S if usage and usage.child else IDLE_INTERVAL_S
-            self._local.stream_credit.remaining = self._stream_credit(usage)
-
-    def _stream_credit(self, usage: Usage | None) -> float:
-        """Return the bytes that a relay may pass until the next check. The server can hold each of them four times."""
-        if usage is None:
-            return math.inf
-        is_held = self._waiting or (self._last and self._last.is_held)
-        return 0 if is_held else max((MemoryBudget(usage.limit).throttle_at - usage.used) // 4, MIB // 8)
+            credit = MemoryBudget(usage.limit).stream_credit(usage.used) if usage else math.inf
+            is_held = usage and (self._waiting or (self._last and self._last.is_held))
+            self._local.stream_credit.remaining = 0 if is_held else credit
 
     def _check(self, usage: Usage) -> float:
         """Act on the usage, and return the seconds until the next check."""
@@ -159,9 +152,9 @@ class MemoryGuard:
         if pressure and not self._gave_up:
             self._throttle(pressure, reading)
         if self._cap.cap and not was_capped:
-            self._warn(MemoryEvent.LOWERED, f"lowering `maxmemory`: {Cause.FRAGMENTATION}")
+            self._events.warn(MemoryEvent.LOWERED, f"lowering `maxmemory`: {Cause.FRAGMENTATION}")
         for cause in clients.bound_buffers(link, reading, last):
-            self._warn(MemoryEvent.DISCONNECTED, f"disconnected clients: {cause}")
+            self._events.warn(MemoryEvent.DISCONNECTED, f"disconnected clients: {cause}")
 
     def _throttle(self, pressure: Pressure, reading: Reading) -> None:
         now = time.monotonic()
@@ -177,7 +170,7 @@ class MemoryGuard:
             counters.write_throttle_s, self._paused_at = counters.write_throttle_s + now - self._paused_at, now
             self._waiting = pressure
             if not waited_s:
-                self._warn(MemoryEvent.THROTTLED, f"delaying writes: {pressure.cause}")
+                self._events.warn(MemoryEvent.THROTTLED, f"delaying writes: {pressure.cause}")
             return
         cause = "memory ran short, and a standby, backup, outside replica or BGSAVE may delay writes only 2 s a minute"
         if pressure.guest_ids:  # The child ends with its last connection.
@@ -204,15 +197,10 @@ class MemoryGuard:
         self._retrying |= not (find_pressure(reading, waiting=True) or Pressure(Cause.CHILD)).is_guest
         counters.children_ended += 1
         now, buffered = time.monotonic(), max((int(one["omem"]) for one in reading.syncing), default=0)
-        progress = float(reading.info["current_fork_perc"]) / 100  # It includes what socket buffers took at once.
-        duration_s = (now - self._forked_at) / (max(progress - 8 * MIB / reading["used_memory"], progress / 4) or 1)
+        duration_s = fork_duration_s(reading.info, now - self._forked_at)
         writing_s = max((self._since if self._waiting else now) - self._forked_at, 0.1)
         resident, maxmemory = reading["used_memory_rss"] - buffered, reading.memory.limit
         needed = limit_for_fork(resident, maxmemory, copied=resident, buffered=buffered * duration_s / writing_s)
         self._needed_limit = max(self._needed_limit, needed, reading.usage.limit + 64 * MIB)
         advice = f"a memory limit of about {self._needed_limit // MIB}Mi, with `config.maxmemory: {maxmemory // MIB}mb`"
-        self._warn(MemoryEvent.CHILD_ENDED, f"ended a fork or full sync: {cause}. To finish, it needs {advice}")
-
-    def _warn(self, reason: MemoryEvent, line: str) -> None:
-        """Log and record a warning in another thread, because the guard must not wait for the API server."""
-        threading.Thread(target=self._events.warn, args=(reason, line), name="memory-event", daemon=True).start()
+        self._events.warn(MemoryEvent.CHILD_ENDED, f"ended a fork or full sync: {cause}. To finish, it needs {advice}")

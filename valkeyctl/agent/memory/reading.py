@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-import os
-import re
-import select
 from collections.abc import Mapping
-from contextlib import ExitStack, suppress
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from valkeyctl.agent.config.live import config_get
-from valkeyctl.agent.ipc import open_pipe
-from valkeyctl.agent.server.client import ServerConnection, info_fields, string_reply
+from valkeyctl.agent.ipc import exchange_line
+from valkeyctl.agent.server.client import ServerConnection, info_fields, listed_clients
 from valkeyctl.dataplane.info import Memory, parse_memory
 from valkeyctl.dataplane.memory_budget import LOAN_DIRECTIVES, MIB, MemoryBudget
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.replication.model import is_relay
 
-REPLY_TIMEOUT_S = 1.0
 _LIST_LINKS = ("CLIENT", "LIST", "TYPE", "replica"), ("CLIENT", "LIST", "TYPE", "master")
 
 
@@ -35,16 +31,10 @@ class Usage:
 
 def read_usage(run: Path, *, end_child: bool = False) -> Usage | None:
     """Return the usage, or None if the container is not running or has no memory limit. Never raises."""
-    with suppress(OSError, ValueError, IndexError), ExitStack() as pipes:
-        # This fails unless the script is running, so no request is left for the next container.
-        pipes.callback(os.close, request := open_pipe(run / "memory-request", os.O_WRONLY))
-        pipes.callback(os.close, reply := open_pipe(run / "memory-reply", os.O_RDONLY))
-        with suppress(BlockingIOError):
-            os.read(reply, 1 << 16)  # Discard the replies that came too late.
-        os.write(request, b"end-child\n" if end_child else b"report\n")
-        if select.select([reply], [], [], REPLY_TIMEOUT_S)[0]:
-            usage = Usage(*map(int, os.read(reply, 1 << 16).splitlines()[-1].split()))
-            return usage if usage.limit >= MIB else None
+    with suppress(OSError, ValueError, TypeError):
+        line = exchange_line(run / "memory-request", run / "memory-reply", "end-child" if end_child else "report")
+        usage = Usage(*map(int, line.split()))
+        return usage if usage.limit >= MIB else None
     return None
 
 
@@ -63,8 +53,7 @@ class Reading:
     def query(cls, link: ServerConnection, usage: Usage) -> Reading:
         """Query the server. Raises as `config_get`."""
         info, *lists = link.execute(("INFO", "memory", "persistence", "replication", "stats", "keyspace"), *_LIST_LINKS)
-        lines = b"".join(map(string_reply, lists)).decode(errors="replace").splitlines()
-        links = tuple(dict(re.findall(r"([\w-]+)=(\S*)", line)) for line in lines)
+        links = tuple(listed_clients(lists))
         fields, config = info_fields(info), config_get(link, ("save", *LOAN_DIRECTIVES))
         return cls(usage, MemoryBudget(usage.limit), parse_memory(fields) or Memory(0, ""), fields, config, links)
 
