@@ -10,7 +10,7 @@ export PATH := $(PATH):/usr/local/sbin:/usr/sbin:/sbin
 endif
 
 .DEFAULT_GOAL := help
-.PHONY: help venv up down env status policy check format golden constraints docs dist
+.PHONY: help venv up down env status policy check format golden constraints docs site dist
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -33,7 +33,7 @@ status: venv  ## show the instances on the cluster of KUBECONFIG, or on the loca
 policy: venv  ## preview STACK with the policy pack, using the profile of the same name or PROFILE=…
 	@STACK='$(STACK)' PROFILE='$(PROFILE)' PY='$(PY)' ./local/policy.sh
 
-check: venv  ## lint, format, types, import contracts
+check: site  ## lint, format, types, import contracts, and the documentation site
 	$(PY) -m ruff check .
 	$(PY) -m ruff format --check .
 	$(PY) -m pyright --pythonpath $(PY)
@@ -50,6 +50,9 @@ golden: venv  ## regenerate the golden manifests in tests/golden
 
 docs: venv  ## regenerate the reference documentation
 	@$(PY) -m tools.reference
+
+site: venv  ## build the documentation site into build/site
+	$(PY) -m tools.site
 
 dist: venv  ## build the wheel and the source distribution into dist/
 	.venv/bin/uv build --quiet --clear --no-build-isolation --python $(PY)
