@@ -66,7 +66,7 @@ def sections(folder: str) -> Navigation:
         if group:
             groups.append((group, []))
         groups[-1][1].append({title.replace("`", ""): folder + page})
-    return [f"{folder}README.md", *({group: pages} for group, pages in groups)]
+    return [{"Overview": f"{folder}README.md"}, *({group: pages} for group, pages in groups)]
 
 
 def main() -> int:

@@ -23,16 +23,16 @@ nav:
       - docs/reference/components.md
       - docs/reference/metrics.md
       - docs/reference/restore.md
-      - policies/README.md
+      - Policy pack: policies/README.md
   - Contribute:
       - CONTRIBUTING.md
       - docs/architecture.md
-      - bench/README.md
+      - Benchmarks: bench/README.md
       - SECURITY.md
   - Decisions: docs/adr/
 theme:
   font: false
-  features: [content.code.copy, navigation.indexes, navigation.sections, navigation.tabs, search.highlight]
+  features: [content.code.copy, navigation.sections, navigation.tabs, search.highlight]
 plugins:
   - search
   - mkdocstrings:
