@@ -15,7 +15,7 @@ import yaml
 ROOT = Path(__file__).parents[1]
 BUILD = ROOT / "build"
 PAGES = BUILD / "pages"
-API_PAGE = "docs/reference/components.md"
+API_PAGE = "components.md"
 API = (
     "valkey_components.ValkeyCluster",
     "valkey_components.ValkeyFailover",
@@ -73,7 +73,7 @@ def main() -> int:
     """Build the site. Fail for a page that the navigation lacks, a broken link, or a warning about a docstring."""
     shutil.rmtree(PAGES, ignore_errors=True)
     pages = copy_pages(ROOT / "README.md") | {str(page.relative_to(ROOT)) for page in ROOT.glob("docs/**/*.md")}
-    intro = "# Components\n\nThe [stack config reference](stack-config.md) describes their arguments.\n"
+    intro = "# Components\n\nThe [stack config reference](docs/reference/stack-config.md) describes their arguments.\n"
     (PAGES / API_PAGE).write_text(intro + "".join(f"\n::: {name}\n" for name in API))
 
     config = yaml.safe_load((ROOT / "tools/site.yml").read_text())
