@@ -33,8 +33,8 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.api.objects import path_of
-from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, pods_in, slice_path, write_endpoints
-from valkeyctl.kube.labels import ROLE_LABEL, SERVICE_LABEL, primary_service_name, replicas_service_name
+from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, slice_path, write_endpoints
+from valkeyctl.kube.labels import ROLE_LABEL, SERVICE_LABEL, primary_service_name, replicas_service_name, slice_names
 from valkeyctl.kube.leases.primary import ensure_primary_lease
 from valkeyctl.kube.leases.reconcile import ensure_lease, hold
 from valkeyctl.kube.records.desired_state import KEY, DesiredState, render_desired_state, write_desired_state
@@ -79,6 +79,7 @@ class GroupPod(Pod):
             **super().environment,
             **self.group.environment,
             "VALKEY_DECLARED": str(self.group.root / KEY),
+            "POD_UID": self.address,
             "NODE_NAME": f"node{self.member.ordinal}",
             "KUBECONFIG": str(self.folder / "kubeconfig"),
             HOSTS_VARIABLE: str(self.folder / "hosts"),
@@ -185,10 +186,11 @@ class GroupPods(Pods):
         )
         owners = [{"kind": "StatefulSet", "name": f"{INSTANCE}-s0", "controller": True}]
         running = [{"name": "server", "state": {"running": {}}}]
+        self.api.delete(f"{PODS}/{pod.name}")
         self.fake.put(
             f"{PODS}/{pod.name}",
             {
-                "metadata": {"name": pod.name, "ownerReferences": owners},
+                "metadata": {"name": pod.name, "uid": pod.address, "ownerReferences": owners},
                 "spec": {"nodeName": f"node{member.ordinal}"},
                 "status": {"podIP": pod.address, "containerStatuses": running},
             },
@@ -225,14 +227,14 @@ class GroupPods(Pods):
                 spec, self.directory, self.dialer, deadline_s=deadline_s, operation=ProgressLog(lease.check)
             )
             self.publish_state(replace(self.desired, formed=True))
-            primary = next(node.endpoint for node in view.nodes.values() if node.upstream is None)
+            endpoints = {m: replace(node.endpoint, uid=node.endpoint.address) for m, node in view.nodes.items()}
+            primary = next(endpoints[member] for member, node in view.nodes.items() if node.upstream is None)
             self.after_reconcile(primary.member)
             status = InstanceStatus(phase="Ready", primaries={"s0": primary.pod}, formed=True)
             write_observed_status(self.api, NAMESPACE, INSTANCE, status)
-            others = [node.endpoint for node in view.nodes.values() if node.upstream is not None]
             for _ in range(5):  # the agents may write concurrently
                 with suppress(ApiConflictError):
-                    write_endpoints(self.api, NAMESPACE, INSTANCE, desired_endpoints(primary, others))
+                    write_endpoints(self.api, NAMESPACE, INSTANCE, desired_endpoints(primary, [*endpoints.values()]))
                     break
         return view
 
@@ -252,16 +254,15 @@ class GroupPods(Pods):
 
     def rw(self) -> tuple[str, ...]:
         """Return the Pods in the EndpointSlice of the `-rw` Service."""
-        return self._endpoint_pods(primary_service_name(INSTANCE))
+        return self.fake.endpoint_pods(primary_service_name(INSTANCE))
 
     def ro(self) -> tuple[str, ...]:
-        """Return the Pods in the EndpointSlice of the `-ro` Service."""
-        return self._endpoint_pods(replicas_service_name(INSTANCE))
+        """Return the Pods in the EndpointSlices of the `-ro` Service."""
+        return self.fake.endpoint_pods(replicas_service_name(INSTANCE))
 
     def addresses_behind_rw(self) -> tuple[str, ...]:
         """Return the addresses in the EndpointSlice of the `-rw` Service."""
-        entries: list[Any] = self.fake.objects[slice_path(NAMESPACE, primary_service_name(INSTANCE))]["endpoints"]
-        return tuple(str(entry["addresses"][0]) for entry in entries)
+        return tuple(str(entry["addresses"][0]) for entry in self.fake.endpoints(primary_service_name(INSTANCE)))
 
     def forbidden_requests(self) -> set[tuple[str, str]]:
         """Return the agents' API requests that their RBAC Role does not permit, as (verb, path)."""
@@ -276,24 +277,20 @@ class GroupPods(Pods):
         return {item for item in map(_request, agent_requests) if not _is_granted(item, granted)}
 
     def clear_endpointslices(self) -> None:
-        """Remove all endpoints from both EndpointSlices, as a manual edit would."""
-        for service in (primary_service_name(INSTANCE), replicas_service_name(INSTANCE)):
-            self.api.merge(slice_path(NAMESPACE, service), {"endpoints": []})
+        """Remove all endpoints from the EndpointSlices, as a manual edit would."""
+        for path in self.fake.objects.keys() & {slice_path(NAMESPACE, name) for name in slice_names(INSTANCE)}:
+            self.api.merge(path, {"endpoints": []})
 
     def delete_endpointslices_and_lock(self) -> None:
-        """Delete both EndpointSlices and the reconcile lock's Lease."""
-        for service in (primary_service_name(INSTANCE), replicas_service_name(INSTANCE)):
-            self.api.delete(slice_path(NAMESPACE, service))
+        """Delete the EndpointSlices and the reconcile lock's Lease."""
+        for name in slice_names(INSTANCE):
+            self.api.delete(slice_path(NAMESPACE, name))
         self.api.delete(path_of("coordination.k8s.io/v1", "leases", NAMESPACE, INSTANCE))
 
     def label(self, member: Member) -> str | None:
         """Return the role label of a member's Pod, or None."""
         labels: dict[str, str] = self.fake.objects[f"{PODS}/{self.pods[member].name}"]["metadata"].get("labels") or {}
         return labels.get(ROLE_LABEL)
-
-    def _endpoint_pods(self, service: str) -> tuple[str, ...]:
-        endpoint_slice = self.fake.objects.get(slice_path(NAMESPACE, service))
-        return () if endpoint_slice is None else pods_in(endpoint_slice)
 
     def execute(self, member: Member, *command: str | int) -> object:
         """Send a command to a member's server, and retry if a demotion closes the connection."""

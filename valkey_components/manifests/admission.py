@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING
 from valkeyctl.dataplane.model import CLIENT_PORT
 from valkeyctl.kube.labels import (
     CA_KEY,
+    LAST_PRIMARY_ANNOTATION,
     MANAGED_LABEL,
     MANAGER,
     PASSWORD_KEY,
@@ -112,18 +113,25 @@ def _secret_rules() -> dict[str, str]:
 
 def _endpoint_slice_rules(names: Names) -> dict[str, str]:
     """Return the rules for the `-rw` and `-ro` slices. An admission policy cannot check an address against a Pod."""
-    labels = "object.metadata.labels"
+    labels, is_member_name = "object.metadata.labels", f"name.matches('^{names.workload(0)}-[0-9]+$')"
+    service = f"(object.metadata.name == '{names.primary}' ? '{names.primary}' : '{names.replicas}')"
     is_own = (
-        f"{labels}['{SERVICE_LABEL}'] == object.metadata.name && {labels}['{MANAGED_LABEL}'] == '{MANAGER}' "
-        "&& object.addressType != 'FQDN' && !has(object.metadata.ownerReferences) && !has(object.metadata.finalizers)"
+        f"{labels}['{SERVICE_LABEL}'] == {service} && {labels}['{MANAGED_LABEL}'] == '{MANAGER}' "
+        "&& object.addressType != 'FQDN' && !has(object.metadata.finalizers)"
     )
     is_member = (
         "has(e.targetRef) && e.targetRef.kind == 'Pod' && e.targetRef.namespace == request.namespace "
-        f"&& e.targetRef.name.matches('^{names.workload(0)}-[0-9]+$')"
+        f"&& e.targetRef.{is_member_name}"
     )
+    annotations = _only_keys_changed("metadata.?annotations", LAST_PRIMARY_ANNOTATION)
     return {
-        "may create an EndpointSlice only for the Service of the same name": f"oldObject != null || ({is_own})",
-        "may not change the metadata of an EndpointSlice": f"oldObject == null || ({_unchanged(_METADATA)})",
+        "may create an EndpointSlice only for its own Services": f"oldObject != null || ({is_own})",
+        "may not change the metadata of an EndpointSlice": (
+            f"oldObject == null || ({_unchanged(('labels', 'finalizers'))} && {annotations})"
+        ),
+        "may name only the Pods of its instance as owners": _for_all(
+            "metadata.ownerReferences", "o", f"o.kind == 'Pod' && o.{is_member_name}"
+        ),
         "may list only the Pods of its instance as endpoints": _for_all("endpoints", "e", is_member),
         f"may list only port {CLIENT_PORT}": _for_all("ports", "p", f"has(p.port) && p.port == {CLIENT_PORT}"),
     }

@@ -10,8 +10,7 @@ from valkeyctl.kube.labels import (
     WorkloadKind,
     desired_state_name,
     primary_lease_name,
-    primary_service_name,
-    replicas_service_name,
+    slice_names,
     status_name,
     system_secret_name,
 )
@@ -36,8 +35,8 @@ def rules(
 
     `resourceNames` also works for `watch`, because the agent watches with a field selector on the name, and for
     `create`, because it creates objects by PUT or server-side apply (ADR 0004). Only Events are not restricted by name.
-    The agent cannot delete anything. It can list only Pods, and only if `kind` is Deployment: their names are random,
-    so it may read all Pods of the namespace, and patch none.
+    These rules allow no deletion. They allow listing only Pods, and only if `kind` is Deployment: their names are
+    random, so the agent may read all Pods of the namespace, and patch none.
     """
     members = [Member(shard, ordinal) for shard in range(shards) for ordinal in range(replicas + 1)]
     workloads = dict.fromkeys(kind.workload_name(instance, member) for member in members)
@@ -59,10 +58,9 @@ def replication_rules(instance: str, *, replicas: int, config_map: str, secret: 
     The Lease is included even if Lease failover is disabled. The Role is updated before the Pods are replaced, and an
     agent that suddenly lost access to its Lease would fence a primary that no replica is going to replace.
     """
-    slices = (primary_service_name(instance), replicas_service_name(instance))
     return (
         *rules(instance, shards=1, replicas=replicas, config_map=config_map, secret=secret),
-        _rule("discovery.k8s.io", "endpointslices", "get create patch update", *slices),
+        _rule("discovery.k8s.io", "endpointslices", "get create patch update delete", *slice_names(instance)),
         # The slices of the headless Services have random names. They contain only what DNS publishes to every Pod.
         _rule("discovery.k8s.io", "endpointslices", "list watch"),
         _rule("coordination.k8s.io", "leases", "get create watch update", primary_lease_name(instance)),
@@ -71,8 +69,7 @@ def replication_rules(instance: str, *, replicas: int, config_map: str, secret: 
 
 def restricted_endpoints_rule(instance: str) -> Rule:
     """Return the rule without which OpenShift rejects every new address in the EndpointSlices, also in an update."""
-    slices = (primary_service_name(instance), replicas_service_name(instance))
-    return _rule("discovery.k8s.io", "endpointslices/restricted", "create", *slices)
+    return _rule("discovery.k8s.io", "endpointslices/restricted", "create", *slice_names(instance))
 
 
 def sentinel_rule(set_name: str, sentinels: int) -> Rule:

@@ -64,6 +64,7 @@ class Environment:
         pod: The Pod's name, which is random under a Deployment. `member_name` is stable.
         address: The Pod's IP address.
         host: The DNS name that the server announces.
+        pod_uid: The UID of the Pod.
         node_address: The IP address of the Kubernetes node.
         node_name: The name of the Kubernetes node.
         zone: The Pod's zone label, or "" if it has none, as before Kubernetes 1.35.
@@ -95,6 +96,7 @@ class Environment:
     host: str
     member: Member
     json_log: bool = False
+    pod_uid: str = ""
     node_address: str = ""
     node_name: str = ""
     zone: str = ""
@@ -162,6 +164,7 @@ class Environment:
             node_address=self.node_address,
             node_name=self.node_name,
             zone=self.zone,
+            uid=self.pod_uid,
         )
 
     def discovery(self, api: Api, members: Sequence[Member], *, skip_forbidden: bool = False) -> NamedMemberDiscovery:
@@ -223,6 +226,7 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         host=required("POD_HOST"),
         member=member,
         json_log=log == "json",
+        pod_uid=variables.get("POD_UID", ""),
         node_address=variables.get("NODE_IP", ""),
         node_name=variables.get("NODE_NAME", ""),
         zone=variables.get("POD_ZONE", ""),

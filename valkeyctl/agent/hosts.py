@@ -11,6 +11,7 @@ import math
 import threading
 import time
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 
 from valkeyctl.agent.dns import DnsCache, write_hosts
 from valkeyctl.agent.local_member import LocalMember
@@ -19,10 +20,10 @@ from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.model import DNS_CACHE_S
-from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.errors import ApiNotFoundError, KubeError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.api.watch import LabelSelector, ObjectWatch
-from valkeyctl.kube.endpointslices import slice_path
+from valkeyctl.kube.endpointslices import slice_path, withdraw_former_address
 from valkeyctl.kube.labels import SERVICE_LABEL
 
 RETRY_S = 1.0
@@ -63,13 +64,24 @@ class HostSync:
 
     def run(self, worker: Worker) -> None:
         """Read and distribute the addresses until the agent stops."""
+        is_withdrawn = False
         while worker.keep_running():
             if self._changed.is_set() or time.monotonic() - self._attempted_at >= DNS_CACHE_S / 2:
                 self._changed.clear()
                 self._refresh()
             if time.monotonic() - self._added_at < DNS_CACHE_S:
                 self._uninformed = [host for host in self._uninformed if not self._inform(host)]
+            is_withdrawn = is_withdrawn or self._withdraw_former_address()
             self._changed.wait(RETRY_S)
+
+    def _withdraw_former_address(self) -> bool:
+        """Remove this Pod's former address from `-rw` and `-ro` before its server is up. Return whether that worked."""
+        with suppress(KubeError):
+            api, env = self._local.api().with_timeout(API_TIMEOUT_S), self._env
+            with suppress(ApiNotFoundError):  # A new instance has no slices yet.
+                withdraw_former_address(api, env.namespace, env.instance, env.endpoint)
+            return True
+        return False
 
     def _refresh(self) -> None:
         self._attempted_at = now = time.monotonic()

@@ -56,6 +56,7 @@ class Endpoint:
         node_address: The IP address of the Pod's Kubernetes node, or "" if it is unknown.
         node_name: The name of that node, or "" if it is unknown.
         zone: The zone of that node, or "" if it is unknown. See `with_zone`.
+        uid: The UID of the Pod, or "" if it is unknown.
     """
 
     member: Member
@@ -68,6 +69,7 @@ class Endpoint:
     node_address: str = field(default="", compare=False)
     node_name: str = field(default="", compare=False)
     zone: str = field(default="", compare=False)
+    uid: str = ""
 
     def with_zone(self, zones: Mapping[str, str]) -> Endpoint:
         """Return the endpoint with its node's entry in `zones`, unless it has a zone from the Pod's label.

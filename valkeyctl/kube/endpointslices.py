@@ -1,4 +1,13 @@
-"""The EndpointSlices of a replication group's `-rw` and `-ro` Services."""
+"""The EndpointSlices of a replication group's `-rw` and `-ro` Services (ADR 0014).
+
+The Services have no selector, so a change of primary is one atomic write that replaces the old address with the new
+one. That write is conditional on the resourceVersion: a writer that was suspended after its read gets a conflict and
+must observe again. The observation behind a write must be newer than the read of the slices.
+
+Each address has its own slice, which its Pod owns, so that Kubernetes deletes it with the Pod. The base slice
+`<instance>-ro` has no owner and no address. It holds what must outlive the Pods: the metadata for new slices, the
+switch for zone hints, and the last primary.
+"""
 
 from __future__ import annotations
 
@@ -9,9 +18,10 @@ from typing import Any
 
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiConflictError
+from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import (
+    LAST_PRIMARY_ANNOTATION,
     MANAGED_LABEL,
     MANAGER,
     OWNER_ANNOTATION,
@@ -19,16 +29,10 @@ from valkeyctl.kube.labels import (
     ZONE_HINTS_ANNOTATION,
     instance_labels,
     primary_service_name,
+    reader_slice_name,
     replicas_service_name,
+    slice_names,
 )
-
-# The Services have no selector, so a change of primary is one atomic write that replaces the old address with the new
-# one. `pulumi up` creates the slices, and agents recreate them if they are deleted. Both update them conditionally on
-# the resourceVersion. A writer that was suspended between its read and its write therefore gets a conflict and must
-# observe again. The observation behind a write must be newer than the read of the slices (ADR 0014).
-#
-# kube-proxy follows zone hints whatever the Service says, so only a slice with `ZONE_HINTS_ANNOTATION` gets them. The
-# switch is on the slice so that all writers agree on it, even one whose copy of the desired state is outdated.
 
 GROUP = "discovery.k8s.io/v1"
 PORT_NAME = "valkey"
@@ -39,7 +43,7 @@ PORT_NAME = "valkey"
 class DesiredEndpoints:
     """The desired endpoints of the `-rw` (primary) and `-ro` (replicas) Services.
 
-    None means unknown, and leaves that slice unchanged.
+    None means unknown, and leaves that Service unchanged.
     """
 
     rw: tuple[Endpoint, ...] | None = None
@@ -48,25 +52,46 @@ class DesiredEndpoints:
 
 @dataclass(frozen=True)
 class EndpointSlices:
-    """Both EndpointSlices as they were read. An update based on them fails if another writer came in between."""
+    """The EndpointSlices of an instance as they were read. `others` has those besides the base slice, by name."""
 
-    rw: Object
-    ro: Object
+    instance: str
+    base: Object
+    others: Mapping[str, Object]
+
+    @property
+    def rw(self) -> Object | None:
+        """The slice of the `-rw` Service, or None if it does not exist."""
+        return self.others.get(primary_service_name(self.instance))
+
+    @property
+    def ro(self) -> list[Object]:
+        """The slices of the `-ro` Service."""
+        return [self.base, *(one for one in self.others.values() if one is not self.rw)]
 
     @property
     def version(self) -> str:
-        """The resourceVersion of the `-rw` slice."""
-        return str(self.rw["metadata"]["resourceVersion"])
+        """A value that changes whenever the `-rw` Service gets another endpoint."""
+        return str((self.rw or self.base)["metadata"]["resourceVersion"])
+
+    @property
+    def uses_owners(self) -> bool:
+        """Whether Pods own the slices. If not, as in release 0.2, the base slice has all addresses of `-ro`."""
+        return LAST_PRIMARY_ANNOTATION in _annotations(self.base)
+
+    @property
+    def last_primary(self) -> str:
+        """The Pod to which `-rw` points, or pointed until that Pod was deleted. It is "" if there is none."""
+        return next(iter(pods_in(self.rw or {})), "") or _annotations(self.base).get(LAST_PRIMARY_ANNOTATION, "")
 
     def points_to(self, pod: str) -> bool:
         """Return whether this Pod is the only endpoint of the `-rw` slice."""
-        return pods_in(self.rw) == (pod,)
+        return pods_in(self.rw or {}) == (pod,)
 
 
 def desired_endpoints(primary: Endpoint | None, replicas: Sequence[Endpoint]) -> DesiredEndpoints:
     """Return the desired endpoints: the primary for `-rw`, and the replicas (or else the primary) for `-ro`.
 
-    `replicas` are the replicas in sync. If the primary is unknown, both slices are left unchanged, because the current
+    `replicas` are the replicas in sync. If the primary is unknown, both are left unchanged, because the current
     endpoint may still be serving clients although this process cannot reach it.
     """
     if primary is None:
@@ -93,51 +118,90 @@ def ensure_endpoints(
     architecture: str,
     family: str = "",
     zone_hints: bool = False,
-) -> tuple[str, ...]:
-    """Create the missing slices without endpoints, and return their names. Idempotent.
+) -> bool:
+    """Create the base slice if it is missing, and return whether it was. Idempotent. Raises KubeError.
 
     `family` is the IP family of the Pods' addresses. By default it is read from the Service, which not every caller has
-    permission to do. `zone_hints` enables the hints of a new `-ro` slice.
+    permission to do. `zone_hints` enables the hints of the `-ro` Service.
     """
-    created: list[str] = []
-    for name in (primary_service_name(instance), replicas_service_name(instance)):
-        path = slice_path(namespace, name)
-        if api.find(path) is not None:
-            continue
-        address_type = family or _family_of(api.find(path_of("v1", "services", namespace, name)) or {})
-        body = new_slice(namespace, instance, name, owner, architecture=architecture, family=address_type)
-        if zone_hints and name == replicas_service_name(instance):
-            body["metadata"]["annotations"][ZONE_HINTS_ANNOTATION] = "true"
-        with suppress(ApiConflictError):
-            api.apply(path, body)
-            created.append(name)
-    return tuple(created)
+    name = replicas_service_name(instance)
+    if api.find(slice_path(namespace, name)) is not None:
+        return False
+    labels = {**instance_labels(instance, architecture), SERVICE_LABEL: name, MANAGED_LABEL: MANAGER}
+    annotations = {OWNER_ANNOTATION: owner, LAST_PRIMARY_ANNOTATION: ""}
+    if zone_hints:
+        annotations[ZONE_HINTS_ANNOTATION] = "true"
+    metadata = {"name": name, "namespace": namespace, "labels": labels, "annotations": annotations}
+    family = family or _family_of(api.find(path_of("v1", "services", namespace, name)) or {})
+    with suppress(ApiConflictError):
+        api.apply(slice_path(namespace, name), _empty_slice(metadata, family))
+    return True
 
 
 def read_endpoints(api: Api, namespace: str, instance: str) -> EndpointSlices:
-    """Read both slices. Raises ApiNotFoundError if one is missing (see `ensure_endpoints`), or another KubeError."""
-    # Read in the reverse order of writing. If `-rw` still has the old primary, its successor cannot have written `-ro`
-    # before this read.
-    ro = api.get(slice_path(namespace, replicas_service_name(instance)))
-    return EndpointSlices(api.get(slice_path(namespace, primary_service_name(instance))), ro)
+    """Read the slices. Raises ApiNotFoundError without the base slice (`ensure_endpoints`), or another KubeError."""
+    # Read in the reverse order of writing, so that the base slice is never newer than `-rw`.
+    rw, ro = primary_service_name(instance), replicas_service_name(instance)
+    base = api.get(slice_path(namespace, ro))
+    listed = api.items(slice_path(namespace), {"labelSelector": f"{SERVICE_LABEL} in ({rw},{ro})"})
+    names = set(slice_names(instance)) - {ro}
+    return EndpointSlices(instance, base, {name: one for one in listed if (name := one["metadata"]["name"]) in names})
+
+
+def changed_slices(current: EndpointSlices, service: str, endpoints: Sequence[Endpoint]) -> dict[str, Object | None]:
+    """Return the slices, by name and in the order of writing, that give a Service these endpoints. Pure.
+
+    A slice that is None must be deleted. Additions come first, so that the Service always has an endpoint.
+    """
+    is_rw = service == primary_service_name(current.instance)
+    existing = {one["metadata"]["name"]: one for one in ([current.rw] if is_rw else current.ro) if one}
+    layout: dict[str, Sequence[Endpoint]] = {service: endpoints}
+    if current.uses_owners and not is_rw:
+        layout = {**{reader_slice_name(current.instance, one.member): (one,) for one in endpoints}, service: ()}
+    elif is_rw and not endpoints:
+        layout = {}
+    changes: dict[str, Object | None] = {}
+    for name, members in layout.items():
+        before = existing.get(name) or _new_slice(current.base, name, service)
+        if (after := _with_endpoints(before, members, owned=current.uses_owners)) is not None:
+            changes[name] = after
+    return changes | {name: None for name in existing if name not in layout}
 
 
 def update_slices(api: Api, current: EndpointSlices, desired: DesiredEndpoints) -> tuple[str, ...]:
-    """Update the slices that differ from `desired`, `-rw` first. Returns a description of each update.
+    """Update the Services that differ from `desired`, `-rw` first. Returns a description of each update.
 
     Raises:
         ApiConflictError: A slice has changed since `current` was read. The caller must read and decide again.
         KubeError: A request failed otherwise.
     """
-    lines: list[str] = []
-    for existing, endpoints in ((current.rw, desired.rw), (current.ro, desired.ro)):
-        body = None if endpoints is None else with_endpoints(existing, endpoints)
-        if body is None:
+    namespace, lines = str(current.base["metadata"]["namespace"]), list[str]()
+    rw, ro = primary_service_name(current.instance), replicas_service_name(current.instance)
+    for service, endpoints in ((rw, desired.rw), (ro, desired.ro)):
+        if endpoints is None or not (changes := changed_slices(current, service, endpoints)):
             continue
-        name = str(existing["metadata"]["name"])
-        api.replace(slice_path(str(existing["metadata"]["namespace"]), name), body)
-        lines.append(f"{name}: {', '.join(str(endpoint.member) for endpoint in endpoints or ()) or 'no endpoints'}")
+        for name, body in changes.items():
+            if body is None:
+                api.delete(slice_path(namespace, name))
+            else:
+                write_slice(api, body)
+        lines.append(f"{service}: {', '.join(str(endpoint.member) for endpoint in endpoints) or 'no endpoints'}")
+    if desired.rw is not None and current.uses_owners:
+        _record_primary(api, current, desired.rw[0].pod if desired.rw else "")
     return tuple(lines)
+
+
+def write_slice(api: Api, body: Object) -> None:
+    """Create or replace a slice. Raises ApiConflictError if it has changed since it was read, or another KubeError."""
+    path = slice_path(body["metadata"]["namespace"], body["metadata"]["name"])
+    if "resourceVersion" not in body["metadata"]:
+        # With one field manager for each Pod, this conflicts if a slice for another Pod has been created meanwhile.
+        api.apply(path, body, manager=f"{MANAGER}-{pods_in(body)[0]}")
+        return
+    try:
+        api.replace(path, body)
+    except ApiNotFoundError as error:
+        raise ApiConflictError(f"EndpointSlice {body['metadata']['name']} was deleted during its update") from error
 
 
 def write_endpoints(api: Api, namespace: str, instance: str, desired: DesiredEndpoints) -> tuple[str, ...]:
@@ -150,41 +214,25 @@ def write_endpoints(api: Api, namespace: str, instance: str, desired: DesiredEnd
     )
 
 
-def new_slice(
-    namespace: str, instance: str, name: str, owner: str, *, architecture: str, family: str = "IPv4"
-) -> Object:
-    """Build an empty EndpointSlice for the Service `name`."""
-    labels = {**instance_labels(instance, architecture), SERVICE_LABEL: name, MANAGED_LABEL: MANAGER}
-    return {
-        "apiVersion": GROUP,
-        "kind": "EndpointSlice",
-        "metadata": {
-            "name": name,
-            "namespace": namespace,
-            "labels": labels,
-            "annotations": {OWNER_ANNOTATION: owner},
-        },
-        "addressType": family,
-        "endpoints": [],
-        "ports": [],
-    }
+def enable_owners(api: Api, namespace: str, instance: str) -> bool:
+    """Make the next write convert the slices of release 0.2, and return whether there were any. Raises KubeError.
 
-
-def with_endpoints(endpoint_slice: Object, endpoints: Sequence[Endpoint]) -> Object | None:
-    """Return a copy of the slice with these endpoints, or None if it already has exactly these.
-
-    An endpoint without a zone keeps the one in the slice, because not every writer has the zones of the nodes.
+    Idempotent. No agent of 0.2 may remain: it would replace the address in a slice, but keep the owner.
     """
-    namespace = str(endpoint_slice["metadata"]["namespace"])
-    members = [_entry(endpoint, namespace) for endpoint in endpoints]
-    if ZONE_HINTS_ANNOTATION in (endpoint_slice["metadata"].get("annotations") or {}):
-        zones = {_location(entry): entry.get("zone", "") for entry in endpoint_slice.get("endpoints") or []}
-        zones |= {(endpoint.address, endpoint.node_name): endpoint.zone for endpoint in endpoints if endpoint.zone}
-        members = [_in_zone(entry, zones.get(_location(entry), "")) for entry in members]
-    ports = [{"name": PORT_NAME, "port": endpoint.port, "protocol": "TCP"} for endpoint in endpoints[:1]]
-    if _matches(endpoint_slice.get("endpoints") or [], members) and _matches(endpoint_slice.get("ports") or [], ports):
-        return None
-    return {**endpoint_slice, "endpoints": members, "ports": ports}
+    if not (current := read_endpoints(api, namespace, instance)).uses_owners:
+        _record_primary(api, current, current.last_primary)
+    return not current.uses_owners
+
+
+def withdraw_former_address(api: Api, namespace: str, instance: str, local: Endpoint) -> None:
+    """Empty the slices that list the Pod of `local` at another address. Idempotent. Raises KubeError.
+
+    A Pod gets a new address with a new sandbox, as after a reboot, and Kubernetes then keeps the slices that it owns.
+    """
+    current = read_endpoints(api, namespace, instance)
+    for one in current.others.values() if current.uses_owners else ():
+        if pods_in(one) == (local.pod,) and one["endpoints"][0]["addresses"] != [local.address]:
+            write_slice(api, {**one, "endpoints": []})
 
 
 def with_zone_hints(endpoint_slice: Object, endpoints: Sequence[Endpoint] | None) -> Object | None:
@@ -194,7 +242,7 @@ def with_zone_hints(endpoint_slice: Object, endpoints: Sequence[Endpoint] | None
     """
     metadata: Object = endpoint_slice["metadata"]
     entries: list[Object] = endpoint_slice.get("endpoints") or []
-    existing: dict[str, str] = metadata.get("annotations") or {}
+    existing = _annotations(endpoint_slice)
     annotations = {key: value for key, value in existing.items() if key != ZONE_HINTS_ANNOTATION}
     zones: dict[tuple[str, str], str] = {}
     if endpoints is not None:
@@ -211,6 +259,56 @@ def pods_in(endpoint_slice: Object) -> tuple[str, ...]:
     return tuple(
         str((entry.get("targetRef") or {}).get("name") or "") for entry in endpoint_slice.get("endpoints") or []
     )
+
+
+def _annotations(endpoint_slice: Object) -> dict[str, str]:
+    return endpoint_slice["metadata"].get("annotations") or {}
+
+
+def _record_primary(api: Api, current: EndpointSlices, pod: str) -> None:
+    if _annotations(current.base).get(LAST_PRIMARY_ANNOTATION) != pod:
+        path = slice_path(current.base["metadata"]["namespace"], current.base["metadata"]["name"])
+        api.merge(path, {"metadata": {"annotations": {LAST_PRIMARY_ANNOTATION: pod}}})
+
+
+def _empty_slice(metadata: Object, family: str) -> Object:
+    return {"apiVersion": GROUP, "kind": "EndpointSlice", "metadata": metadata, "addressType": family, "endpoints": []}
+
+
+def _new_slice(base: Object, name: str, service: str) -> Object:
+    """Build an empty slice for a Service, with the metadata of the base slice. Only `-ro` gets zone hints."""
+    kept = (OWNER_ANNOTATION, ZONE_HINTS_ANNOTATION) if service == base["metadata"]["name"] else (OWNER_ANNOTATION,)
+    metadata = {
+        "name": name,
+        "namespace": base["metadata"]["namespace"],
+        "labels": {**base["metadata"]["labels"], SERVICE_LABEL: service},
+        "annotations": {key: value for key, value in _annotations(base).items() if key in kept},
+    }
+    return _empty_slice(metadata, base["addressType"])
+
+
+def _with_endpoints(endpoint_slice: Object, endpoints: Sequence[Endpoint], *, owned: bool) -> Object | None:
+    """Return a copy of the slice with these endpoints, whose Pods own it if `owned`, or None if it needs no change.
+
+    An endpoint without a zone keeps the one in the slice, because not every writer has the zones of the nodes.
+    """
+    metadata: Object = endpoint_slice["metadata"]
+    entries: list[Object] = endpoint_slice.get("endpoints") or []
+    members = [_entry(endpoint, metadata["namespace"]) for endpoint in endpoints]
+    # kube-proxy follows hints whatever the Service says. The switch is on the slice so that all writers agree on it,
+    # even one whose copy of the desired state is outdated.
+    if ZONE_HINTS_ANNOTATION in _annotations(endpoint_slice):
+        zones = {_location(entry): entry.get("zone", "") for entry in entries}
+        zones |= {(endpoint.address, endpoint.node_name): endpoint.zone for endpoint in endpoints if endpoint.zone}
+        members = [_in_zone(entry, zones.get(_location(entry), "")) for entry in members]
+    ports = [{"name": PORT_NAME, "port": endpoint.port, "protocol": "TCP"} for endpoint in endpoints[:1]]
+    owners = [
+        {"apiVersion": "v1", "kind": "Pod", "name": one.pod, "uid": one.uid} for one in endpoints if owned and one.uid
+    ]
+    has_owners = _matches(metadata.get("ownerReferences") or [], owners)
+    if has_owners and _matches(entries, members) and _matches(endpoint_slice.get("ports") or [], ports):
+        return None
+    return {**endpoint_slice, "metadata": {**metadata, "ownerReferences": owners}, "endpoints": members, "ports": ports}
 
 
 def _family_of(service: Object) -> str:

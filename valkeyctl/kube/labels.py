@@ -6,7 +6,7 @@ from enum import StrEnum
 from zlib import crc32
 
 from valkeyctl.dataplane.auth.acl import OPERATOR
-from valkeyctl.dataplane.model import Member, pod_name
+from valkeyctl.dataplane.model import MAX_REPLICAS, Member, pod_name
 
 NAME_LABEL = "app.kubernetes.io/name"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
@@ -52,6 +52,8 @@ SERVICE_LABEL = "kubernetes.io/service-name"
 MANAGED_LABEL = "endpointslice.kubernetes.io/managed-by"
 #: On an EndpointSlice: "true" if its endpoints must have zone hints.
 ZONE_HINTS_ANNOTATION = "valkeyctl/zone-hints"
+#: On the EndpointSlice `<instance>-ro`: the last Pod behind `-rw`, or "". Release 0.2 does not set it.
+LAST_PRIMARY_ANNOTATION = "valkeyctl/last-primary"
 #: On a system Secret: the last `auth.rotate` token that was applied.
 ROTATED_ANNOTATION = "valkeyctl/rotated"
 #: On a Pod: the `resourceVersion` of a changed Secret. Any update of a Pod makes the kubelet refresh its mounts.
@@ -264,6 +266,17 @@ def primary_service_name(instance: str) -> str:
 def replicas_service_name(instance: str) -> str:
     """Return the name of the read-only Service and EndpointSlice, which point to the replicas that are in sync."""
     return f"{instance}-ro"
+
+
+def reader_slice_name(instance: str, member: Member) -> str:
+    """Return the name of the EndpointSlice that adds one member to the read-only Service."""
+    return f"{replicas_service_name(instance)}-{member.ordinal}"
+
+
+def slice_names(instance: str) -> tuple[str, ...]:
+    """Return the names of all EndpointSlices that a replication group of any size can have."""
+    readers = (reader_slice_name(instance, Member(0, ordinal)) for ordinal in range(MAX_REPLICAS + 1))
+    return primary_service_name(instance), replicas_service_name(instance), *readers
 
 
 def external_service_name(instance: str, suffix: str) -> str:

@@ -28,12 +28,12 @@ from valkeyctl.dataplane.sentinel.state import ReportedPrimary, primary_reported
 from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiConflictError, KubeError
+from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, KubeError
 from valkeyctl.kube.endpointslices import (
     DesiredEndpoints,
+    changed_slices,
     desired_endpoints,
-    slice_path,
-    with_endpoints,
+    read_endpoints,
     write_endpoints,
 )
 from valkeyctl.kube.labels import primary_service_name, replicas_service_name
@@ -151,18 +151,17 @@ def endpoints_condition(api: Api, namespace: str, instance: str, desired: Desire
     """Return the condition that compares the EndpointSlices with `desired`. Raises KubeError if a request fails."""
     if desired.rw is None:
         return Condition(ENDPOINTS, Status.UNKNOWN, "NoPrimary", "the primary is unknown")
-    problems: list[str] = []
-    for name, endpoints in (
-        (primary_service_name(instance), desired.rw),
-        (replicas_service_name(instance), desired.ro),
-    ):
-        endpoint_slice = api.find(slice_path(namespace, name))
-        if endpoint_slice is None:
-            problems.append(f"{name} has no EndpointSlice")
-        elif with_endpoints(endpoint_slice, endpoints or ()) is not None:
-            problems.append(
-                f"{name} does not point to {', '.join(str(endpoint.member) for endpoint in endpoints or ())}"
-            )
+    try:
+        current = read_endpoints(api, namespace, instance)
+    except ApiNotFoundError:
+        problems = [f"{replicas_service_name(instance)} has no EndpointSlice"]
+    else:
+        services = {primary_service_name(instance): desired.rw, replicas_service_name(instance): desired.ro or ()}
+        problems = [
+            f"{name} does not point to {', '.join(str(endpoint.member) for endpoint in endpoints)}"
+            for name, endpoints in services.items()
+            if changed_slices(current, name, endpoints)
+        ]
     if problems:
         return Condition(ENDPOINTS, Status.FALSE, "EndpointsOutdated", "; ".join(problems))
     return Condition(ENDPOINTS, Status.TRUE, "EndpointsCurrent")

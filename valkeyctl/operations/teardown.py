@@ -18,8 +18,8 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError, DesiredStateError
 from valkeyctl.kube.api.objects import path_of
-from valkeyctl.kube.endpointslices import DesiredEndpoints, pods_in, slice_path, write_endpoints
-from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, primary_service_name, selector, status_name
+from valkeyctl.kube.endpointslices import DesiredEndpoints, read_endpoints, write_endpoints
+from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, selector, status_name
 from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.ownership import ObjectRef, find_objects
 from valkeyctl.kube.pods.discovery import member_of
@@ -285,8 +285,8 @@ def read_retained_state(api: Api, namespace: str, claims: Sequence[str]) -> Mapp
 def clear_endpoints(api: Api, ref: InstanceRef, status: InstanceStatus) -> InstanceStatus:
     """Empty the EndpointSlices of a group whose Pods are gone, and return the status with its last primary. Idempotent.
 
-    Other Pods may reuse the old addresses, and clients would send them their password. The primary is recorded first,
-    because the EndpointSlice may be the only record of it, and resuming needs it. Raises KubeError.
+    Kubernetes has done so already, unless release 0.2 wrote them. The primary is recorded first, because the
+    EndpointSlices may be the only record of it, and resuming needs it. Raises KubeError.
     """
     if primary := last_primary(api, ref.namespace, ref.instance):
         status = replace(status, primaries={"s0": primary})
@@ -300,14 +300,15 @@ def last_primary(api: Api, namespace: str, instance: str) -> str:
     """Return the Pod name of the last primary, or "" if it is unknown. Raises KubeError.
 
     The primary Lease is used first. During a role change it names the successor before its promotion, so in that case,
-    or without a Lease, the primary Service's EndpointSlice decides. Agents update it as soon as the role moves.
+    or without a Lease, the EndpointSlices decide. Agents update them as soon as the role moves.
     """
     lease = read_primary_lease(api, namespace, instance)
     holder = lease.holder if lease is not None else None
     if lease is not None and holder and not lease.previous_holder and lease.last_primary in (None, holder.member):
         return pod_name(instance, holder.member)
-    endpoint_slice = api.find(slice_path(namespace, primary_service_name(instance)))
-    return next(iter(pods_in(endpoint_slice)), "") if endpoint_slice else ""
+    with suppress(ApiNotFoundError):
+        return read_endpoints(api, namespace, instance).last_primary
+    return ""
 
 
 def _existing_claims(api: Api, namespace: str, claims: Sequence[str]) -> Iterator[tuple[str, Mapping[str, str]]]:

@@ -237,6 +237,7 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
         _try_new_release(release, updater, context)
         context.check_interrupted()
         release = _publish(topology.desired, context.api, formed=context.formed, rolled_out=True)
+        updater.complete_upgrade()
         secret_distribution.write(topology.desired, context.api, engine)
         if bootstrap.is_due:
             # From the first key on, the agents must protect the data as they do in any formed instance.

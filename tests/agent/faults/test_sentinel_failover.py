@@ -26,7 +26,7 @@ def test_routing_follows_failover_and_former_primary_rejoins(version: str) -> No
     with sentinel_group(version) as (pods, sentinels):
         keys = pods.fill()
         pods.pods[FIRST].kill_server()
-        eventually(lambda: pods.rw() != (pods.pods[FIRST].name,), pods, FAILOVER_TIMEOUT_S)
+        eventually(lambda: pods.rw() not in ((), (pods.pods[FIRST].name,)), pods, FAILOVER_TIMEOUT_S)
         eventually(lambda: pods.settled(sentinels.agreed_primary()), pods, 90)
         assert sentinels.agreed_primary() in (SECOND, THIRD)
         assert all(pods.has_keys(member, keys) for member in ALL)

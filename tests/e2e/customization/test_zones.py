@@ -59,7 +59,8 @@ def reported_zone(kube: Kube, stack: Stack, pod: str) -> str:
 
 def hints(kube: Kube, stack: Stack, instance: str) -> dict[str, list[str]]:
     """Return the hinted zones of each Pod behind the `-ro` Service."""
-    entries = (kube.get("endpointslices", stack.namespace, f"{instance}-ro") or {}).get("endpoints") or []
+    slices = kube.items("endpointslices", stack.namespace, f"kubernetes.io/service-name={instance}-ro")
+    entries = [entry for one in slices for entry in one.get("endpoints") or []]
     return {
         entry["targetRef"]["name"]: [zone["name"] for zone in entry.get("hints", {}).get("forZones", [])]
         for entry in entries
@@ -88,7 +89,7 @@ def test_zone_follows_a_pod_to_another_node_without_an_update(stack: Stack, kube
     )
     assert ZONES[unused] in started_with.out
     assert reported_zone(kube, stack, replica) == ZONES[unused]
-    kube.delete("endpointslices", stack.namespace, f"{CACHE}-ro")
+    kube.kubectl(stack.namespace, "delete", "endpointslices", "-l", f"kubernetes.io/service-name={CACHE}-ro")
     eventually("an agent recreates the slice with its hint", is_hinted, timeout_s=RECOVERY_TIMEOUT_S)
     stack.run("preview", "--expect-no-changes")
 

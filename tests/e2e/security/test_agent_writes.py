@@ -98,7 +98,10 @@ def test_up_reverts_changed_images(deployment: Deployment[ReplicationGroup], gro
 
 def test_admission_policy_denies_other_writes(deployment: Deployment[Any], group: ReplicationGroup) -> None:
     pod, rw = f"pod/{group.pod(0)}", f"endpointslice/{group.rw}"
-    foreign = {"addresses": ["10.9.9.9"], "targetRef": {"kind": "Pod", "name": "app", "namespace": group.namespace}}
+    foreign: Object = {
+        "addresses": ["10.9.9.9"],
+        "targetRef": {"kind": "Pod", "name": "app", "namespace": group.namespace},
+    }
     writes: list[tuple[str, Object, str]] = [
         (pod, {"spec": {"activeDeadlineSeconds": 1}}, "spec of a Pod"),
         (pod, {"metadata": {"labels": {"app": "other"}}}, "only the label"),
@@ -106,6 +109,8 @@ def test_admission_policy_denies_other_writes(deployment: Deployment[Any], group
         (pod, {"metadata": {"annotations": {"valkeyctl/revision": "0"}}}, "only the annotation"),
         (pod, {"metadata": {"finalizers": ["example.com/stuck"]}}, "finalizers"),
         (rw, {"metadata": {"labels": {"kubernetes.io/service-name": "app"}}}, "metadata of an EndpointSlice"),
+        (rw, {"metadata": {"annotations": {"valkeyctl/owner": "other"}}}, "metadata of an EndpointSlice"),
+        (rw, {"metadata": {"ownerReferences": [foreign["targetRef"] | {"apiVersion": "v1", "uid": "1"}]}}, "as owners"),
         (rw, {"endpoints": [foreign]}, "only the Pods of its instance"),
         (rw, {"ports": [{"name": "valkey", "port": 22}]}, "only port 6379"),
     ]

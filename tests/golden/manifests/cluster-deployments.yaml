@@ -112,7 +112,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: d0ca8876ab948ec1
+        valkeyctl/revision: 5255ac6df8a90f0d
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -319,6 +319,11 @@ spec:
           value: cache-s0-0.cache-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:
@@ -543,7 +548,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: d0ca8876ab948ec1
+        valkeyctl/revision: 5255ac6df8a90f0d
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -750,6 +755,11 @@ spec:
           value: cache-s0-1.cache-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:

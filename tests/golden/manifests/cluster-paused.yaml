@@ -398,7 +398,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 26684b456986e2f8
+        valkeyctl/revision: 15d50e1d1e3542d9
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive
@@ -603,6 +603,11 @@ spec:
           value: $(POD_NAME).archive-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:

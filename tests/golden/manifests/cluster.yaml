@@ -355,7 +355,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: a363ed82318d0e80
+        valkeyctl/revision: 3959dcaf67f5b120
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -560,6 +560,11 @@ spec:
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:
@@ -781,7 +786,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: a363ed82318d0e80
+        valkeyctl/revision: 3959dcaf67f5b120
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -986,6 +991,11 @@ spec:
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:
@@ -1207,7 +1217,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: a363ed82318d0e80
+        valkeyctl/revision: 3959dcaf67f5b120
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: sessions
@@ -1412,6 +1422,11 @@ spec:
           value: $(POD_NAME).sessions-headless.$(POD_NAMESPACE).svc
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:

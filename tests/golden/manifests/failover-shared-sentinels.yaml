@@ -388,6 +388,12 @@ rules:
   resourceNames:
   - carts-rw
   - carts-ro
+  - carts-ro-0
+  - carts-ro-1
+  - carts-ro-2
+  - carts-ro-3
+  - carts-ro-4
+  - carts-ro-5
   resources:
   - endpointslices
   verbs:
@@ -395,6 +401,7 @@ rules:
   - create
   - patch
   - update
+  - delete
 - apiGroups:
   - discovery.k8s.io
   resources:
@@ -528,6 +535,12 @@ rules:
   resourceNames:
   - orders-rw
   - orders-ro
+  - orders-ro-0
+  - orders-ro-1
+  - orders-ro-2
+  - orders-ro-3
+  - orders-ro-4
+  - orders-ro-5
   resources:
   - endpointslices
   verbs:
@@ -535,6 +548,7 @@ rules:
   - create
   - patch
   - update
+  - delete
 - apiGroups:
   - discovery.k8s.io
   resources:
@@ -922,7 +936,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: b9d3c9a4dc0846f4
+        valkeyctl/revision: 9820cdaadd3b3cfe
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1143,6 +1157,11 @@ spec:
           value: $(POD_NAMESPACE).carts
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:
@@ -1379,7 +1398,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 4023e280adcdb783
+        valkeyctl/revision: f1f1bd167c185f61
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders
@@ -1600,6 +1619,11 @@ spec:
           value: $(POD_NAMESPACE).orders
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:

@@ -446,6 +446,12 @@ rules:
   resourceNames:
   - carts-rw
   - carts-ro
+  - carts-ro-0
+  - carts-ro-1
+  - carts-ro-2
+  - carts-ro-3
+  - carts-ro-4
+  - carts-ro-5
   resources:
   - endpointslices
   verbs:
@@ -453,6 +459,7 @@ rules:
   - create
   - patch
   - update
+  - delete
 - apiGroups:
   - discovery.k8s.io
   resources:
@@ -749,7 +756,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 9b62b34e65b514e7
+        valkeyctl/revision: e7f4b933974a000c
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -970,6 +977,11 @@ spec:
           value: $(POD_NAMESPACE).carts
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:

@@ -1141,6 +1141,12 @@ rules:
   resourceNames:
   - queue-rw
   - queue-ro
+  - queue-ro-0
+  - queue-ro-1
+  - queue-ro-2
+  - queue-ro-3
+  - queue-ro-4
+  - queue-ro-5
   resources:
   - endpointslices
   verbs:
@@ -1148,6 +1154,7 @@ rules:
   - create
   - patch
   - update
+  - delete
 - apiGroups:
   - discovery.k8s.io
   resources:
@@ -1479,7 +1486,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: 9fb458067f72ec4e
+        valkeyctl/revision: ab1868db5383290f
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1720,6 +1727,11 @@ spec:
           value: $(POD_NAMESPACE).queue
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:

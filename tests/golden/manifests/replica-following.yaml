@@ -489,6 +489,12 @@ rules:
   resourceNames:
   - carts-rw
   - carts-ro
+  - carts-ro-0
+  - carts-ro-1
+  - carts-ro-2
+  - carts-ro-3
+  - carts-ro-4
+  - carts-ro-5
   resources:
   - endpointslices
   verbs:
@@ -496,6 +502,7 @@ rules:
   - create
   - patch
   - update
+  - delete
 - apiGroups:
   - discovery.k8s.io
   resources:
@@ -744,7 +751,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 37838ee815207a64
+        valkeyctl/revision: 9149601c9e0e3013
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts
@@ -961,6 +968,11 @@ spec:
           value: '10'
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:

@@ -657,6 +657,12 @@ rules:
   resourceNames:
   - cache-rw
   - cache-ro
+  - cache-ro-0
+  - cache-ro-1
+  - cache-ro-2
+  - cache-ro-3
+  - cache-ro-4
+  - cache-ro-5
   resources:
   - endpointslices
   verbs:
@@ -664,6 +670,7 @@ rules:
   - create
   - patch
   - update
+  - delete
 - apiGroups:
   - discovery.k8s.io
   resources:
@@ -959,7 +966,7 @@ spec:
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: 0faf99b2d98b2abe
+        valkeyctl/revision: f8060639845e7134
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache
@@ -1176,6 +1183,11 @@ spec:
           value: '15'
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:

@@ -540,6 +540,12 @@ rules:
   resourceNames:
   - scratch-rw
   - scratch-ro
+  - scratch-ro-0
+  - scratch-ro-1
+  - scratch-ro-2
+  - scratch-ro-3
+  - scratch-ro-4
+  - scratch-ro-5
   resources:
   - endpointslices
   verbs:
@@ -547,6 +553,7 @@ rules:
   - create
   - patch
   - update
+  - delete
 - apiGroups:
   - discovery.k8s.io
   resources:
@@ -828,7 +835,7 @@ spec:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: baa363d7efaf4ae0
+        valkeyctl/revision: 6ae65a277f7b0b12
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
@@ -1045,6 +1052,11 @@ spec:
           value: '10'
         - name: AGENT_EXPORTER_PASSWORD_FILE
           value: /run/exporter/passwords.json
+        - name: POD_UID
+          valueFrom:
+            fieldRef:
+              apiVersion: v1
+              fieldPath: metadata.uid
         - name: NODE_NAME
           valueFrom:
             fieldRef:

@@ -19,7 +19,6 @@ from tests.dataplane.servers import PORT
 from tests.integration.operations.stateful_sets import StatefulSets
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube import endpointslices
 from valkeyctl.kube.pods import discovery
 from valkeyctl.kube.records import desired_state
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
@@ -86,7 +85,7 @@ class GroupEnv:
 
     def endpoint_pods(self, service: str) -> tuple[str, ...]:
         """Return the Pods that are the endpoints of a Service."""
-        return endpointslices.pods_in(self.fake.objects[f"{SLICES}/sessions-{service}"])
+        return self.fake.endpoint_pods(f"sessions-{service}")
 
     def roles(self) -> dict[Member, str]:
         """Return the role that each server reports."""

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.integration.providers.replication_env import SECOND, SLICES, STATUS, GroupEnv, group_env
+from tests.integration.providers.replication_env import SECOND, STATUS, GroupEnv, group_env
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.kube.labels import ZONE_LABEL
@@ -37,7 +37,7 @@ def env(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[GroupEnv]:
 
 def replica_zones(env: GroupEnv) -> tuple[str, str | None]:
     """Return the zone that the replica reports, and the one in its hint."""
-    (entry,) = env.fake.objects[f"{SLICES}/sessions-ro"]["endpoints"]
+    (entry,) = env.fake.endpoints("sessions-ro")
     with env.group.client(SECOND) as client:
         info = client.info("server")
     assert isinstance(info, dict)
@@ -52,13 +52,13 @@ def test_new_node_is_drift_only_with_traffic_distribution(env: GroupEnv) -> None
     env.create()
     assert replica_zones(env) == ("zone1", "zone1")
     assert recorded_nodes(env) == {"node0", "node1", "node2"}
-    assert "hints" not in env.fake.objects[f"{SLICES}/sessions-rw"]["endpoints"][0]
+    assert "hints" not in env.fake.endpoints("sessions-rw")[0]
     assert not env.changes()
 
     put_node(env.fake, 3)
     assert not env.changes(), "no Pod runs on the new node"
     place(env.fake, 1, 3)
-    env.fake.objects[f"{SLICES}/sessions-ro"]["endpoints"][0]["nodeName"] = "node3"
+    env.fake.endpoints("sessions-ro")[0]["nodeName"] = "node3"
     assert env.changes()
     env.update()
     assert replica_zones(env) == ("zone3", "zone3")

@@ -186,13 +186,29 @@ class FakeApi:
             return body
 
     def remove(self, path: str) -> None:
-        """Delete an object directly, as if another client had deleted it."""
+        """Delete an object directly, as if another client had deleted it. A Pod's dependents go with it."""
         with self._lock:
             self._version += 1
             stored = self.objects.pop(path)
             self._record_event(
                 "DELETED", path, {**stored, "metadata": stored["metadata"] | {"resourceVersion": str(self._version)}}
             )
+            for dependent, body in list(self.objects.items()) if "/pods/" in path else ():
+                if [one.get("uid") for one in body["metadata"].get("ownerReferences") or ()] == [
+                    stored["metadata"].get("uid", "")
+                ]:
+                    self.remove(dependent)
+
+    def endpoints(self, service: str) -> list[Object]:
+        """Return the endpoints in all EndpointSlices of a Service, as kube-proxy combines them."""
+        with self._lock:
+            stored = [body for _, body in sorted(self.objects.items())]
+        slices = (one for one in stored if _matches_labels(one, f"kubernetes.io/service-name={service}"))
+        return [entry for one in slices for entry in one.get("endpoints") or ()]
+
+    def endpoint_pods(self, service: str) -> tuple[str, ...]:
+        """Return the names of the Pods behind a Service."""
+        return tuple(entry["targetRef"]["name"] for entry in self.endpoints(service))
 
     def events(self, collection: str, query: dict[str, str]) -> Iterator[Object]:
         """Yield the watch events of a collection until the watch times out or `cut` changes."""
@@ -313,6 +329,8 @@ class FakeApi:
         """
         if method == "PATCH" and "fieldManager" in query and path not in self.objects:
             return 201, self.put(path, body)
+        if "fieldManager" in query and self.objects.get(path, {}).get("endpoints") not in (None, body.get("endpoints")):
+            return self._status(409, "conflict with another field manager: .endpoints", "Conflict")
         if method != "PUT" or "/leases/" not in path:
             return None
         metadata: Object = body["metadata"]

@@ -11,111 +11,126 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError
 from valkeyctl.kube.endpointslices import (
+    DesiredEndpoints,
     desired_endpoints,
+    enable_owners,
     ensure_endpoints,
-    pods_in,
+    read_endpoints,
     slice_path,
-    with_endpoints,
+    update_slices,
+    withdraw_former_address,
     write_endpoints,
 )
+from valkeyctl.kube.labels import LAST_PRIMARY_ANNOTATION
 
-OWNER = "acme/valkey/prod/sessions"
-RW, RO = slice_path("valkey", "sessions-rw"), slice_path("valkey", "sessions-ro")
-
-
-def endpoint(ordinal: int) -> Endpoint:
-    return Endpoint(Member(0, ordinal), f"sessions-s0-{ordinal}", f"host-{ordinal}", f"10.0.0.{ordinal + 1}")
-
-
-def test_rw_points_to_primary_and_ro_to_replicas() -> None:
-    desired = desired_endpoints(endpoint(1), [endpoint(2), endpoint(1), endpoint(0)])
-    assert desired.rw == (endpoint(1),)
-    assert desired.ro == (endpoint(0), endpoint(2))
+OWNER, GROUP = "acme/valkey/prod/t", ("valkey", "t")
+RW, RO = slice_path("valkey", "t-rw"), slice_path("valkey", "t-ro")
+PODS = "/api/v1/namespaces/valkey/pods"
+A, B, C = (Endpoint(Member(0, n), f"t-s0-{n}", f"host-{n}", f"10.0.0.{n + 1}", uid=f"uid-{n}") for n in range(3))
 
 
-def test_unknown_primary_changes_nothing(fake: FakeApi, api: Api) -> None:
-    ensure_endpoints(api, "valkey", "sessions", OWNER, architecture="replica")
-    write_endpoints(api, "valkey", "sessions", desired_endpoints(endpoint(0), [endpoint(1)]))
-    before = dict(fake.objects)
-    assert write_endpoints(api, "valkey", "sessions", desired_endpoints(None, [endpoint(1)])) == ()
-    assert fake.objects == before
+@pytest.fixture
+def routed(fake: FakeApi, api: Api) -> None:
+    """Create the Pods, and route to the primary `A` and its replicas."""
+    for one in (A, B, C):
+        fake.put(f"{PODS}/{one.pod}", {"metadata": {"uid": one.uid}})
+    ensure_endpoints(api, *GROUP, OWNER, architecture="replica", family="IPv4")
+    assert route(api, A, C, A, B) == ("t-rw: s0-0", "t-ro: s0-1, s0-2")
 
 
-def test_slices_are_created_once_and_written_only_on_change(fake: FakeApi, api: Api) -> None:
-    with pytest.raises(ApiNotFoundError):
-        write_endpoints(api, "valkey", "sessions", desired_endpoints(endpoint(0), []))
-    service = {"spec": {"ipFamilies": ["IPv6"]}}
-    fake.put("/api/v1/namespaces/valkey/services/sessions-ro", service)
-    for _ in range(2):
-        ensure_endpoints(api, "valkey", "sessions", OWNER, architecture="replica")
-    assert fake.objects[RW]["addressType"] == "IPv4"
-    assert fake.objects[RO]["addressType"] == "IPv6"
-    assert fake.objects[RW]["metadata"]["labels"]["kubernetes.io/service-name"] == "sessions-rw"
-    assert write_endpoints(api, "valkey", "sessions", desired_endpoints(endpoint(0), [endpoint(1)])) == (
-        "sessions-rw: s0-0",
-        "sessions-ro: s0-1",
-    )
-    assert write_endpoints(api, "valkey", "sessions", desired_endpoints(endpoint(0), [endpoint(1)])) == ()
-    assert pods_in(fake.objects[RW]) == ("sessions-s0-0",)
+def route(api: Api, primary: Endpoint | None, *replicas: Endpoint) -> tuple[str, ...]:
+    return write_endpoints(api, *GROUP, desired_endpoints(primary, replicas))
+
+
+def services(fake: FakeApi) -> tuple[tuple[str, ...], tuple[str, ...]]:
+    return fake.endpoint_pods("t-rw"), fake.endpoint_pods("t-ro")
+
+
+@pytest.mark.usefixtures("routed")
+def test_slices_are_written_only_on_change(fake: FakeApi, api: Api) -> None:
     assert fake.objects[RW]["ports"] == [{"name": "valkey", "port": 6379, "protocol": "TCP"}]
+    fake.objects[RW]["ports"][0]["appProtocol"] = None  # The API server may add fields.
+    version = fake.now
+    assert route(api, A, B, C) == route(api, None, B) == ()
+    assert not ensure_endpoints(api, *GROUP, OWNER, architecture="replica")
+    assert fake.now == version
+    assert route(api, replace(A, address="10.9.9.9"), B, C) == ("t-rw: s0-0",)
 
 
-def test_changed_pod_address_updates_slice() -> None:
-    first = with_endpoints({"metadata": {"namespace": "valkey"}}, [endpoint(0)])
-    assert first is not None
-    assert with_endpoints(first, [endpoint(0)]) is None
-    moved = Endpoint(endpoint(0).member, endpoint(0).pod, endpoint(0).host, "10.9.9.9")
-    again = with_endpoints(first, [moved])
-    assert again is not None
-    assert again["endpoints"][0]["addresses"] == ["10.9.9.9"]
+@pytest.mark.usefixtures("routed")
+def test_addresses_go_with_their_pods_and_the_last_primary_stays(fake: FakeApi, api: Api) -> None:
+    route(api, B, A, C)
+    fake.remove(f"{PODS}/{A.pod}")
+    assert services(fake) == ((B.pod,), (C.pod,))
+    fake.remove(f"{PODS}/{B.pod}")
+    assert services(fake) == ((), (C.pod,))
+    assert read_endpoints(api, *GROUP).last_primary == B.pod
 
 
-def test_fields_added_by_api_server_are_not_a_change() -> None:
-    existing = with_endpoints({"metadata": {"namespace": "valkey"}}, [endpoint(0)])
-    assert existing is not None
-    existing["endpoints"][0]["nodeName"] = "node"
-    existing["ports"][0]["appProtocol"] = None
-    assert with_endpoints(existing, [endpoint(0)]) is None
+@pytest.mark.usefixtures("routed")
+def test_pod_with_a_new_sandbox_withdraws_only_its_former_address(fake: FakeApi, api: Api) -> None:
+    for local in (replace(A, address="10.9.9.9"), replace(B, address="10.9.9.8"), C):
+        withdraw_former_address(api, *GROUP, local)
+    assert services(fake) == ((), (C.pod,))
+    assert read_endpoints(api, *GROUP).last_primary == A.pod
 
 
-def test_concurrent_write_causes_conflict(fake: FakeApi, api: Api) -> None:
-    ensure_endpoints(api, "valkey", "sessions", OWNER, architecture="replica")
-
-    def concurrent_write(method: str, path: str) -> None:
-        if method == "PUT" and path == RW:
-            fake.fault = lambda _method, _path: None
-            fake.put(RW, {**fake.objects[RW], "metadata": dict(fake.objects[RW]["metadata"])})
-
-    fake.fault = concurrent_write
+@pytest.mark.usefixtures("routed")
+@pytest.mark.parametrize("pod_deleted", ["never", "before the read", "after the read"])
+def test_suspended_writer_cannot_replace_a_later_primary(fake: FakeApi, api: Api, pod_deleted: str) -> None:
+    if pod_deleted == "before the read":
+        fake.remove(f"{PODS}/{A.pod}")
+    outdated = read_endpoints(api, *GROUP)
+    if pod_deleted == "after the read":
+        fake.remove(f"{PODS}/{A.pod}")
+    route(api, C)
     with pytest.raises(ApiConflictError):
-        write_endpoints(api, "valkey", "sessions", desired_endpoints(endpoint(0), []))
-    assert pods_in(fake.objects[RW]) == ()
+        update_slices(api, outdated, DesiredEndpoints(rw=(B,)))
+    assert services(fake) == ((C.pod,), (C.pod,))
 
 
-def test_explicit_ip_family_needs_no_service_access(fake: FakeApi, api: Api) -> None:
-    fake.fault = lambda _method, path: 403 if "/services/" in path or path.endswith("/endpointslices") else None
-    created = ensure_endpoints(api, "valkey", "sessions", OWNER, architecture="replica", family="IPv6")
-    assert created == ("sessions-rw", "sessions-ro")
-    assert fake.objects[RW]["addressType"] == "IPv6"
-    assert ensure_endpoints(api, "valkey", "sessions", OWNER, architecture="replica", family="IPv6") == ()
+@pytest.mark.usefixtures("routed")
+def test_slices_keep_the_previous_layout_until_owners_are_enabled(fake: FakeApi, api: Api) -> None:
+    api.merge(RO, {"metadata": {"annotations": {LAST_PRIMARY_ANNOTATION: None}}})
+    route(api, B, A, C)
+    assert [path for path in fake.objects if "endpointslices" in path] == [RO, RW]
+    assert not fake.objects[RW]["metadata"]["ownerReferences"]
+    served = set[tuple[tuple[str, ...], frozenset[str]]]()
+    fake.fault = lambda _method, _path: served.add((services(fake)[0], frozenset(services(fake)[1])))
+    assert [enable_owners(api, *GROUP) for _ in range(2)] == [True, False]
+    route(api, B, A, C)
+    assert read_endpoints(api, *GROUP).base["endpoints"] == []
+    assert served == {((B.pod,), frozenset({A.pod, C.pod}))}, "the conversion changes no Service"
+    assert fake.objects[RW]["metadata"]["ownerReferences"][0]["uid"] == B.uid
+
+
+@pytest.mark.parametrize("family", ["", "IPv6"])
+def test_slices_get_the_given_ip_family_or_that_of_the_service(fake: FakeApi, api: Api, family: str) -> None:
+    with pytest.raises(ApiNotFoundError):
+        route(api, A)
+    if not family:
+        fake.put("/api/v1/namespaces/valkey/services/t-ro", {"spec": {"ipFamilies": ["IPv6"]}})
+    fake.fault = lambda _method, path: 403 if family and "/services/" in path else None
+    assert ensure_endpoints(api, *GROUP, OWNER, architecture="replica", family=family)
+    route(api, A)
+    assert {body["addressType"] for path, body in fake.objects.items() if "endpointslices" in path} == {"IPv6"}
 
 
 @pytest.mark.parametrize("zone_hints", [True, False])
 def test_only_requested_hints_are_written(fake: FakeApi, api: Api, *, zone_hints: bool) -> None:
-    ensure_endpoints(api, "valkey", "sessions", OWNER, architecture="replica", zone_hints=zone_hints)
-    primary, replica = (replace(endpoint(ordinal), zone="north") for ordinal in (0, 1))
-    write_endpoints(api, "valkey", "sessions", desired_endpoints(primary, [replica]))
-    hints = [fake.objects[path]["endpoints"][0].get("hints") for path in (RW, RO)]
+    ensure_endpoints(api, *GROUP, OWNER, architecture="replica", zone_hints=zone_hints)
+    route(api, replace(A, zone="north"), replace(B, zone="north"))
+    hints = [fake.endpoints(service)[0].get("hints") for service in ("t-rw", "t-ro")]
     assert hints == [None, {"forZones": [{"name": "north"}]} if zone_hints else None]
 
 
 def test_writer_without_zones_keeps_a_hint_until_the_pod_moves(fake: FakeApi, api: Api) -> None:
     def write(*replicas: Endpoint) -> list[str | None]:
-        write_endpoints(api, "valkey", "sessions", desired_endpoints(endpoint(0), replicas))
-        return [entry.get("zone") for entry in fake.objects[RO]["endpoints"]]
+        route(api, A, *replicas)
+        return [entry.get("zone") for entry in fake.endpoints("t-ro")]
 
-    ensure_endpoints(api, "valkey", "sessions", OWNER, architecture="replica", zone_hints=True)
-    replica = replace(endpoint(1), node_name="node1")
+    ensure_endpoints(api, *GROUP, OWNER, architecture="replica", zone_hints=True)
+    replica = replace(B, node_name="node1")
     assert write(replace(replica, zone="north")) == ["north"]
-    assert write(replica, endpoint(2)) == ["north", None]
-    assert write(replace(replica, node_name="node2"), endpoint(2)) == [None, None]
+    assert write(replica, C) == ["north", None]
+    assert write(replace(replica, node_name="node2"), C) == [None, None]

@@ -281,6 +281,7 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
         "env": [
             *_environment(pod),
             *variables(pod.agent_environment),
+            from_field("POD_UID", "metadata.uid"),
             from_field("NODE_NAME", "spec.nodeName"),
             from_field("NODE_IP", "status.hostIP"),
             # The variable of a missing label is empty.

@@ -35,7 +35,7 @@ from valkeyctl.dataplane.sentinel.conditions import SentinelReport
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints
-from valkeyctl.kube.labels import FAILOVER
+from valkeyctl.kube.labels import FAILOVER, replicas_service_name
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import InstanceStatus, recorded_primary, replication_spec
 from valkeyctl.kube.replication import EndpointUpdater, desired_endpoints_of, endpoints_condition
@@ -89,9 +89,9 @@ SENTINEL_FALLBACK_TIMEOUT_S = 10.0
 
 
 def recreate_endpoints(context: ReconcileContext, state: DesiredState) -> None:
-    """Create the EndpointSlices if they were deleted. Raises KubeError."""
+    """Create the base EndpointSlice if it was deleted. Raises KubeError."""
     env = context.local.environment
-    for name in ensure_endpoints(
+    if ensure_endpoints(
         context.api,
         env.namespace,
         env.instance,
@@ -100,7 +100,9 @@ def recreate_endpoints(context: ReconcileContext, state: DesiredState) -> None:
         family=env.ip_family,
         zone_hints=state.has_zone_hints,
     ):
-        context.local.log.warning(SOURCE, f"recreated EndpointSlice {name}: it was deleted")
+        context.local.log.warning(
+            SOURCE, f"recreated EndpointSlice {replicas_service_name(env.instance)}: it was deleted"
+        )
 
 
 class ReplicationHealer:

@@ -185,7 +185,7 @@ class ClientRouter:
     def __init__(self, local: LocalMember, group: ReplicationGroup, mode: FailoverMode) -> None:
         self._local, self._group, self._mode = local, group, mode
         self._manual = not mode.is_automatic
-        """In manual mode, a primary counts as confirmed only if the EndpointSlices already select it."""
+        """In manual mode, a primary counts as confirmed only if the EndpointSlices name it as the last one."""
         self._routed_replicas: tuple[Member, ...] | None = None
         """The in-sync replicas at the last write, or None unless this Pod is the confirmed, selected primary."""
         self._last_observed: tuple[str, float] | None = None
@@ -246,7 +246,8 @@ class ClientRouter:
         """Update the EndpointSlices and the labels, provided that the local server is still the primary."""
         env = self._local.environment
         slices, since = self._read_slices()
-        if not slices.points_to(env.pod) and (self._manual or not self._is_confirmed(since)):
+        is_selected = slices.points_to(env.pod)
+        if not (slices.last_primary == env.pod if self._manual else is_selected or self._is_confirmed(since)):
             self._routed_replicas, self._due_at = None, now + (RETRY_S if self._manual else 0.0)
             return
         self._write(slices, DesiredEndpoints(rw=(env.endpoint,)))  # Writers need not wait for the replicas' addresses.
@@ -254,7 +255,8 @@ class ClientRouter:
         if replicas != self._routed_replicas:
             self._labels.label_all()
         self._labels.update(Role.PRIMARY, now)
-        self._routed_replicas, self._due_at = replicas, now + ENDPOINTS_CHECK_S
+        # Check a new slice soon: the garbage collector may just be deleting it because of its previous owner.
+        self._routed_replicas, self._due_at = replicas, now + (ENDPOINTS_CHECK_S if is_selected else RETRY_S)
 
     def _route_to_copy(self, live: ReplicationServerState, now: float) -> None:
         """Route reads to the designated replica, which takes the place of the primary, and to its replicas."""
@@ -297,7 +299,7 @@ class ClientRouter:
         except ApiNotFoundError:
             self.problems = ("the EndpointSlices of the Services are missing",)
             raise
-        not_selected = self._manual and self._copy_routed is None and not slices.points_to(env.pod)
+        not_selected = self._manual and self._copy_routed is None and slices.last_primary != env.pod
         self.problems = (
             ("this server is a primary, but the primary Service does not select it",) if not_selected else ()
         )

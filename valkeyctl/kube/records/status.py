@@ -26,8 +26,7 @@ from valkeyctl.kube.labels import (
     desired_state_name,
     instance_labels,
     primary_lease_name,
-    primary_service_name,
-    replicas_service_name,
+    slice_names,
     status_name,
 )
 from valkeyctl.kube.records.bootstrap import BootstrapRecord
@@ -364,8 +363,7 @@ def delete_runtime_objects(api: Api, namespace: str, instance: str, owners: Coll
         ("v1", "configmaps", status_name(instance)),
         ("coordination.k8s.io/v1", "leases", instance),
         ("coordination.k8s.io/v1", "leases", primary_lease_name(instance)),
-        ("discovery.k8s.io/v1", "endpointslices", primary_service_name(instance)),
-        ("discovery.k8s.io/v1", "endpointslices", replicas_service_name(instance)),
+        *(("discovery.k8s.io/v1", "endpointslices", name) for name in slice_names(instance)),
     ):
         path = path_of(version, plural, namespace, name)
         existing = api.find(path)

@@ -13,9 +13,9 @@ from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import Endpoint, join_names
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.settings import ZONE_DIRECTIVE, ZONE_MIN_VERSION
-from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.errors import ApiNotFoundError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.endpointslices import slice_path, with_zone_hints
+from valkeyctl.kube.endpointslices import read_endpoints, with_zone_hints
 from valkeyctl.kube.labels import ZONE_LABEL, replicas_service_name
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.pods.placement import read_node_zones
@@ -71,12 +71,14 @@ def _endpoints(session: Session[Any], zones: Mapping[str, str]) -> list[Endpoint
     return [endpoint.with_zone(zones) for member, endpoint in session.discovery().items() if member in session.members]
 
 
-def changed_zone_hints(session: ReplicationSession, zones: Mapping[str, str]) -> Object | None:
-    """Return the `-ro` EndpointSlice with the hints of the spec, or None if it needs no change. Raises KubeError."""
-    current = session.api.find(slice_path(session.ref.namespace, replicas_service_name(session.ref.instance)))
-    if current is None:
-        return None
-    return with_zone_hints(current, _endpoints(session, zones) if session.desired.has_zone_hints else None)
+def changed_zone_hints(session: ReplicationSession, zones: Mapping[str, str]) -> list[Object]:
+    """Return the EndpointSlices of `-ro` that need other hints, with those of the spec. Raises KubeError."""
+    try:
+        current = read_endpoints(session.api, session.ref.namespace, session.ref.instance)
+    except ApiNotFoundError:
+        return []
+    endpoints = _endpoints(session, zones) if session.desired.has_zone_hints else None
+    return [changed for one in current.ro if (changed := with_zone_hints(one, endpoints)) is not None]
 
 
 def are_zone_hints_outdated(session: ReplicationSession, recorded: Mapping[str, str]) -> bool:
@@ -86,7 +88,7 @@ def are_zone_hints_outdated(session: ReplicationSession, recorded: Mapping[str, 
     zones = recorded
     with suppress(KubeError):  # RBAC may not allow reading Nodes.
         zones = _read_zones(session, recorded, all_nodes=False)
-    return changed_zone_hints(session, zones) is not None
+    return bool(changed_zone_hints(session, zones))
 
 
 def zone_hints_warning(session: ReplicationSession, zones: Mapping[str, str]) -> str:

@@ -24,7 +24,7 @@ from valkeyctl.dataplane.view import Phase
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, SecretMissingError
-from valkeyctl.kube.endpointslices import ensure_endpoints, slice_path, write_endpoints
+from valkeyctl.kube.endpointslices import enable_owners, ensure_endpoints, write_endpoints, write_slice
 from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_lease, ensure_primary_lease
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -359,15 +359,21 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         """Also add, correct or remove the zone hints. This follows the rollout, because agents of 0.1 drop them."""
         super().apply_zones(zones)
         for attempt in range(ENDPOINT_WRITE_ATTEMPTS):
-            if (changed := changed_zone_hints(self.session, zones)) is None:
+            if not (changed := changed_zone_hints(self.session, zones)):
                 break
             try:
-                self.session.api.replace(slice_path(self._ref.namespace, changed["metadata"]["name"]), changed)
+                for endpoint_slice in changed:
+                    write_slice(self.session.api, endpoint_slice)
             except ApiConflictError:
                 if attempt == ENDPOINT_WRITE_ATTEMPTS - 1:
                     raise
         if warning := zone_hints_warning(self.session, zones):
             self.warn(warning)
+
+    def complete_upgrade(self) -> None:
+        """Convert the EndpointSlices of release 0.2. The new ones inherit the switch for zone hints."""
+        if enable_owners(self.session.api, self._ref.namespace, self._ref.instance):
+            self._write_endpoints(self._loop.reconcile(self._rollout.plan_pass))
 
     def check_interrupted(self) -> None:
         """Raise if the update is interrupted or a Pod is stuck."""

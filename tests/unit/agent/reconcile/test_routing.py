@@ -26,11 +26,10 @@ from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S, MAX_REPLICA_LAG
 from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.kube.api.client import Api, connect
-from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, pods_in, slice_path, write_endpoints
+from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, slice_path, write_endpoints
 
 ME, OTHER = Member(0, 0), Member(0, 1)
 ENV = Environment("t-s0-0", "n", "t", "10.0.0.1", "t-s0-0.t-headless.n.svc", ME, architecture="failover")
-RW, RO = slice_path("n", "t-rw"), slice_path("n", "t-ro")
 PODS = "/api/v1/namespaces/n/pods/"
 
 
@@ -116,10 +115,10 @@ class Harness:
         write_endpoints(self.api, "n", "t", desired_endpoints(endpoint(member), []))
 
     def rw(self) -> tuple[str, ...]:
-        return pods_in(self.fake.objects[RW])
+        return self.fake.endpoint_pods("t-rw")
 
     def ro(self) -> tuple[str, ...]:
-        return pods_in(self.fake.objects[RO])
+        return self.fake.endpoint_pods("t-ro")
 
 
 @pytest.fixture
@@ -248,8 +247,11 @@ def test_manual_mode_writes_endpoints_only_if_already_routed_here(harness: Harne
     router = harness.router(ManualMode(Mock(), Mock(), Mock()))
     router.update(harness.last_poll, 0.0)
     assert router.problems == ()
-    harness.route_to(OTHER)
+    harness.fake.remove(slice_path("n", "t-rw"))  # As when the Pod is replaced.
     router.update(harness.last_poll, ENDPOINTS_CHECK_S)
+    assert (harness.rw(), router.problems) == ((endpoint(ME).pod,), ())
+    harness.route_to(OTHER)
+    router.update(harness.last_poll, 2 * ENDPOINTS_CHECK_S)
     assert harness.rw() == (endpoint(OTHER).pod,)
     assert router.problems != ()
 
