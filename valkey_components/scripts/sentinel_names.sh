@@ -14,6 +14,8 @@ set -euf
 state_file="${VALKEY_DATA:-/data}/sentinel.conf"
 cache_dir="${VALKEY_NAMES:-/run/names}"
 interval_s="${VALKEY_NAMES_EVERY_S:-2}"
+# A connection to this address fails at once. Without an entry, a Sentinel would keep the address that it has.
+no_address=255.255.255.255
 
 [ -s "$cache_dir/hosts" ] || cat /etc/hosts >"$cache_dir/hosts"
 [ "${1:-}" != init ] || exit 0
@@ -82,17 +84,26 @@ while :; do
   done
   wait
 
-  # Keep the last known address if a lookup fails. Omit an address that two names share: one entry is stale, and a vote
-  # must not be attributed to the wrong Sentinel.
+  current=""
+  for name in $hosts; do
+    if { read -r address _ <"$cache_dir/$name.new"; } 2>/dev/null && [ -n "$address" ]; then
+      echo "$address" >"$cache_dir/$name"
+      current="$current $address"
+    fi
+  done
+
+  # Keep the last known address if a lookup fails, until another Pod has it: the servers of all monitored instances
+  # accept the same password. Omit an address that two names still share: one entry is stale, and a vote must not be
+  # attributed to the wrong Sentinel.
   lines="" seen="" duplicates=""
   for name in $hosts; do
-    { read -r address _ <"$cache_dir/$name.new"; } 2>/dev/null || address=""
-    case "$address" in
-    "") { read -r address <"$cache_dir/$name"; } 2>/dev/null || continue ;;
-    *) echo "$address" >"$cache_dir/$name" ;;
-    esac
+    { read -r address <"$cache_dir/$name"; } 2>/dev/null || continue
+    if [ ! -s "$cache_dir/$name.new" ]; then
+      case "$current " in *" $address "*) address=$no_address && echo "$address" >"$cache_dir/$name" ;; esac
+    fi
     case "$seen " in *" $address "*) duplicates="$duplicates $address" ;; esac
-    seen="$seen $address" lines="$lines$address $name$newline"
+    [ "$address" = "$no_address" ] || seen="$seen $address"
+    lines="$lines$address $name$newline"
   done
   read_file /etc/hosts
   while read -r address name; do

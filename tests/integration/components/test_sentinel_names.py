@@ -26,6 +26,7 @@ from tests.integration.components.test_sentinel_script import (
     role,
     wait_until,
 )
+from valkeyctl.agent.dns import NO_ADDRESS
 from valkeyctl.dataplane.auth.acl import SENTINEL
 
 SCRIPT = Path("valkey_components/scripts/sentinel_names.sh").resolve()
@@ -152,6 +153,21 @@ def test_address_shared_by_two_names_is_omitted(script: HostsScript) -> None:
     script.start("init").wait(timeout=DEADLINE_S)
     script.start()
     script.await_entries({FIRST: "10.0.0.3"})
+
+
+def test_names_without_a_pod_give_up_addresses_that_other_pods_receive(script: HostsScript) -> None:
+    """A shared Sentinel would otherwise monitor a server of another instance as the primary of one without Pods."""
+    others = [f"orders-s0-{ordinal}.orders-headless.data.svc" for ordinal in range(2)]
+    addresses, gone = ["10.0.0.3", "10.0.0.4"], dict.fromkeys((FIRST, SECOND), NO_ADDRESS)
+    script.write_sentinel_conf(FIRST, SECOND, *others)
+    script.start("init").wait(timeout=DEADLINE_S)
+    script.start()
+    script.set_dns_records(known := dict(zip(gone, addresses, strict=True)))
+    script.await_entries(known)
+    script.set_dns_records(reused := dict(zip(others, addresses, strict=True)))
+    script.await_entries(gone | reused)
+    script.set_dns_records(reused | {FIRST: "10.0.0.5"})
+    script.await_entries(gone | reused | {FIRST: "10.0.0.5"})
 
 
 def test_script_exits_on_sigterm(script: HostsScript) -> None:
