@@ -11,7 +11,7 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
-from valkeyctl.dataplane.sentinel.model import CRASHES_ON_SWITCHOVER, SENTINEL_PORT
+from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL, system_credentials
 from valkeyctl.providers import Preflight, SentinelMonitor
 from valkeyctl.providers.preflight import PreflightArgs, ServerInputs, TopologyInputs
@@ -150,11 +150,6 @@ class ValkeySentinel(pulumi.ComponentResource):
     def _warnings(self) -> Iterator[str]:
         if not self._owned:  # An instance warns of its servers and its own Sentinels together.
             yield from (f"Sentinel set {self._name}: {text}" for text in image_warnings(self._args.server_image))
-        if (version := version_label(self._args.server_image)) in CRASHES_ON_SWITCHOVER:
-            yield (
-                f"Sentinels of Valkey {version} may crash at SENTINEL FAILOVER ... COORDINATED. `pulumi up` and the "
-                "agents avoid that command on this version. Do not run it manually, and upgrade to a newer release."
-            )
         own = template_labels(sentinel.pod_template(self._current_pods()))
         # A Sentinel may also be placed relative to the servers of the instance that owns it.
         pod_labels = [own, *([selector(self._name)] if self._owned else [])]

@@ -29,6 +29,7 @@ from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.ranking import DataState
+from valkeyctl.dataplane.replication.clients import NO_ROUTING
 from valkeyctl.dataplane.replication.model import NO_PRIMARY, ReplicationSpec
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.api.client import Api, connect
@@ -115,6 +116,7 @@ def main() -> None:
     group: Any = SimpleNamespace(
         spec=spec,
         dns=DnsCache(),
+        routing=NO_ROUTING,
         lease_failover_disabled=False,
         desired=SimpleNamespace(has_source=False),
         endpoint_of=endpoint_of,

@@ -12,13 +12,9 @@ import valkey
 
 from tests.core import core_on, each_version
 from tests.dataplane.background import Background
-from tests.dataplane.sentinels import APPLICATION, ReplicationGroup
+from tests.dataplane.sentinels import ReplicationGroup
 from tests.operation import ProgressLog
-from tests.timeouts import TIMEOUT_S
-from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.client import Client, DirectDialer
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.sentinel.apply import run_switchover
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, primary_reported_by
 
 FIRST, SECOND, THIRD = Member(0, 0), Member(0, 1), Member(0, 2)
@@ -138,15 +134,13 @@ def test_switchover_loses_no_acknowledged_write(group: ReplicationGroup) -> None
         assert rerun_reports.done == ()
 
 
-def test_newer_sentinels_coordinate_switchover_of_older_servers() -> None:
+def test_newer_sentinels_switch_older_servers_over() -> None:
     with ReplicationGroup("8.1", members=2, newer=True) as group:
         group.start()
         spec = replace(group.spec, requested_primary=SECOND)
-        reports = ProgressLog()
         with StickyWriter(group) as writer:
-            group.run(spec, progress=reports)
+            group.run(spec)
         group.assert_matches_spec(spec, SECOND)
-        assert any("coordinated" in line for line in reports.done)
         assert writer.lost(SECOND) == []
 
 
@@ -167,7 +161,6 @@ def test_switchover_resumes_after_any_step(group: ReplicationGroup) -> None:
 
 @pytest.mark.parametrize("prepared", [True, False], ids=["priorities set", "manual"])
 def test_sentinels_are_updated_after_direct_failover_to(group: ReplicationGroup, *, prepared: bool) -> None:
-    """This is the state after a run is killed between `FAILOVER TO` and the update of the Sentinels."""
     with group:
         group.start()
         spec = group.spec
@@ -177,40 +170,11 @@ def test_sentinels_are_updated_after_direct_failover_to(group: ReplicationGroup,
                 group.execute(member, "CONFIG", "SET", "replica-priority", 101)
             group.await_(lambda: sorted(e["slave-priority"] for e in group.entries(0, "REPLICAS")) == ["100", "101"])
         with StickyWriter(group) as writer:
-            endpoint = group.server_directory()[FIRST]
-            session = Client(endpoint, DirectDialer(APPLICATION), 5.0)
             address = group.address(THIRD)
-            run_switchover(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 2000))
-            session.close()
-            assert group.role(THIRD) == "master"
+            group.execute(FIRST, "FAILOVER", "TO", address.host, address.port)
+            group.await_(lambda: group.role(THIRD) == "master")
             group.run(spec)
         group.assert_matches_spec(spec, THIRD)
         assert writer.lost(THIRD) == []
         for member in spec.servers:
             assert group.execute(member, "CONFIG", "GET", "replica-priority") == ["replica-priority", "100"]
-
-
-@each_version
-def test_switchover_to_frozen_replica_aborts_and_writes_resume(group: ReplicationGroup) -> None:
-    with group:
-        group.start()
-        spec = group.spec
-        group.run(spec)
-        frozen = group.servers[SECOND]
-        frozen.freeze()
-        try:
-            session = Client(group.server_directory()[FIRST], DirectDialer(APPLICATION), 5.0)
-            with StickyWriter(group) as writer:
-                address = group.address(SECOND)
-                with pytest.raises(errors.ReplyError, match="remains the primary"):
-                    run_switchover(session, 5.0, ("FAILOVER", "TO", address.host, address.port, "TIMEOUT", 300))
-                count, deadline = len(writer.acknowledged), time.monotonic() + TIMEOUT_S
-                while len(writer.acknowledged) < count + 10:
-                    assert time.monotonic() < deadline, "writes did not resume"
-                    time.sleep(0.01)
-            session.close()
-            assert group.role(FIRST) == "master"
-            assert writer.longest_gap_s < TIMEOUT_S
-        finally:
-            frozen.thaw()
-        assert writer.lost(FIRST) == []

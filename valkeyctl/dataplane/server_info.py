@@ -53,10 +53,9 @@ class ServerInfo:
         return self.is_replica and not self.failing_over
 
     @property
-    def switched_over(self) -> bool | None:
-        """Whether a `FAILOVER TO` away from this server has succeeded. None if it is not over."""
-        # The role alone is not enough: the old primary reports `slave` early, and reverts if the target fails.
-        return None if "role" not in self.fields or self.failing_over else self.is_replica
+    def is_fenced(self) -> bool:
+        """Whether the server is a primary in a `FAILOVER` that cannot complete, because it has no replica."""
+        return self.is_primary and self.failing_over and self.fields.get("connected_slaves") == "0"
 
     @property
     def link_status(self) -> str | None:

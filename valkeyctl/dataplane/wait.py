@@ -15,6 +15,21 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+class Clock:
+    """The time source of a wait, which a simulation can replace."""
+
+    def now(self) -> float:
+        """Return the monotonic time in seconds."""
+        return time.monotonic()
+
+    def sleep(self, seconds: float) -> None:
+        """Block the calling thread."""
+        time.sleep(seconds)
+
+
+CLOCK = Clock()
+
+
 @dataclass
 class Poll:
     """A bounded wait. Iterate over it for one attempt per interval, or pass a condition to `until`.
@@ -33,17 +48,18 @@ class Poll:
     timeout: float | Deadline
     interval_s: float
     operation: Operation = SILENT
+    clock: Clock = CLOCK
 
     def __iter__(self) -> Iterator[None]:
-        started_at = time.monotonic()
+        started_at = self.clock.now()
         while True:
             yield
             self.operation.keep_waiting(self.description)
             ends_at = started_at + self.timeout if isinstance(self.timeout, int | float) else self.timeout.at
-            remaining_s = ends_at - time.monotonic()
+            remaining_s = ends_at - self.clock.now()
             if remaining_s <= 0:
                 return
-            time.sleep(min(self.interval_s, remaining_s))
+            self.clock.sleep(min(self.interval_s, remaining_s))
 
     def until(self, condition: Callable[[], T]) -> T | None:
         """Return the first true result of `condition`, or None at the timeout. Its errors propagate."""

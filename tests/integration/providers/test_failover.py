@@ -109,7 +109,7 @@ def test_rollout_replaces_pods_in_order_without_losing_writes(
     assert [line for line in env.applied_steps() if "replaced Pod" in line or "switch over" in line] == [
         "s0-2: replaced Pod",
         "s0-1: replaced Pod",
-        "s0-0: switch over to s0-1 (FAILOVER TO)",
+        "s0-0: switch over to s0-1",
         "s0-0: replaced Pod",
     ]
     assert outs["primary"] == "sessions-s0-1"
@@ -178,9 +178,7 @@ def test_rollout_switchover_satisfies_token(env: GroupEnv) -> None:
     env.sets.declare("r2")
     outs = env.update(workload_revision="r2", switchover={"to": "any", "token": "today"})
     assert outs["primary"] == "sessions-s0-1"
-    assert [line for line in env.applied_steps() if "switch over" in line] == [
-        "s0-0: switch over to s0-1 (FAILOVER TO)"
-    ]
+    assert [line for line in env.applied_steps() if "switch over" in line] == ["s0-0: switch over to s0-1"]
 
 
 def test_rollout_switches_over_directly_to_requested_target(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
@@ -189,9 +187,7 @@ def test_rollout_switches_over_directly_to_requested_target(env: GroupEnv, capsy
     assert "switch over from s0-0 to s0-2, then s0-0" in env.preview(capsys, **inputs)[0]
     env.sets.declare("r2")
     assert env.update(**inputs)["primary"] == "sessions-s0-2"
-    assert [line for line in env.applied_steps() if "switch over" in line] == [
-        "s0-0: switch over to s0-2 (FAILOVER TO)"
-    ]
+    assert [line for line in env.applied_steps() if "switch over" in line] == ["s0-0: switch over to s0-2"]
 
 
 @pytest.mark.core

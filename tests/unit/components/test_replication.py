@@ -341,16 +341,6 @@ def test_standalone_sentinel_set_registers_expected_resources() -> None:
     assert all("Preflight shared-sentinel" in stack.below(label) for label in written)
 
 
-@pytest.mark.parametrize(("image", "warned"), [("valkey/valkey:9.1.0-alpine", True), ("valkey/valkey:9.1.2", False)])
-def test_sentinel_version_with_known_crash_logs_warning(
-    image: str, *, warned: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    warnings: list[str] = []
-    monkeypatch.setattr(pulumi.log, "warn", lambda text, _resource: warnings.append(text))
-    failover(image=image)
-    assert any("may crash" in text for text in warnings) == warned
-
-
 def test_server_and_sentinel_selectors_do_not_overlap() -> None:
     stack = failover()
     spec = stack["StatefulSet sessions-sentinel"].inputs["spec"]

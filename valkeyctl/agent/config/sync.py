@@ -195,7 +195,8 @@ class ConfigSync:
                 if not watches and time.monotonic() >= connect_at:
                     connect_at = time.monotonic() + RECONNECT_S
                     watches = self._connect()
-                if self._local.monitor.state.serving:
+                state = self._local.monitor.state
+                if state.serving and not state.is_fenced:  # A switchover suspends `min-replicas-to-write`.
                     self._sync()
                 if self._api is not None:
                     self._connection_secrets.sync(self._api)

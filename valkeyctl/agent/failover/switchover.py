@@ -2,28 +2,30 @@
 
 from __future__ import annotations
 
-import threading
 import time
 from abc import ABC, abstractmethod
-from contextlib import suppress
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from functools import partial
+from typing import TYPE_CHECKING, Protocol
 
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply
-from valkeyctl.agent.server.state import ServerState
-from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
+from valkeyctl.agent.server.client import ServerConnection, ServerLink
+from valkeyctl.agent.server.state import ServerState, in_sync_replicas
+from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import Candidate, best_first
-from valkeyctl.dataplane.replication.model import failover_to
-from valkeyctl.dataplane.wait import Poll
+from valkeyctl.dataplane.wait import CLOCK, Clock
 
 if TYPE_CHECKING:
     from valkeyctl.agent.peers.group import ReplicationGroup
+    from valkeyctl.dataplane.replication.clients import Routing
 
 SOURCE = "prestop"
 POLL_TIMEOUT_S = 1.0
 """Seconds to wait for a new poll of the local server."""
+MAX_FOLLOWER_LAG_S = 3.0
+"""Seconds without an acknowledgment after which a switchover does not wait for a replica that is not its target."""
 
 
 class ShutdownSwitchover(ABC):
@@ -83,38 +85,47 @@ class GroupSwitchover(ShutdownSwitchover, ABC):
 
 
 class ReplicationSwitchover(GroupSwitchover):
-    """A switchover by `FAILOVER TO`, in a replication group without Sentinels."""
-
-    _CATCH_UP_MS = 4000
-    """Milliseconds for a replica to catch up while writes are paused. After that, the primary keeps its role."""
-    _POLL_S = 0.02
-    _REQUEST_ACKS_S = 1.0
+    """A switchover in a replication group without a Lease or Sentinels."""
 
     def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
-        member = self._group.desired.member_at(replica.at.host)
-        if member is None:
-            return
-        try:
-            with self._local.connect() as link:
-                reply = link.execute(failover_to(replica.at, self._CATCH_UP_MS))[0]
-        except (OSError, MalformedReplyError) as error:
-            self._log.warning(SOURCE, f"cannot send FAILOVER TO {member} to the local server: {error}")
-            return
-        if isinstance(reply, RawErrorReply):
-            self._log.warning(SOURCE, f"the local server rejected FAILOVER TO {member}: {reply.text}")
-            return
-        threading.Thread(target=self._request_acks, args=(member,), name="request-acks", daemon=True).start()
-        timeout_s = min(deadline - time.monotonic(), self._CATCH_UP_MS / 1000 + 1.0)
-        for _ in Poll("the switchover", timeout_s, self._POLL_S):
-            state = self._monitor.refresh(POLL_TIMEOUT_S)
-            if not state.serving or state.switched_over is not None:
-                return
+        group = self._group
+        replicas = in_sync_replicas(self._monitor.state, group.desired.member_at, max_lag_s=MAX_FOLLOWER_LAG_S)
+        if (target := group.desired.member_at(replica.at.host)) is not None:
+            addresses = {member: one.at for member, one in {**replicas, target: replica}.items()}
+            drive_switchover(self._local, group, group.routing, target, addresses, deadline - time.monotonic())
 
-    def _request_acks(self, member: Member) -> None:
-        """Make the replica acknowledge its offset now. `FAILOVER` waits for that, and it happens only once a second.
 
-        The replica sends the acknowledgment only to its primary, so no reply is read on this connection.
-        """
-        with suppress(OSError, MalformedReplyError), self._group.connect_to(member) as link:
-            for _ in Poll("the replica's acknowledgment", self._REQUEST_ACKS_S, self._POLL_S):
-                link.send(REQUEST_ACK)
+class Connector(Protocol):
+    """A source of connections to the servers of a replication group."""
+
+    def connect_to(self, member: Member) -> ServerConnection:
+        """Return an authenticated connection to a member's server. Raises OSError or MalformedReplyError."""
+        ...
+
+
+def drive_switchover(
+    local: LocalMember,
+    connector: Connector,
+    routing: Routing,
+    target: Member,
+    replicas: Mapping[Member, Address],
+    catch_up_s: float,
+    clock: Clock = CLOCK,
+) -> bool:
+    """Run `SwitchoverDriver` from the local server to `target`, one of the in-sync `replicas`. Errors are logged.
+
+    Returns False only if the target certainly was not and will not be promoted.
+    """
+    from valkeyctl.dataplane.replication.switchover import SwitchoverDriver  # noqa: PLC0415 - not needed for a start
+
+    own = local.environment.member
+    links = {member: ServerLink(partial(connector.connect_to, member)) for member in (own, *replicas)}
+    driver = SwitchoverDriver(own, target, replicas[target], links, routing, clock)
+    try:
+        driver.run(catch_up_s)
+    except ValkeyctlError as error:
+        local.log.warning("switchover", f"switchover to {target} failed: {error.problem}")
+    finally:
+        for link in links.values():
+            link.close()
+    return driver.may_have_promoted

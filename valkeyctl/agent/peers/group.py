@@ -13,6 +13,7 @@ from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerState, replication_state
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
+from valkeyctl.dataplane.replication.clients import NO_ROUTING
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.labels import REPLICA
 from valkeyctl.kube.records.status import replication_spec
@@ -24,6 +25,7 @@ class ReplicationGroup:
     Attributes:
         dns: The addresses of the members' and the Sentinels' host names.
         last_upstream: The member that the local server replicated when it was last observed, if any.
+        routing: The routing loop, once the agent has loaded it.
     """
 
     def __init__(self, local: LocalMember, peers: Peers) -> None:
@@ -32,6 +34,7 @@ class ReplicationGroup:
         self.desired = DesiredStateCache(local.environment, peers)
         self.dns = DnsCache(local.environment.domain, local.environment.ip_family)
         self.last_upstream: Member | None = None
+        self.routing = NO_ROUTING
 
     def on_poll(self, state: ServerState) -> None:
         """Update `last_upstream`. Call this with every poll."""
@@ -72,7 +75,9 @@ class ReplicationGroup:
         return {endpoint.member: endpoint for endpoint in endpoints if endpoint.address}
 
     def connect_to(self, member: Member) -> ServerConnection:
-        """Return an authenticated connection to another member's server. Raises OSError."""
+        """Return an authenticated connection to a member's server. Raises OSError or MalformedReplyError."""
+        if member == self._local.environment.member:
+            return self._local.connect()
         address = self.peers.addresses().get(member)
         if address is None:
             raise ConnectionError(f"the address of {member} is unknown")

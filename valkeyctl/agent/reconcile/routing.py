@@ -9,23 +9,25 @@ demotion. An API server outage blocks these tasks but does not affect the server
 from __future__ import annotations
 
 import math
+import threading
 import time
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Sequence
+from contextlib import closing, suppress
 
 from valkeyctl.agent.config.render import read_mounted_zones
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import ChangeLog
-from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.role_labels import RoleLabels
-from valkeyctl.agent.server.client import MalformedReplyError
+from valkeyctl.agent.server.client import ServerLink
 from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replicas, replication_state
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
-from valkeyctl.dataplane.replication.model import is_relay
+from valkeyctl.dataplane.replication.clients import MAX_FENCE_S, Routing, close_clients, demote
+from valkeyctl.dataplane.replication.model import NO_PRIMARY, is_relay
 from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import path_of
@@ -88,8 +90,6 @@ ROUNDS_S = (0.1, 0.5, 2.0)
 """Seconds from the change of the Service to each round. Until kube-proxy has applied it, clients reconnect here."""
 MIN_CHECK_S, MAX_CHECK_S = 0.03, 0.5
 """The range of seconds between checks of the Service. The interval grows with the time since the demotion."""
-CLIENT_TYPES = ("normal", "pubsub")
-"""The client types to disconnect. A subscriber has the type `pubsub` even if it also writes, as RESP3 allows."""
 
 
 class ClientDisconnector:
@@ -102,8 +102,8 @@ class ClientDisconnector:
         due_at: The monotonic time at which `update` has work to do.
     """
 
-    def __init__(self, local: LocalMember, peers: Peers) -> None:
-        self._local, self._peers = local, peers
+    def __init__(self, local: LocalMember) -> None:
+        self._local = local
         self._was_primary = False
         self._demoted_at = self._deselected_at = self.due_at = math.inf
 
@@ -123,8 +123,10 @@ class ClientDisconnector:
             self._deselected_at, self.due_at = now, now + ROUNDS_S[0]
             return
         try:
-            self._kill_clients()
-        except (OSError, MalformedReplyError):
+            with closing(ServerLink(self._local.connect)) as server:
+                if closed := close_clients(server):
+                    self._local.log.info(SOURCE, f"closed {closed} client connections: this server is not the primary")
+        except ValkeyctlError:
             return  # Either the server has exited and closed its connections, or a later call retries.
         rounds = (self._deselected_at + after_s for after_s in ROUNDS_S)
         self.due_at = next((at for at in rounds if at > now), math.inf)
@@ -134,37 +136,6 @@ class ClientDisconnector:
         env = self._local.environment
         primary_slice = self._local.api().find(slice_path(env.namespace, primary_service_name(env.instance)))
         return primary_slice is not None and pods_in(primary_slice) == (env.pod,)
-
-    def _kill_clients(self) -> None:
-        members = (self._local.environment.address, *self._peers.addresses().values())
-        with self._local.connect() as link:
-            replies = link.execute(*(("CLIENT", "LIST", "TYPE", kind) for kind in CLIENT_TYPES))
-            lists = [entry.decode(errors="replace") for entry in replies if isinstance(entry, bytes)]
-            client_ids = [client for entry in lists for client in external_client_ids(entry, members)]
-            if client_ids:
-                link.execute(*(("CLIENT", "KILL", "ID", entry) for entry in client_ids))
-        if client_ids:
-            self._local.log.info(
-                SOURCE, f"closed {len(client_ids)} client connections: this server is no longer the primary"
-            )
-
-
-def external_client_ids(reply: str, members: Collection[str]) -> Iterator[str]:
-    """Yield the IDs of the external clients in a `CLIENT LIST` reply.
-
-    Internal clients are the addresses in `members`, system users (with the prefix `_`), and connections from within the
-    Pod: over loopback, as `pulumi up` connects, or over the Unix socket, whose path appears as the address.
-    """
-    for line in reply.splitlines():
-        fields = {name: value for name, _, value in (word.partition("=") for word in line.split(" "))}
-        internal = _host(fields["addr"]) in members or fields.get("user", "").startswith("_")
-        local_host = _host(fields["laddr"])
-        if not internal and local_host not in ("127.0.0.1", "::1") and not local_host.startswith("/"):
-            yield fields["id"]
-
-
-def _host(address: str) -> str:
-    return address.rpartition(":")[0].strip("[]")
 
 
 ENDPOINTS_CHECK_S = 15.0
@@ -179,7 +150,7 @@ Replicas acknowledge once a second, but a primary keeps listing a replica on a l
 """
 
 
-class ClientRouter:
+class ClientRouter(Routing):
     """The loop that routes clients to the primary and to the in-sync replicas."""
 
     def __init__(self, local: LocalMember, group: ReplicationGroup, mode: FailoverMode) -> None:
@@ -193,10 +164,11 @@ class ClientRouter:
         self._due_at = float("-inf")
         self._copy_routed: tuple[list[Member], float] | None = None
         """The replicas at the last check by the designated replica, and the monotonic time of the next check."""
+        self._fenced_since = math.inf
         self._changes = ChangeLog(local.log, SOURCE)
         self._key_presence = KeyPresenceReporter(local, group.desired)
         self._labels = RoleLabels(local, group.desired)
-        self._disconnector = ClientDisconnector(local, group.peers)
+        self._disconnector = ClientDisconnector(local)
         self.problems: tuple[str, ...] = ()
         """The problems that need a reconcile: an unconfirmed primary, or deleted EndpointSlices."""
 
@@ -222,7 +194,16 @@ class ClientRouter:
 
     def update(self, live: ReplicationServerState, now: float) -> None:
         """Process one poll, and update endpoints, labels, connections and key presence as due. Raises KubeError."""
+        self._fenced_since = min(self._fenced_since, now) if live.is_fenced else math.inf
+        if now - self._fenced_since > MAX_FENCE_S:
+            self._local.log.warning(SOURCE, "demoting self: the switchover that fenced the server was interrupted")
+            with closing(ServerLink(self._local.connect)) as server:
+                demote(server, NO_PRIMARY)
+            self._local.monitor.request_poll()
         self._disconnector.update(now, is_primary=live.is_primary)
+        if live.is_fenced:
+            self._routed_replicas, self._due_at = None, float("-inf")
+            return
         if not live.is_primary:
             self._routed_replicas, self._due_at = None, float("-inf")
             self._route_to_copy(live, now)
@@ -307,25 +288,21 @@ class ClientRouter:
             self._last_observed = (slices.version, time.monotonic())
         return slices, self._last_observed[1]
 
-    def route_to_new_primary(self) -> None:
-        """Route clients to the new primary after a preStop switchover. Only the manual failover mode needs this."""
-        live = replication_state(self._local.monitor.state)
-        if not self._manual or live is None or live.upstream is None:
-            return
-        successor, env = self._group.desired.member_at(live.upstream.host), self._local.environment
+    def route_to(self, primary: Member, timeout_s: float, /) -> None:
+        """Move the primary Service from this Pod to `primary`, which a switchover has just promoted. Thread-safe."""
+        writer = threading.Thread(target=self._move_service, args=(primary,), name="switchover", daemon=True)
+        writer.start()
+        writer.join(timeout_s)
+
+    def _move_service(self, successor: Member) -> None:
+        env = self._local.environment
         try:
             slices = read_endpoints(self._local.api(), env.namespace, env.instance)
-            statuses = self._group.peer_statuses()
-            if successor is None or successor not in statuses or not statuses[successor].is_primary:
-                return
-            others = [m for m, status in statuses.items() if status.linked and status.upstream == successor]
-            update_slices(
-                self._local.api(),
-                slices,
-                desired_endpoints(next(iter(self._endpoints_of([successor])), None), self._endpoints_of(others)),
-            )
+            if slices.points_to(env.pod) and (endpoints := self._endpoints_of([successor])):
+                with suppress(ApiConflictError):  # The successor's agent was faster.
+                    self._write(slices, DesiredEndpoints(rw=tuple(endpoints)))
         except ValkeyctlError as error:
-            self._changes.write(f"cannot route clients to {successor}: {error.problem}", warning=True)
+            self._local.log.warning(SOURCE, f"cannot route clients to {successor}: {error.problem}")
 
     def _endpoints_of(self, members: Sequence[Member]) -> list[Endpoint]:
         """Look up the members' endpoints in the API server. Skips Pods to which a scale-in has revoked access."""

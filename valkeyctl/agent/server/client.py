@@ -20,6 +20,7 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.auth.acl import NO_EVICT, OPERATOR
 from valkeyctl.dataplane.connection.wire import encode, open_tcp, read_replies
+from valkeyctl.dataplane.errors import ConnectFailedError, ReplyError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.server_info import ServerInfo
 
@@ -166,6 +167,31 @@ class KeptConnection:
         if self.link is not None:
             self.link.close()
             self.link = None
+
+
+class ServerLink:
+    """The `Server` that `connect` reaches. It connects at the first call, and never again after a success."""
+
+    def __init__(self, connect: Callable[[], ServerConnection]) -> None:
+        self._connect = connect
+        self._link: ServerConnection | None = None
+
+    def call(self, *commands: Command) -> list[object]:
+        """Send the commands, as `Server.call` describes."""
+        try:
+            self._link = self._link or self._connect()
+            replies = self._link.execute(*commands)
+        except (OSError, MalformedReplyError) as error:
+            raise ConnectFailedError("the connection to the server failed", cause=str(error)) from error
+        for reply in replies:
+            if isinstance(reply, RawErrorReply):
+                raise ReplyError("the server returned an error", cause=reply.text)
+        return [*replies]
+
+    def close(self) -> None:
+        """Close the connection. Idempotent; never raises."""
+        if self._link is not None:
+            self._link.close()
 
 
 def connect_authenticated(

@@ -19,7 +19,6 @@ from valkeyctl.kube.records.status import read_status
 
 if TYPE_CHECKING:
     from valkeyctl.agent.failover.base import FailoverMode
-    from valkeyctl.agent.reconcile.routing import ClientRouter
 
 TEARDOWN_OUTCOME = "switchover skipped: the instance is being destroyed"
 
@@ -37,27 +36,18 @@ class Shutdown(Protocol):
 
 
 class ReplicationShutdown:
-    """The `Shutdown` of a replication group's member.
-
-    Attributes:
-        router: The routing loop, once the agent has loaded it.
-    """
+    """The `Shutdown` of a replication group's member."""
 
     def __init__(self, local: LocalMember, status: StatusReporter, mode: FailoverMode) -> None:
         self._local, self._status, self._mode = local, status, mode
-        self.router: ClientRouter | None = None
 
     def switch_over(self, deadline: float) -> str:
-        """Switch over through the failover mode, and route the clients to the new primary."""
+        """Switch over through the failover mode."""
         self._status.stopping = True
         if _writes_paused(self._local):
             self._mode.prepare_shutdown()
-            outcome = "switchover skipped: CLIENT PAUSE is in effect because all members are about to stop"
-        else:
-            outcome = self._mode.switch_over(deadline)
-        if self.router is not None:
-            self.router.route_to_new_primary()
-        return outcome
+            return "switchover skipped: CLIENT PAUSE is in effect because all members are about to stop"
+        return self._mode.switch_over(deadline)
 
     def prepare_teardown(self) -> None:
         """Report the server as stopping, and keep fencing from interrupting its shutdown."""

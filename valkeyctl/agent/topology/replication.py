@@ -82,8 +82,7 @@ class ReplicationTopology:
         self._source = SourceLoop(local, status, group)
         self._policy = ReplicationStartPolicy(local, status, group, self._mode)
         self.gate = StartupGate(local, self._policy)
-        self._shutdown = ReplicationShutdown(local, status, self._mode)
-        self._pre_stop = PreStop(local, self._shutdown)
+        self._pre_stop = PreStop(local, ReplicationShutdown(local, status, self._mode))
         self._busy = ReplicationBusyGuard(local, status, group, self._mode)
         local.monitor.listeners += [
             self.gate.on_poll,
@@ -131,7 +130,7 @@ class ReplicationTopology:
         from valkeyctl.agent.reconcile.routing import ClientRouter
 
         local, group, mode = self.local, self._group, self._mode
-        self._shutdown.router = router = ClientRouter(local, group, mode)
+        group.routing = router = ClientRouter(local, group, mode)
         policy = ReplicationReconcilePolicy(local.environment, self._status, group, mode, router)
         threads.start("routing", API_HEARTBEAT_S, router.run)
         threads.start("leader", API_HEARTBEAT_S, Leader(local, self.peers, policy).run)

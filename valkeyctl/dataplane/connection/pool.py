@@ -6,11 +6,11 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Mapping
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Generic, Protocol, Self, TypeVar
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.client import Client, Credentials, Dialer
+from valkeyctl.dataplane.connection.client import Client, Command, Credentials, Dialer, raise_errors
 from valkeyctl.dataplane.info import DiskProblem
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
 from valkeyctl.dataplane.settings import parse_config_get
@@ -193,6 +193,21 @@ class ConnectionPool:
             session = self._busy.pop(member, None)
         if session is not None:
             session.close()
+
+
+@dataclass(frozen=True)
+class PooledServer:
+    """The `Server` at `endpoint`, over its connection in `pool`."""
+
+    pool: ConnectionPool
+    endpoint: Endpoint
+
+    def call(self, *commands: Command) -> list[object]:
+        """Send the commands, as `Server.call` describes. The next call after a failure reconnects."""
+        (result,) = self.pool.each({self.endpoint.member: self.endpoint}, lambda one: one.execute(commands)).values()
+        if isinstance(result, errors.ValkeyctlError):
+            raise result
+        return [*raise_errors(result)]
 
 
 _STOPS_WRITES = "stop-writes-on-bgsave-error"

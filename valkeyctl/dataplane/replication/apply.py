@@ -7,47 +7,45 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.parse import REQUEST_ACK, ROLE, is_primary
 from valkeyctl.dataplane.connection.client import Client, Command, Dialer
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, MemberTracker
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, MemberTracker, PooledServer
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Address, Endpoint, EndpointSource, Member, pluralize
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile.plan import Plan, StepT
-from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView, failover_to
+from valkeyctl.dataplane.replication.clients import NO_ROUTING, Routing, demote
+from valkeyctl.dataplane.replication.model import NO_PRIMARY, ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.observe import query_members
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import (
-    SWITCHOVER_TIMEOUT_MS,
     AbortSwitchover,
     Action,
     Demote,
+    DemoteFenced,
     Promote,
     Replicate,
     SetAnnounceIp,
     Switchover,
 )
-from valkeyctl.dataplane.wait import Poll
-
-ACK_POLL_S, ACK_INTERVAL_S = 0.5, 0.005
-"""The duration and interval, in seconds, of the `REPLCONF GETACK` polling during a switchover."""
-
-# Error replies that mean that the step has already taken effect, and so are not failures.
-_TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
-    Switchover: ("FAILOVER is not valid when server is a replica", "FAILOVER already in progress"),
-    AbortSwitchover: ("No failover in progress",),
-}
+from valkeyctl.dataplane.replication.switchover import SwitchoverDriver
 
 
 def apply_all(
-    pool: ConnectionPool, steps: Sequence[Action], endpoints: Mapping[Member, Endpoint]
+    pool: ConnectionPool, steps: Sequence[Action], endpoints: Mapping[Member, Endpoint], routing: Routing = NO_ROUTING
 ) -> Mapping[Action, errors.ValkeyctlError]:
-    """Execute the steps of one pass, and return the error of each step that failed."""
-    failed = send_steps(pool, steps, endpoints, commands_of=_commands, took_effect=_took_effect)
-    targets = {step.target for step in steps if isinstance(step, Switchover) and step not in failed}
-    # Errors are ignored here, because they only make the switchover slower.
-    pool.each({target: endpoints[target] for target in targets if target in endpoints}, _request_acks)
+    """Execute the steps of one pass, and return the error of each step that failed. A switchover uses `routing`."""
+    failed = dict(send_steps(pool, steps, endpoints, commands_of=_commands, took_effect=_took_effect))
+    servers = {member: PooledServer(pool, endpoint) for member, endpoint in endpoints.items()}
+    for step in (step for step in steps if step not in failed):
+        try:
+            if isinstance(step, Switchover):
+                involved = {member: servers[member] for member in (step.member, step.target, *step.followers)}
+                SwitchoverDriver(step.member, step.target, step.to, involved, routing).run()
+            elif isinstance(step, DemoteFenced):
+                demote(servers[step.member], NO_PRIMARY)
+        except errors.ValkeyctlError as error:
+            failed[step] = error
     return failed
 
 
@@ -101,33 +99,20 @@ def _commands(step: Action, at: Endpoint) -> list[Command]:
             return [("REPLICAOF", "NO", "ONE")]
         case Replicate(to=to) | Demote(to=to):
             return [("REPLICAOF", to.host, to.port)]
-        case Switchover(to=to):
-            return [failover_to(to, SWITCHOVER_TIMEOUT_MS)]
+        case Switchover() | DemoteFenced():
+            return []  # Each takes several round trips, which `apply_all` makes.
         case AbortSwitchover():
             return [("FAILOVER", "ABORT")]
 
 
 def _took_effect(step: Action, _command: Command, reply: errors.ValkeyctlError) -> bool:
-    return any(text in reply.problem for text in _TOOK_EFFECT.get(type(step), ()))
-
-
-def _request_acks(session: Client) -> None:
-    """Make a switchover target acknowledge its offset repeatedly, until it is the primary or `ACK_POLL_S` has passed.
-
-    A replica acknowledges only once a second by itself, and the primary pauses writes until it does. In measurements,
-    this shortened the pause from up to 1 s to 10 ms.
-    """
-    for _ in Poll("the switchover", ACK_POLL_S, ACK_INTERVAL_S):
-        session.send(REQUEST_ACK)
-        role = session.execute([ROLE])[0]
-        if not isinstance(role, bytes) or is_primary(role):
-            return
+    return isinstance(step, AbortSwitchover) and "No failover in progress" in reply.problem
 
 
 Planner = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
 
 
-def reconcile_replication(
+def reconcile_replication(  # noqa: PLR0913
     spec: ReplicationSpec,
     discovery: EndpointSource,
     dialer: Dialer,
@@ -137,17 +122,19 @@ def reconcile_replication(
     operation: Operation = SILENT,
     missing_since: Mapping[Member, float] | None = None,
     planner: Planner = plan,
+    routing: Routing = NO_ROUTING,
 ) -> ReplicationView:
     """Reconcile the replication group to `spec`, and return the observation that shows the desired state.
 
     `discovery` supplies the endpoints for the observations, `missing_since` is passed to `MemberTracker`, and `planner`
-    is the planner. Observed progress extends `deadline`. See `reconcile.run` for the other arguments and the errors.
+    is the planner. Observed progress extends `deadline`. A switchover moves the clients through `routing`. See
+    `reconcile.run` for the other arguments and the errors.
     """
     with ConnectionPool(dialer, timeout_s=TIMEOUT_S) as pool:
         tracker = MemberTracker[ServerView](
             discovery, lambda at: query_members(pool, spec, at), missing_since=missing_since
         )
-        work = _ReplicationReconciler(spec, pool, tracker, planner, deadline)
+        work = _ReplicationReconciler(spec, pool, tracker, planner, deadline, routing)
         return reconcile.run(work, deadline_s=deadline_s, deadline=deadline, operation=operation)
 
 
@@ -160,6 +147,7 @@ class _ReplicationReconciler:
     tracker: MemberTracker[ServerView]
     planner: Planner
     deadline: Deadline | None
+    routing: Routing
 
     @property
     def name(self) -> str:
@@ -175,7 +163,7 @@ class _ReplicationReconciler:
         return self.planner(self.spec, view)
 
     def apply(self, steps: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
-        return apply_all(self.pool, steps, self.tracker.endpoints)
+        return apply_all(self.pool, steps, self.tracker.endpoints, self.routing)
 
     def summarize(self, view: ReplicationView) -> str:
         return f"{len(view.nodes)} of {pluralize(len(view.outcomes), 'member')} reachable"

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.ranking import DataKind, Tier, failover_target, initial_primary, least_data_loss, tier_of
 from valkeyctl.dataplane.reconcile.plan import Blocked
-from valkeyctl.dataplane.replication.model import ServerView, is_relay
+from valkeyctl.dataplane.replication.model import ServerView, SwitchoverState, is_relay
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.view import ACCESS_DENIED, Absent, Unreachable
 
@@ -48,7 +48,7 @@ def decide_primary(state: ReplicationState) -> PrimaryChoice:
     stale = tuple(node for node in state.view.primaries if state.is_stale(node))
     claimants = [node for node in state.view.primaries if node not in stale and node.has_data]
     if claimants:
-        return _keep_primary(state, claimants)
+        return _keep_primary(state, [node for node in claimants if not _is_fenced(node)] or claimants)
     best = _most_advanced(state, with_data)
     if isinstance(best, Blocked):
         return PrimaryChoice(problem=best)
@@ -66,10 +66,14 @@ def settled_primary(state: ReplicationState) -> Member | None:
     primary, recorded = decide_primary(state).primary, state.spec.last_primary
     if primary is not None and state.spec.has_source:
         return primary.member
-    if primary is None or recorded is None:
+    if primary is None or recorded is None or _is_fenced(primary):
         return None
     certain = not state.spec.external_election and Member(0, recorded) not in state.awaited
     return primary.member if certain or primary.member.ordinal == recorded else None
+
+
+def _is_fenced(node: ServerView) -> bool:
+    return node.switchover is SwitchoverState.FENCED
 
 
 def _designated_replica(state: ReplicationState) -> PrimaryChoice:

@@ -110,21 +110,13 @@ class SwitchoverState(StrEnum):
     """The progress of `FAILOVER` on the outgoing primary (`master_failover_state` in `INFO`).
 
     WAITING: writes are paused until the target has caught up. RUNNING: the server has demoted itself and is asking the
-    target to take over.
+    target to take over. FENCED: WAITING without a replica, so the target may have been promoted separately.
     """
 
     NONE = "none"
     WAITING = "waiting"
     RUNNING = "running"
-
-
-def failover_to(target: Address, timeout_ms: int) -> Command:
-    """Build the `FAILOVER TO` command, which makes a primary swap roles with a replica without losing writes.
-
-    `target` must be the address that the primary lists in `INFO replication`. The primary pauses writes until the
-    replica has caught up. After `timeout_ms` it resumes them and keeps its role, because `FORCE` is never used.
-    """
-    return ("FAILOVER", "TO", target.host, target.port, "TIMEOUT", timeout_ms)
+    FENCED = "fenced"
 
 
 @dataclass(frozen=True)
@@ -304,6 +296,7 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
     server = ServerInfo(fields)
     words = [_text(word) for word in cast("list[object]", announced)]
     settings = dict(zip(words[::2], words[1::2], strict=True))
+    switchover = _SWITCHOVER_STATES[fields.get("master_failover_state", "no-failover")]
     return ServerView(
         endpoint=endpoint,
         role=server.role,
@@ -314,7 +307,7 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
         upstream=server.primary_address,
         link=server.link,
         replicas=listed_replicas(fields),
-        switchover=_SWITCHOVER_STATES[fields.get("master_failover_state", "no-failover")],
+        switchover=SwitchoverState.FENCED if server.is_fenced else switchover,
         announced_host=settings["replica-announce-ip"],
         announced_port=int(settings.get("replica-announce-port", "0")),
         uptime_s=int(fields.get("uptime_in_seconds", "0")),

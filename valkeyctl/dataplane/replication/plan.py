@@ -17,6 +17,7 @@ from valkeyctl.dataplane.replication.steps import (
     AbortSwitchover,
     Action,
     Demote,
+    DemoteFenced,
     Promote,
     Replicate,
     SetAnnounceIp,
@@ -158,13 +159,15 @@ def await_switchover(state: ReplicationState, builder: PlanBuilder[Action]) -> b
 
     A primary pauses writes while it waits for the target, and does so forever if `FAILOVER` had no timeout. Once it has
     demoted itself, aborting is safe only if the target has not taken over: the target still reports the replica role,
-    or is gone.
+    or is gone. A fenced primary never resumes, because its target may be promoted at any time.
     """
     for node in state.nodes.values():
         if node.switchover is SwitchoverState.NONE:
             continue
         builder.wait(node.member, "its switchover completes")
-        if not state.spec.external_election and (
+        if node.switchover is SwitchoverState.FENCED:
+            builder.add(DemoteFenced(node.member))
+        elif not state.spec.external_election and (
             node.switchover is SwitchoverState.WAITING or _target_did_not_take_over(state, node)
         ):
             builder.add(AbortSwitchover(node.member))
@@ -200,7 +203,8 @@ def plan_switchover(state: ReplicationState, primary: ServerView, builder: PlanB
     ):
         builder.symptom(target, f"it is ready for a switchover from {primary.member}")
     else:
-        builder.add(Switchover(primary.member, target, listed))
+        followers = (m for m, other in state.nodes.items() if m != target and state.in_sync(other, primary))
+        builder.add(Switchover(primary.member, target, listed, tuple(followers)))
 
 
 def _switchover_target(state: ReplicationState, primary: ServerView) -> Member | None:

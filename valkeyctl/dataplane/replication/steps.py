@@ -7,9 +7,7 @@ from typing import ClassVar, TypeAlias
 
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.steps import BaseStep
-
-SWITCHOVER_TIMEOUT_MS = 5000
-"""The `TIMEOUT` of `FAILOVER`. If the target has not caught up by then, the primary aborts and resumes writes."""
+from valkeyctl.dataplane.replication.clients import MAX_FENCE_S
 
 
 @dataclass(frozen=True)
@@ -85,33 +83,44 @@ class Demote(BaseStep):
 
 @dataclass(frozen=True)
 class Switchover(BaseStep):
-    """A step that transfers the primary role from `member` to the in-sync replica `target` with `FAILOVER TO`.
+    """A step that transfers the primary role from `member` to the in-sync replica `target` with `SwitchoverDriver`.
 
-    The primary pauses writes until the replica has caught up, so no acknowledged write is lost. `to` is the replica's
-    address as the primary lists it.
+    `to` is the target's address as the primary lists it. `followers` are the other replicas that are in sync.
     """
 
     target: Member
     to: Address
-    retry_after_s: ClassVar[float] = 1.0 + SWITCHOVER_TIMEOUT_MS / 1000
+    followers: tuple[Member, ...] = field(default=(), compare=False)
+    retry_after_s: ClassVar[float] = 6.0
 
     def describe(self) -> str:
-        return f"{self.member}: switch over to {self.target} (FAILOVER TO)"
+        return f"{self.member}: switch over to {self.target}"
+
+
+@dataclass(frozen=True)
+class DemoteFenced(BaseStep):
+    """A step that demotes the fenced primary of an interrupted switchover. It keeps its data, and follows no member."""
+
+    retry_after_s: ClassVar[float] = 1.0
+    confirm_after_s: ClassVar[float] = MAX_FENCE_S
+
+    def describe(self) -> str:
+        return f"{self.member}: demote the fenced primary of an interrupted switchover"
 
 
 @dataclass(frozen=True)
 class AbortSwitchover(BaseStep):
-    """A step that ends a stuck switchover with `FAILOVER ABORT`, so that the primary accepts writes again.
+    """A step that ends a user's stuck `FAILOVER` with `FAILOVER ABORT`, so that the primary accepts writes again.
 
     A switchover with a timeout normally ends before `confirm_after_s` has passed. It gets stuck if it has no timeout,
     or if the target disappears at the last moment.
     """
 
     retry_after_s: ClassVar[float] = 1.0
-    confirm_after_s: ClassVar[float] = 3.0 + SWITCHOVER_TIMEOUT_MS / 1000
+    confirm_after_s: ClassVar[float] = 8.0
 
     def describe(self) -> str:
         return f"{self.member}: abort a stuck switchover (FAILOVER ABORT)"
 
 
-Action: TypeAlias = SetAnnounceIp | Promote | Replicate | Demote | Switchover | AbortSwitchover
+Action: TypeAlias = SetAnnounceIp | Promote | Replicate | Demote | Switchover | DemoteFenced | AbortSwitchover

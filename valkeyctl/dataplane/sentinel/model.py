@@ -39,12 +39,6 @@ SENTINEL_PORT = 26379
 DEFAULT_PRIORITY = 100
 """Valkey's default `replica-priority`."""
 
-CRASHES_ON_SWITCHOVER = frozenset({"9.1.0"})
-"""Releases whose Sentinels may crash on `SENTINEL FAILOVER … COORDINATED`, so that it is not used with them.
-
-Source: https://github.com/valkey-io/valkey/issues/4066
-"""
-
 # Stricter than Sentinel requires: `SENTINEL RESET` treats its argument as a glob pattern, so exclude those characters.
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,200}")
 _ID = re.compile(r"[0-9a-f]{40}")
@@ -101,7 +95,6 @@ class SentinelSpec:
         leaving: The Sentinels that still exist but are being scaled in.
         requested_primary: The member that should be the primary; None leaves the role where it is.
         priorities: The members' `replica-priority` values that differ from the default.
-        switchover_timeout_ms: Milliseconds for which `FAILOVER TO` may pause writes before the old primary resumes.
 
     Raises:
         ValueError: A field is out of range or inconsistent with another.
@@ -120,7 +113,6 @@ class SentinelSpec:
     leaving: tuple[Sentinel, ...] = ()
     requested_primary: Member | None = None
     priorities: Mapping[Member, int] = field(default_factory=dict[Member, int], hash=False)
-    switchover_timeout_ms: int = 2_000
 
     def __post_init__(self) -> None:
         if not _NAME.fullmatch(self.name):
@@ -312,11 +304,6 @@ class SentinelView(SentinelReply):
     def knows_servers(self) -> bool:
         """Return whether the Sentinel reaches the primary or has already discovered replicas."""
         return self.monitored is not None and (self.monitored.is_reachable or bool(self.replicas))
-
-    @property
-    def supports_coordinated(self) -> bool:
-        """Return whether `SENTINEL FAILOVER … COORDINATED` is usable: 9.0 or later, except `CRASHES_ON_SWITCHOVER`."""
-        return int(self.version.partition(".")[0] or 0) >= 9 and self.version not in CRASHES_ON_SWITCHOVER
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,7 @@ Steps contain no passwords; the executor supplies them.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import ClassVar
 
 from valkeyctl.dataplane.model import Address, Member
@@ -172,35 +172,23 @@ class FollowPrimary(BaseStep):
 
 
 @dataclass(frozen=True)
-class CoordinatedSwitchover(BaseStep):
-    """A switchover with `SENTINEL FAILOVER … COORDINATED`, on a Sentinel of version 9.0 or later."""
-
-    name: str
-    primary: Member
-    to: Member
-    retry_after_s: ClassVar[float] = 3.0
-
-    def describe(self) -> str:
-        return f"{self.member}: switch over {self.name} from {self.primary} to {self.to} (coordinated failover)"
-
-
-@dataclass(frozen=True)
 class SentinelFailover(BaseStep):
-    """A switchover for Sentinels that cannot coordinate: `FAILOVER TO` on the primary, then `SENTINEL FAILOVER`.
+    """A switchover from the primary `member` to the replica `to`, with `SentinelSwitchoverDriver`.
 
-    `member` is the primary, which pauses writes for at most `timeout_ms` milliseconds while the replica `to` catches
-    up. `target` is that replica's address as the primary lists it. `sentinel` receives the second command.
+    `target` is that replica's address as the primary lists it, and `sentinel` promotes it. `followers` are the other
+    replicas that are in sync, and `witnesses` the other Sentinels that are healthy.
     """
 
     name: str
     to: Member
     target: Address
     sentinel: Member
-    timeout_ms: int
+    followers: tuple[Member, ...] = field(default=(), compare=False)
+    witnesses: tuple[Member, ...] = field(default=(), compare=False)
     retry_after_s: ClassVar[float] = 3.0
 
     def describe(self) -> str:
-        return f"{self.member}: switch over {self.name} to {self.to} (FAILOVER TO), then update {self.sentinel}"
+        return f"{self.member}: switch over {self.name} to {self.to}, through {self.sentinel} (SENTINEL FAILOVER)"
 
 
 Action = (
@@ -217,6 +205,5 @@ Action = (
     | SetPriority
     | SetInfoPeriod
     | FollowPrimary
-    | CoordinatedSwitchover
     | SentinelFailover
 )

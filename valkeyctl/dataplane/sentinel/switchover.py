@@ -27,7 +27,6 @@ from valkeyctl.dataplane.sentinel.model import (
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import (
     Action,
-    CoordinatedSwitchover,
     FollowPrimary,
     SentinelFailover,
     SetInfoPeriod,
@@ -62,7 +61,7 @@ def set_info_period(state: SentinelState, builder: PlanBuilder[Action], *, fast:
     Nothing changes in a pass that runs a switchover or a `FollowPrimary`: the Sentinel already has the priorities. An
     interval other than `DEFAULT_INFO_PERIOD_MS` or `FAST_INFO_PERIOD_MS` was set by the user and is left alone.
     """
-    if any(isinstance(step, CoordinatedSwitchover | SentinelFailover | FollowPrimary) for step in builder.actions):
+    if any(isinstance(step, SentinelFailover | FollowPrimary) for step in builder.actions):
         return
     before, after = (
         (DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS) if fast else (FAST_INFO_PERIOD_MS, DEFAULT_INFO_PERIOD_MS)
@@ -99,9 +98,12 @@ def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Prefe
         builder.symptom(wanted, f"it is ready for a switchover from {primary.member}")
         # Keep the adjusted priorities while other steps run first.
         return preference if ready and builder.actions else None
-    for member in sorted(healthy, key=lambda m: not state.sentinels[m].supports_coordinated):
-        if can_lead(state, member, replica):
-            builder.add(_switchover_step(state, member, primary, replica, target))
+    # The last Sentinel leads, because clients ask the first, and the leader's `SENTINEL MASTERS` is the last to change.
+    for leader in sorted(healthy, reverse=True):
+        if can_lead(state, leader, replica):
+            followers = tuple(m for m, one in state.servers.items() if m != wanted and state.is_in_sync(one))
+            witnesses = tuple(member for member in healthy if member != leader)
+            builder.add(SentinelFailover(primary.member, state.spec.name, wanted, target, leader, followers, witnesses))
             return preference
     builder.symptom(wanted, "the Sentinels have read the replica priorities that select it")
     return preference
@@ -129,16 +131,6 @@ def _can_be_elected(state: SentinelState, member: Sentinel) -> bool:
 def _is_caught_up(state: SentinelState, primary: MonitoredServerView, replica: MonitoredServerView) -> bool:
     """Return whether the target's lag is small enough for the write pause to be short."""
     return state.is_in_sync(replica) and primary.offset - replica.offset <= MAX_LAG_BYTES
-
-
-def _switchover_step(
-    state: SentinelState, member: Sentinel, primary: MonitoredServerView, replica: MonitoredServerView, target: Address
-) -> Action:
-    if state.sentinels[member].supports_coordinated:
-        return CoordinatedSwitchover(member, state.spec.name, primary.member, replica.member)
-    return SentinelFailover(
-        primary.member, state.spec.name, replica.member, target, member, state.spec.switchover_timeout_ms
-    )
 
 
 def _announced_address(

@@ -105,10 +105,9 @@ class LeaseStrategy:
             loop.reconcile(
                 lambda spec, view: decide(replace(spec, external_election=False), view), SWITCHOVER_TIMEOUT_S, wanted=to
             )
-            self.last_primary = to.ordinal
         else:
             self._switch_over_through_agent(to, current, loop)
-        loop.on_primary_changed(to)
+            loop.reconcile(until_switched(to, current), SWITCHOVER_TIMEOUT_S)
 
     def _switch_over_through_agent(self, to: Member, current: Member, loop: GroupLoop) -> None:
         ref, requested_of = self.ref, current

@@ -14,6 +14,7 @@ from valkeyctl.dataplane.model import EndpointSource, Member
 from valkeyctl.dataplane.reconcile.loop import run as run_loop
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
+from valkeyctl.dataplane.replication.clients import NO_ROUTING, Routing
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
@@ -83,12 +84,9 @@ class SentinelStrategy:
                 loop.reconcile(until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
             finally:
                 self._bypassed = False
-            self.last_primary = to.ordinal
-            loop.on_primary_changed(to)
             self._announce_primary(to, loop)
             return
         self._run_until(_SentinelSwitchover, to, loop, SWITCHOVER_TIMEOUT_S)
-        loop.on_primary_changed(to)
 
     def work(self) -> MonitorReconciler:
         """Return the work item that reconciles the Sentinels."""
@@ -103,13 +101,15 @@ class SentinelStrategy:
             self._run_until(_Announcement, primary, loop, _ANNOUNCE_TIMEOUT_S)
 
     def _run_until(self, kind: type[_PrimaryChange], primary: Member, loop: GroupLoop, at_most_s: float) -> None:
-        work = self._work(kind, replace(self.access.spec, requested_primary=primary))
+        work = self._work(kind, replace(self.access.spec, requested_primary=primary), loop)
         run_loop(work, deadline_s=loop.remaining_s(at_most_s), operation=loop.operation)
         self._read_at = float("-inf")
 
-    def _work(self, kind: type[MonitorReconciler], spec: SentinelSpec) -> MonitorReconciler:
+    def _work(
+        self, kind: type[MonitorReconciler], spec: SentinelSpec, routing: Routing = NO_ROUTING
+    ) -> MonitorReconciler:
         pools = self.sentinel_pool, self.server_pool
-        return kind(spec, self.access.discovery, self.servers, pools, self.access.monitor_as)
+        return kind(spec, self.access.discovery, self.servers, pools, self.access.monitor_as, routing)
 
     def _stop_stalled_sentinels(self) -> Sequence[StopMonitoring]:
         """Execute the `StopMonitoring` steps that were planned for `confirm_after_s`. Return all planned ones."""

@@ -16,6 +16,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Done, Plan
 from valkeyctl.dataplane.replication.apply import reconcile_replication
+from valkeyctl.dataplane.replication.clients import Routing
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, SwitchoverState
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Action
@@ -35,7 +36,7 @@ GroupPlanner = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
 
 
 @dataclass
-class GroupLoop:
+class GroupLoop(Routing):
     """The reconcile loop of a replication group under its failover mode, on behalf of one operation."""
 
     group: ReplicationSession | LiveGroup
@@ -54,9 +55,19 @@ class GroupLoop:
         """Observe the servers until `condition` returns Done, without recording a primary or routing clients."""
         self._run(condition, self.group.spec, float("inf"))
 
+    def switch_over(self, to: Member, current: Member) -> None:
+        """Switch over through the failover mode, and record the new primary. Raises as `SwitchoverStrategy` does."""
+        self.mode.switch_over(to, current, self)
+        self.on_primary_changed(to)
+
+    def route_to(self, primary: Member, _timeout_s: float, /) -> None:
+        """Route the clients in the middle of a switchover."""
+        with suppress(KubeError):
+            self.on_primary_changed(primary)
+
     def on_primary_changed(self, primary: Member) -> None:
         """Point the primary Service at a confirmed new primary. A failure is ignored: the agents write it too."""
-        group = self.group
+        group, self.mode.last_primary = self.group, primary.ordinal
         with suppress(KubeError):
             if (endpoint := group.discovery().get(primary)) is not None:
                 write_endpoints(group.api, group.ref.namespace, group.ref.instance, DesiredEndpoints(rw=(endpoint,)))
@@ -77,6 +88,7 @@ class GroupLoop:
             deadline=self.deadline,
             operation=self.operation,
             planner=planner,
+            routing=self,
         )
 
 
@@ -131,10 +143,8 @@ class ManualStrategy:
         return planned
 
     def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
-        """Switch over with the server's `FAILOVER` command."""
+        """Switch over by the planner's `Switchover` step."""
         loop.reconcile(until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
-        self.last_primary = to.ordinal
-        loop.on_primary_changed(to)
 
 
 def until_switched(to: Member, previous: Member) -> GroupPlanner:

@@ -194,7 +194,7 @@ class GroupRollout(Rollout[ReplicationSpec, ReplicationView, GroupAction]):
 
     def _switch_over(self, primaries: Mapping[int, int], view: ReplicationView) -> None:
         if (primary := serving_primary(self._current_spec(), view)) is not None:
-            self._loop.mode.switch_over(Member(0, primaries[0]), primary, self._loop)
+            self._loop.switch_over(Member(0, primaries[0]), primary)
 
 
 ClusterPlanner = Callable[[Spec, View], Plan[Action]]

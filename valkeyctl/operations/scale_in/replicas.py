@@ -183,7 +183,7 @@ class _GroupScaleIn:
             if target is None:
                 cause = f"a change of `architecture` has not reached all Pods, so none can succeed {primary.member}"
                 raise _scale_in_blocked(group.ref, self.keep - 1, cause)
-            mode.switch_over(target, primary.member, _group_loop(group, mode, operation))
+            _group_loop(group, mode, operation).switch_over(target, primary.member)
 
 
 def plan_group_scale_in(spec: ReplicationSpec, view: ReplicationView, *, keep: int) -> Plan[Action]:

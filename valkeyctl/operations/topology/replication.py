@@ -457,7 +457,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         self._await_writable_disk(view, primary, target)
         if self._context.finished:
             self._pods.await_dns([target])
-        self._mode.switch_over(target, primary, self._loop)
+        self._loop.switch_over(target, primary)
         # Record it immediately, so that the next update does not repeat it if this one fails later.
         self._record_switchover(request)
         self._loop.reconcile(self._rollout.plan_pass)

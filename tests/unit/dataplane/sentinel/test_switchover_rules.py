@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-import pytest
-
 from tests.unit.dataplane.sentinel.views import actions, monitoring, with_cached_replica, with_sentinel, with_server
 from tests.unit.dataplane.sentinel.world import NAME, formed, member, spec_of
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
@@ -34,12 +32,12 @@ def test_isolated_sentinel_does_not_lead_switchover() -> None:
     def change(current: SentinelView) -> SentinelView:
         return replace(current, others=tuple(replace(other, linked=False) for other in current.others))
 
-    view = with_sentinel(world.view(), 0, change)
+    view = with_sentinel(world.view(), 2, change)
     next_plan = plan(world.spec, view)
     assert isinstance(next_plan, Steps)
-    assert [step.member for step in next_plan.actions if isinstance(step, steps.CoordinatedSwitchover)] == [sentinel(1)]
+    assert [step.sentinel for step in next_plan.actions if isinstance(step, steps.SentinelFailover)] == [sentinel(1)]
     assert (
-        "sentinel-0 has not discovered sentinel-1, sentinel-2"
+        "sentinel-2 has not discovered sentinel-0, sentinel-1"
         in report_sentinels(world.spec, view).condition(AGREE).message
     )
 
@@ -52,12 +50,8 @@ def test_no_switchover_to_lagging_replica() -> None:
     assert next_plan.actions == ()
 
 
-@pytest.mark.parametrize(
-    ("version", "kind"),
-    [("9.1.2", steps.CoordinatedSwitchover), ("8.1.8", steps.SentinelFailover), ("9.1.0", steps.SentinelFailover)],
-)
-def test_priorities_are_set_before_switchover_and_restored_after(version: str, kind: type[steps.Action]) -> None:
-    world = formed(version=version)
+def test_priorities_are_set_before_switchover_and_restored_after() -> None:
+    world = formed()
     world.spec = replace(world.spec, requested_primary=member(2))
     first = actions(world)
     assert first[0] == steps.SetPriority(member(1), 101), "the primary's priority is unchanged"
@@ -67,7 +61,7 @@ def test_priorities_are_set_before_switchover_and_restored_after(version: str, k
     assert actions(world) == (), "the Sentinels have not seen the new priority yet"
     world.settle()
     (step,) = actions(world)
-    assert isinstance(step, kind)
+    assert isinstance(step, steps.SentinelFailover)
     world.apply(step)
     world.settle()
     assert [s.describe() for s in actions(world)] == [
@@ -88,7 +82,9 @@ def test_cached_priority_is_not_trusted() -> None:
 def test_single_replica_needs_no_priority_change() -> None:
     world = formed(spec_of(members=2))
     world.spec = replace(world.spec, requested_primary=member(1))
-    assert actions(world) == (steps.CoordinatedSwitchover(sentinel(0), NAME, member(0), member(1)),)
+    assert actions(world) == (
+        steps.SentinelFailover(member(0), NAME, member(1), world.spec.servers[member(1)], sentinel(2)),
+    )
 
 
 def test_priorities_left_by_interrupted_run_are_restored() -> None:

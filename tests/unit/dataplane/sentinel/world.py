@@ -164,8 +164,7 @@ class World:
                     "the Sentinel would select another replica and demote the primary"
                 )
                 self._fail_over(state, to.ordinal)
-            case steps.CoordinatedSwitchover(to=to) | steps.SentinelFailover(to=to):
-                initiator = step.member if isinstance(step, steps.CoordinatedSwitchover) else step.sentinel
+            case steps.SentinelFailover(to=to, sentinel=initiator):
                 leader = self.sentinels[initiator.ordinal]
                 assert leader is not None
                 assert leader.at == primary_address

@@ -10,13 +10,12 @@ from valkeyctl.agent.failover.lease.fencing import (
     DEMOTE_MARGIN_S,
     KILL_MARGIN_S,
     NO_DEADLINE,
-    Clock,
     Fence,
     FencedServer,
     PersistentState,
 )
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient, LeaseWrite
-from valkeyctl.agent.failover.lease.peers import LeasePeers
+from valkeyctl.agent.failover.lease.peers import PROBE_TIMEOUT_S, LeasePeers
 from valkeyctl.agent.failover.lease.state import (
     Action,
     AllowWritesUntil,
@@ -34,6 +33,7 @@ from valkeyctl.agent.failover.lease.state import (
     describe,
     shared_info,
 )
+from valkeyctl.agent.failover.switchover import drive_switchover
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import LeaseSection
 from valkeyctl.agent.peers.client import RecentStatusCache
@@ -44,13 +44,14 @@ from valkeyctl.agent.server.state import ReplicaOffsets, ServerPhase, ServerStat
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState
+from valkeyctl.dataplane.replication.clients import Routing
 from valkeyctl.dataplane.replication.model import INFO, NO_PRIMARY
 from valkeyctl.dataplane.replication.state import MAX_LAG_BYTES
+from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.leases.primary import HolderIdentity, PrimaryLease, with_holder, with_unreachable_report
 
 POLL_TIMEOUT_S = 0.3
 """Seconds to wait for a fresh poll of the local server before falling back to the previous one."""
-SWITCHOVER_TIMEOUT_S = 5.0
 STATUS_MAX_AGE_S = 1.0
 """Seconds for which peer statuses collected before a write of the Lease are reused."""
 DEMOTE_RETRY_S, IDLE_INTERVAL_S = 0.1, 0.5
@@ -61,11 +62,11 @@ MAX_WRITABLE_S = 1e9
 SOURCE = "lease"
 
 
-class LeaseController:
+class LeaseController(Routing):
     """The HA loop of one member.
 
     `run_pass` and `enforce_deadline` each run on their own thread; `handle_peer_status` may be called from any thread.
-    No method waits for the API server, and requests to servers and peers time out after about a second.
+    Only a switchover waits for the API server, briefly. Requests to servers and peers time out after about a second.
     """
 
     def __init__(
@@ -82,7 +83,7 @@ class LeaseController:
         """Create the loop, and the fence file for watchdog.sh if it is missing. Raises OSError."""
         self._local, self._reporter, self._group, self._peers = local, reporter, group, peers
         self._lease_client, self._persisted = lease_client, persisted
-        self._monitor, self._log, self._now = local.monitor, local.log, clock.now
+        self._monitor, self._log, self._clock, self._now = local.monitor, local.log, clock, clock.now
         self.me, self.timing = lease_client.me, lease_client.timing
         self.fence = Fence(local.environment.run)
         self._server = FencedServer(local, self.fence, clock)
@@ -312,7 +313,7 @@ class LeaseController:
         if upstream is None or upstream == self.me.member or upstream in peers:
             return {}
         try:
-            link = self._peers.connect_to(upstream)
+            link = self._peers.connect_to(upstream, PROBE_TIMEOUT_S)
         except (OSError, MalformedReplyError):
             return {}
         try:
@@ -370,7 +371,6 @@ class LeaseController:
                 self._server.follow(self._address_of(to) or NO_PRIMARY)
             case SwitchToHolder(to=to):
                 self._switch_over(to)
-                self._query_peers(lease_state)  # Makes the new primary's agent poll its server and route the clients.
         self._monitor.refresh(POLL_TIMEOUT_S)
         self._lease_client.changed.set()
 
@@ -466,24 +466,18 @@ class LeaseController:
 
     def _switch_over(self, to: Member) -> None:
         state = self._monitor.refresh(POLL_TIMEOUT_S)
-        listed, until = self._in_sync_replicas(state).get(to), self.fence.until
-        within_s = min(SWITCHOVER_TIMEOUT_S, 0.0 if until is None else until - DEMOTE_MARGIN_S - self._now() - 0.5)
-        if listed is None or within_s < 1.0:
-            self._retry_switchover_at = self._now() + SWITCHOVER_RETRY_S
-            return
-        try:
-            target = self._peers.connect_to(to)
-        except (OSError, MalformedReplyError):
-            target = None
-
-        switched = self._server.switch_over(listed, within_s, target)
-        if target is not None:
-            target.close()
-        if not switched:
-            self._log.warning(SOURCE, f"switchover to {to} failed")
+        replicas, until = self._in_sync_replicas(state), self.fence.until
+        within_s = 0.0 if until is None else until - DEMOTE_MARGIN_S - self._now() - 0.5
+        can_start = to in replicas and within_s > 0
+        if not (can_start and drive_switchover(self._local, self._peers, self, to, replicas, within_s, self._clock)):
             self._retry_switchover_at = self._now() + SWITCHOVER_RETRY_S
         elif self._local.disk_error(state):
             self._disk_switchover_at = self._now()
+
+    def route_to(self, primary: Member, timeout_s: float, /) -> None:
+        """Route the clients in a switchover. The query makes the new primary's agent poll its server."""
+        self._group.routing.route_to(primary, timeout_s)
+        self._peers.query(self._status(self._monitor.state), frozenset({primary}))
 
     def _address_of(self, member: Member | None) -> Address | None:
         if member is None:

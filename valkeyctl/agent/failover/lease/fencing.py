@@ -20,13 +20,17 @@ from valkeyctl.agent.server.client import (
     MalformedReplyError,
     RawErrorReply,
     ServerConnection,
+    ServerLink,
     info_fields,
     replication_info,
 )
-from valkeyctl.dataplane.cluster.parse import REQUEST_ACK
+from valkeyctl.dataplane.auth.acl import OPERATOR
+from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.replication.model import NO_PRIMARY, failover_to
+from valkeyctl.dataplane.replication.clients import demote
+from valkeyctl.dataplane.replication.model import NO_PRIMARY
 from valkeyctl.dataplane.server_info import ServerInfo
+from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.leases.primary import HolderIdentity
 
 FENCE_FILE = "writable-until"
@@ -80,16 +84,12 @@ def boot_time() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-class Clock:
-    """The time source of the HA loop, which the simulation replaces."""
+class BootClock(Clock):
+    """The time source of the HA loop."""
 
     def now(self) -> float:
         """Return `boot_time`."""
         return boot_time()
-
-    def sleep(self, seconds: float) -> None:
-        """Block the calling thread."""
-        time.sleep(seconds)
 
 
 class Fence:
@@ -234,7 +234,6 @@ def _read(path: Path) -> dict[str, Any]:
 
 INFO_REPLICATION: Command = ("INFO", "replication")
 INFO_SERVER: Command = ("INFO", "server")
-ACK_INTERVAL_S = 0.01
 
 
 class FencedServer:
@@ -274,16 +273,20 @@ class FencedServer:
 
         A primary becomes a replica of `follow`, or of `NO_PRIMARY` if that is None. A replica is left unchanged.
 
-        During `FAILOVER` the server rejects `REPLICAOF`, and this returns False with the fence still armed. The server
-        then either becomes a replica soon or is killed at the deadline. `FAILOVER ABORT` is not used, because it would
-        make the server a primary again.
+        A replica in the last phase of a user's `FAILOVER` may become a primary again. This then returns False with the
+        fence still armed, and the server either settles soon or is killed at the deadline.
         """
         with self._connection() as link, self._fence.lock:
             if link is None:
                 return False
+            if self._fence.until is not None:
+                # A suspended agent may still send the `REPLICAOF NO ONE` of its switchover over an open connection.
+                environment = self._local.environment
+                listener = Address(environment.address, environment.client_port)
+                link.execute(("CLIENT", "KILL", "USER", OPERATOR, "LADDR", str(listener)))
             run_id, info = _run_id(link), replication_info(link)
             if info.is_primary:
-                link.execute(("REPLICAOF", (follow or NO_PRIMARY).host, (follow or NO_PRIMARY).port))
+                demote(ServerLink(lambda: link), follow or NO_PRIMARY)
                 info = replication_info(link)
             if not info.is_settled_replica or run_id == self._unconfirmed_run_id:
                 return False
@@ -302,34 +305,6 @@ class FencedServer:
             return not isinstance(reply, RawErrorReply)
         return False
 
-    def switch_over(self, listed: Address, within_s: float, target: ServerConnection | None) -> bool:
-        """Run `FAILOVER TO` and wait for the result. The server pauses writes in the meantime.
-
-        Args:
-            listed: The target's address as the primary lists it in `INFO replication`.
-            within_s: The `TIMEOUT` of the command, in seconds.
-            target: A connection on which the target is made to acknowledge its offset now, not within a second.
-
-        Returns:
-            False only if the switchover certainly did not and will not happen. An unknown outcome returns True.
-        """
-        with self._connection() as link:
-            if link is None:
-                return False
-            timeout_ms = max(1, int(within_s * 1000))
-            reply = link.execute(failover_to(listed, timeout_ms))[0]
-            if isinstance(reply, RawErrorReply):
-                return False
-            deadline = self._clock.now() + within_s + 1.0
-            while self._clock.now() < deadline:
-                if target is not None:
-                    target.send(REQUEST_ACK)
-                if (switched := replication_info(link).switched_over) is not None:
-                    return switched
-                self._clock.sleep(ACK_INTERVAL_S)
-        # The outcome is unknown, so the Lease must stay with the target. The fence stops this server in either case.
-        return True
-
     @contextmanager
     def _connection(self) -> Generator[ServerConnection | None]:
         """Yield a connection, or None if connecting fails.
@@ -342,7 +317,7 @@ class FencedServer:
             yield None
             return
         try:
-            with suppress(OSError, MalformedReplyError):
+            with suppress(OSError, MalformedReplyError, ValkeyctlError):
                 yield link
         finally:
             link.close()

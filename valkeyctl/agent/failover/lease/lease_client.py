@@ -11,10 +11,11 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
 from valkeyctl.agent.counters import counters
-from valkeyctl.agent.failover.lease.fencing import Clock, Timing
+from valkeyctl.agent.failover.lease.fencing import Timing
 from valkeyctl.agent.failover.lease.state import ObservedLease
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import ChangeLog
+from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.api.errors import ApiConflictError, ApiInvalidError, KubeError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import primary_lease_name

@@ -12,9 +12,9 @@ from functools import partial
 from valkeyctl.agent import http
 from valkeyctl.agent.failover.base import FailoverMode, StartAs
 from valkeyctl.agent.failover.lease.controller import POLL_TIMEOUT_S, LeaseController
-from valkeyctl.agent.failover.lease.fencing import Clock, PersistentState, Timing, boot_time
+from valkeyctl.agent.failover.lease.fencing import BootClock, PersistentState, Timing, boot_time
 from valkeyctl.agent.failover.lease.lease_client import LeaseClient
-from valkeyctl.agent.failover.lease.peers import PATH, LeasePeers
+from valkeyctl.agent.failover.lease.peers import PATH, PROBE_TIMEOUT_S, LeasePeers
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.api import InvalidMessageError
@@ -53,7 +53,7 @@ class LeaseFailover(FailoverMode):
         super().__init__(local, reporter, group)
         self._env, self._monitor = local.environment, local.monitor
         assert self._env.automatic_failover_s is not None  # noqa: S101 - the setting that selects this mode
-        persisted, clock = PersistentState(self._env.run), Clock()
+        persisted, clock = PersistentState(self._env.run), BootClock()
         me = HolderIdentity(self._env.member, persisted.token)
         self._peers = LeasePeers(local, group)
         self._lease_client = LeaseClient(local, me, Timing(int(self._env.automatic_failover_s)), clock)
@@ -182,7 +182,7 @@ class LeaseFailover(FailoverMode):
         """Make the replicas acknowledge their offsets, for which a stopping server would wait up to a second."""
         with suppress(OSError, MalformedReplyError):
             for member in self._controller.in_sync:
-                with self._peers.connect_to(member) as link:
+                with self._peers.connect_to(member, PROBE_TIMEOUT_S) as link:
                     link.send(REQUEST_ACK)
 
     def start(self, threads: Threads) -> None:

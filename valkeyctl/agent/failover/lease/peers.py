@@ -17,8 +17,10 @@ from valkeyctl.dataplane.model import Member
 #: The prefix in the signatures of the messages to `PATH`.
 TOPIC = "lease "
 PATH = "/peer/lease"
-PEER_TIMEOUT_S, SERVER_TIMEOUT_S = 0.5, 0.3
+PEER_TIMEOUT_S, SERVER_TIMEOUT_S = 0.5, 1.0
 """Timeouts of a request to the other agents and to another member's server, in seconds."""
+PROBE_TIMEOUT_S = 0.3
+"""The timeout of a request to a server that may be lost, which delays a failover, in seconds."""
 DNS_REFRESH_S = 15.0
 DNS_RETRY_S = 1.0
 """Minimum seconds between DNS lookups while a peer does not answer at its cached address."""
@@ -52,7 +54,7 @@ class LeasePeers:
             self._refresh.set()
         return {member: status.lease for member, status in statuses.items() if status.lease is not None}
 
-    def connect_to(self, member: Member) -> ServerConnection:
+    def connect_to(self, member: Member, timeout_s: float = SERVER_TIMEOUT_S) -> ServerConnection:
         """Return an authenticated connection to a member's server. Raises OSError or MalformedReplyError."""
         if member == self._env.member:
             return self._local.connect()
@@ -62,7 +64,7 @@ class LeasePeers:
         if not address:
             raise ConnectionError(f"the address of {member} is unknown")
         return connect_authenticated(
-            address, endpoint.port, self._local.files.passwords(), SERVER_TIMEOUT_S, tls=tls_handshake(self._env)
+            address, endpoint.port, self._local.files.passwords(), timeout_s, tls=tls_handshake(self._env)
         )
 
     def resolve_names(self, stopping: threading.Event) -> None:

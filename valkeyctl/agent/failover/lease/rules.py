@@ -44,7 +44,7 @@ ACK_TOLERANCE_S = 3.0
 A replica whose last acknowledgment is more than this before the primary had too few replicas may lack later writes.
 """
 UNLEASED_WRITES_S = 3.0
-"""Seconds that a server promoted by the holder's `FAILOVER` may accept writes before the Lease names it."""
+"""Seconds that a server promoted by a user's `FAILOVER` may accept writes before the Lease names it."""
 DISK_SWITCHOVER_INTERVAL_S = 300.0
 """Minimum seconds between two switchovers that one member starts because of a disk failure.
 
@@ -97,7 +97,7 @@ def decide(state: LeaseState) -> Action:
     if state.failover_disabled:
         return without_automatic_failover(state)
     if state.own.is_primary:
-        return as_primary(state)
+        return DemoteSelf(None, "its switchover was interrupted") if state.own.is_fenced else as_primary(state)
     return _as_replica(state)
 
 
@@ -214,8 +214,8 @@ def _switchover_targets(
 def _continue_switchover(state: LeaseState, target: HolderIdentity) -> Action:
     """Continue a switchover whose target already holds the Lease.
 
-    Run `FAILOVER TO` once the target has armed its fence. Take the Lease back if the target is not ready in time or the
-    switchover failed.
+    Switch the servers over once the target has armed its fence. Take the Lease back if the target is not ready in time
+    or was certainly not promoted.
     """
     if state.lease_write_in_flight or state.own.failing_over:
         return Idle()

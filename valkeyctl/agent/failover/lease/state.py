@@ -29,6 +29,7 @@ SHARED_INFO_FIELDS = frozenset(
         "aof_enabled",
         "async_loading",
         "cluster_enabled",
+        "connected_slaves",
         "loading",
         "master_failover_state",
         "master_host",
@@ -381,7 +382,7 @@ class AllowWritesUntil:
 
 @dataclass(frozen=True)
 class SwitchToHolder:
-    """A `FAILOVER TO` from the local primary to the new holder `to`, whose fence is armed."""
+    """A switchover from the local primary to the new holder `to`, whose fence is armed."""
 
     to: Member
 
@@ -421,5 +422,5 @@ def describe(action: Action) -> str | None:
         case AllowWritesUntil():
             text = "allowing writes without a Lease renewal: no other member can acquire the Lease now"
         case SwitchToHolder(to=to):
-            text = f"switching over to {to} (FAILOVER TO): the target is ready"
+            text = f"switching over to {to}: the target is ready"
     return text

@@ -164,7 +164,7 @@ class SentinelMode(FailoverMode):
             number = state.number
             server = replication_state(state)
             self._is_successor &= server is not None and server.is_primary
-            if server is None or self._desired.has_source:
+            if server is None or server.is_fenced or self._desired.has_source:
                 self._unsettled_since = self._leaderless_since = None
                 self.problems = ()
                 pause_s = SLOW_POLL_S
@@ -433,7 +433,12 @@ class SentinelSwitchover(GroupSwitchover, Operation):
             desired.store(read_desired_state(api, env.namespace, env.instance))
         if (state := desired.current) is not None:
             SentinelReconciler(self._local, self._mode, self._group.dns).reconcile(
-                state, self._group.endpoints, wanted=target, deadline_s=timeout_s, operation=self
+                state,
+                self._group.endpoints,
+                wanted=target,
+                routing=self._group.routing,
+                deadline_s=timeout_s,
+                operation=self,
             )
 
     def check_interrupted(self) -> None:

@@ -13,6 +13,7 @@ from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.replication.clients import NO_ROUTING, Routing
 from valkeyctl.dataplane.sentinel.apply import reconcile_sentinels
 from valkeyctl.dataplane.sentinel.conditions import SentinelReport, report_sentinels
 from valkeyctl.dataplane.sentinel.model import SentinelSpec, sentinel
@@ -44,6 +45,7 @@ class SentinelReconciler:
         operation: Operation,
         primary: Member | None = None,
         wanted: Member | None = None,
+        routing: Routing = NO_ROUTING,
     ) -> SentinelReport:
         """Reconcile the Sentinels with the desired state, and return the final report.
 
@@ -51,6 +53,7 @@ class SentinelReconciler:
             servers: Returns the members' current endpoints.
             primary: The primary to monitor if the failover mode knows none.
             wanted: The member to switch over to, if any.
+            routing: Moves the clients in that switchover.
 
         Raises as `dataplane.sentinel.apply.reconcile_sentinels`.
         """
@@ -65,6 +68,7 @@ class SentinelReconciler:
             deadline_s=deadline_s,
             operation=operation,
             monitor_as=Credentials(user=SENTINEL, password=self._sentinel_password(SENTINEL)),
+            routing=routing,
         )
         return report_sentinels(spec, view)
 

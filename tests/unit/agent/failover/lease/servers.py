@@ -35,6 +35,8 @@ class Server:
         has_offset: Whether the server has a replication offset.
         switchover_target: The target of a running `FAILOVER TO`.
         demoted: Whether the server has already demoted itself in that `FAILOVER TO`.
+        fenced: Whether its replicas were disconnected in that `FAILOVER TO`, which then never completes.
+        remote_kills: How often the connections of other members' agents were closed.
         inbox: Commands received while frozen. They run `late_ticks` ticks after the thaw, even if the sender has given
             up, so other clients may be served first.
         last_connected: The time at which each replica was last connected.
@@ -64,6 +66,8 @@ class Server:
     frozen: bool = False
     switchover_target: Member | None = None
     demoted: bool = False
+    fenced: bool = False
+    remote_kills: int = 0
     late_ticks: int = 0
     disk_full: bool = False
     refuses: bool = False
@@ -84,8 +88,14 @@ class Server:
         """Return whether the server is responsive and has the primary role."""
         return self.alive and not self.frozen and not self.replica
 
-    def do(self, command: Command) -> Reply:  # noqa: PLR0911 - one return per command
-        """Execute one command and return its reply."""
+    def execute(self, commands: Sequence[Command]) -> list[Reply]:
+        """Execute a pipeline, which may be one transaction, and return its replies."""
+        if commands[0] == ("MULTI",):
+            return [self.execute(commands[1:-1])]
+        return [self.do(command) for command in commands]
+
+    def do(self, command: Command) -> Reply:  # noqa: C901, PLR0911, PLR0912 - one return per command
+        """Execute one command and return its reply. `CLIENT PAUSE` has no effect, as if it expired at once."""
         match [str(word) for word in command]:
             case ["INFO", "server"]:
                 return f"run_id:{self.run_id}\r\n".encode()
@@ -104,8 +114,22 @@ class Server:
                     return RawErrorReply("ERR FAILOVER is not valid when server is a replica.")
                 self.switchover_target = _member(host)
                 return b"OK"
+            case ["FAILOVER", "ABORT"]:
+                self.replica &= not self.demoted
+                self.switchover_target, self.demoted, self.fenced = None, False, False
+            case ["CLIENT", "KILL", "TYPE", "replica"]:
+                self.fenced, self.listed = self.switchover_target is not None, {}
+            case ["CLIENT", "KILL", "USER", _, "LADDR", _]:
+                self.remote_kills += 1
+            case ["CONFIG", "GET", name]:
+                return [name.encode(), b"0"]
+            case ["ACL", "LIST"]:
+                return []
+            case ["CLIENT" | "CONFIG", *_]:
+                pass
             case _:
                 return RawErrorReply(f"ERR unknown command {command}")
+        return b"OK"
 
     def promote(self) -> None:
         """Become a primary with a new replication ID, as `REPLICAOF NO ONE` does."""
@@ -132,11 +156,10 @@ class Server:
         if self.late_ticks <= 0:
             delayed, self.inbox = self.inbox, []
             for commands in delayed:
-                for command in commands:
-                    self.do(command)
+                self.execute(commands)
         if self.replica and self.upstream is not None:
             self._replicate(others.get(self.upstream), reaches)
-        if self.switchover_target is not None:
+        if self.switchover_target is not None and not self.fenced:
             self._advance_switchover(others.get(self.switchover_target), reaches)
 
     def _replicate(self, primary: Server | None, reaches: Reaches) -> None:
@@ -144,7 +167,10 @@ class Server:
             primary is not None and primary.alive and not primary.frozen and reaches(self.member, primary.member)
         )
         can_sync = primary is not None and (not primary.replica or (self.linked and primary.stream == self.stream))
-        new_link, self.linked = not self.linked, bool(reachable and can_sync)
+        new_link, self.linked = (
+            not self.linked,
+            bool(reachable and can_sync and primary is not None and not primary.fenced),
+        )
         if self.linked and primary is not None and not self.stuck:
             writes = not new_link and len(self.log) != len(primary.log)  # a full sync only writes to memory
             self.refuses = self.disk_full and (self.refuses or writes)
@@ -183,6 +209,8 @@ class Server:
             "master_replid2": self.second[0] or "0" * 40,
             "second_repl_offset": str(self.weight * self.second[1] + 3 if self.second[0] else -1),
             "repl_backlog_active": str(int(self.followed)),
+            "repl_backlog_size": str(10 << 20),
+            "connected_slaves": str(len(self.listed)),
             "min_slaves_good_slaves": str(self.good),
         }
         if self.log:

@@ -35,7 +35,7 @@ class BusyServer:
     def execute(self, *commands: Command) -> list[Reply]:
         if not self._responsive:
             raise TimeoutError
-        return [self.server.do(command) for command in commands]
+        return self.server.execute(commands)
 
     def close(self) -> None:
         pass

@@ -32,6 +32,7 @@ from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, Se
 from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.ranking import DataKind, DataState
+from valkeyctl.dataplane.replication.clients import NO_ROUTING
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.api.errors import ApiConflictError, ApiUnreachableError
 from valkeyctl.kube.leases.primary import HolderIdentity
@@ -62,23 +63,23 @@ class Link:
     by: Member
     server: Server
 
+    def __post_init__(self) -> None:
+        self._kills = self.server.remote_kills
+
     def execute(self, *commands: Command) -> list[Reply]:
         """Run commands and return their replies. The agent may freeze before sending and before reading."""
         self.world.pause(self.by)
         self.world.before_command(self.by, commands)
-        if not self.server.alive:
+        if not self.server.alive or (self.by != self.server.member and self._kills != self.server.remote_kills):
             raise ConnectionResetError
         if self.server.frozen:
             self.server.inbox.append(commands)
             self.world.pass_time(1.0, frozen=self.by)
             raise TimeoutError
-        replies = [self.server.do(command) for command in commands]
+        replies = self.server.execute(commands)
         self.world.check()
         self.world.pause(self.by)
         return replies
-
-    def send(self, *_commands: Command) -> None:
-        """Do nothing: simulated replicas report their offsets without being prompted."""
 
     def close(self) -> None:
         """Do nothing: there is no socket to close."""
@@ -105,7 +106,7 @@ class Monitor:
             self.state = ServerState(self.number, ServerPhase.LOADING, now, now)
         else:
             replicas = {m: o for m, o in self.world.servers.items() if o.alive and o.upstream == self.member}
-            server.listed = {m: len(o.log) for m, o in replicas.items() if o.linked}
+            server.listed = {m: len(o.log) for m, o in replicas.items() if o.linked and not server.fenced}
             min_replicas = self.world.min_replicas
             self.state = ReplicationServerState(
                 self.number, ServerPhase.SERVING, now, now, info=server.info, min_replicas=min_replicas
@@ -175,7 +176,7 @@ class Peers:
         self.world.pause(self.member)
         return replies
 
-    def connect_to(self, member: Member) -> Link:
+    def connect_to(self, member: Member, _timeout_s: float = 0.0) -> Link:
         server = self.world.servers.get(member)
         self.world.before_connecting(self.member)
         self.world.pause(self.member)
@@ -210,6 +211,7 @@ class Pod:
     output: io.StringIO = field(default_factory=io.StringIO)
 
     def __post_init__(self) -> None:
+        self.routing = NO_ROUTING
         self.desired = self  # A Pod also stands in for its `DesiredStateCache`.
         self.begin()
 

@@ -1,0 +1,163 @@
+"""What clients that never retry a command see of a switchover, in each failover mode."""
+
+from __future__ import annotations
+
+import itertools
+import time
+from collections.abc import Callable, Generator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, suppress
+
+import pytest
+from valkey import Valkey
+
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, GroupPods, eventually, group_pods, run_prestop
+from tests.agent.group_sentinels import NAME, SENTINEL_PORT, Sentinels, sentinel_group
+from tests.agent.pods import NAMESPACE, PASSWORD
+from tests.agent.test_lease_failover import LEASE_STATE, form
+from tests.dataplane.background import Background
+from tests.dataplane.servers import PORT
+from tests.desired_states import group_state
+from valkeyctl.agent.server.client import Command, RawErrorReply, connect_authenticated
+from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR
+from valkeyctl.dataplane.model import Member
+from valkeyctl.kube.leases.primary import request_switchover
+
+MODES = ("lease", "manual", "sentinel")
+PROXY_LAG_S = 0.7
+"""Seconds for which a slow kube-proxy still routes to the previous endpoint."""
+
+
+@contextmanager
+def running(mode: str, version: str) -> Generator[tuple[GroupPods, Sentinels | None]]:
+    """Yield a group of three whose primary is `FIRST`. Like a deployed one, it needs a replica to accept writes."""
+    if mode == "sentinel":
+        with sentinel_group(version, down_after_ms=5000, min_replicas_to_write="1") as started:
+            yield started
+        return
+    state = LEASE_STATE if mode == "lease" else group_state(OWNER, INSTANCE, "replica", 2, port=PORT)
+    with group_pods(version, state, min_replicas_to_write="1") as pods:
+        if mode == "lease":
+            form(pods)
+        else:
+            pods.start()
+            pods.up()
+            eventually(lambda: pods.settled(FIRST), pods)
+        yield pods, None
+
+
+class Client(Background):
+    """A client that repeats a command, and connects to the address that `find` returns whenever it is closed."""
+
+    def __init__(self, find: Callable[[], str], command: Callable[[int], Command]) -> None:
+        super().__init__()
+        self._find, self._command = find, command
+        self.errors: list[str] = []
+        self.addresses: list[str] = []
+        self.acknowledged: dict[int, float] = {}
+
+    @property
+    def gap_s(self) -> float:
+        return max(later - earlier for earlier, later in itertools.pairwise(self.acknowledged.values()))
+
+    def _run(self) -> None:
+        numbers = itertools.count()
+        while not self._ending.wait(0.005):
+            self.addresses.append(address := self._find())
+            with suppress(OSError), connect_authenticated(address, PORT, (PASSWORD,), 30.0, user=DEFAULT) as link:
+                while not self._ending.wait(0.005):
+                    reply = link.execute(self._command(number := next(numbers)))[0]
+                    if isinstance(reply, RawErrorReply):
+                        self.errors.append(reply.text)
+                    else:
+                        self.acknowledged[number] = time.monotonic()
+
+
+def through_service(pods: GroupPods, lag_s: float) -> Callable[[], str]:
+    """Return a function that gives the address behind `-rw`, but the first one until `lag_s` after a change is seen."""
+    (first,), changed_at = pods.addresses_behind_rw(), list[float]()
+
+    def find() -> str:
+        (current,) = pods.addresses_behind_rw()
+        if current != first:
+            changed_at.append(time.monotonic())
+        return current if changed_at and time.monotonic() >= changed_at[0] + lag_s else first
+
+    return find
+
+
+def through_sentinel(pods: GroupPods, sentinels: Sentinels) -> Callable[[], str]:
+    """Return a function that gives the primary's address as valkey-py finds it: from the first Sentinel's list."""
+
+    def find() -> str:
+        with Valkey(sentinels.addresses[0], SENTINEL_PORT, username=OPERATOR, password=sentinels.key) as sentinel:
+            host = sentinel.sentinel_masters()[NAME]["ip"]
+        return next(pod.address for pod in pods.pods.values() if pod.host == host)
+
+    return find
+
+
+def writer(find: Callable[[], str], name: str) -> Client:
+    return Client(find, lambda number: ("SET", f"{name}:{number}", "1"))
+
+
+def assert_nothing_lost(pods: GroupPods, primary: Member, client: Client, name: str) -> None:
+    assert pods.execute(primary, "EXISTS", *(f"{name}:{n}" for n in client.acknowledged)) == len(client.acknowledged)
+
+
+@pytest.mark.core
+@pytest.mark.parametrize("mode", MODES)
+def test_clients_are_closed_once_and_get_no_error(mode: str, version: str) -> None:
+    with running(mode, version) as (pods, sentinels), ExitStack() as stack:
+        routes = {"service": through_service(pods, 0.0), "slow": through_service(pods, PROXY_LAG_S)}
+        if sentinels is not None:
+            routes["sentinel"] = through_sentinel(pods, sentinels)
+        writers = {name: writer(find, name) for name, find in routes.items()}
+        waiting: list[Command] = [
+            ("BLPOP", "jobs", 1),
+            ("XREAD", "BLOCK", 1000, "STREAMS", "log", "$"),
+            ("SUBSCRIBE", "news"),
+        ]
+        readers = {
+            (name, one[0]): Client(find, lambda _, one=one: one) for name, find in routes.items() for one in waiting
+        }
+        for client in (clients := {**writers, **readers}).values():
+            stack.enter_context(client)
+        eventually(lambda: all(client.acknowledged for client in clients.values()), pods)
+        assert "switchover complete" in run_prestop(pods, FIRST), pods.logs()
+        (primary,) = pods.primaries()
+        ends = pods.pods[FIRST].address, pods.pods[primary].address
+        eventually(lambda: pods.settled(primary) and all(c.addresses[-1] == ends[1] for c in clients.values()), pods)
+        stack.close()
+        print({name: (round(client.gap_s, 2), len(client.addresses)) for name, client in writers.items()})  # noqa: T201
+        assert {name: client.errors for name, client in clients.items() if client.errors} == {}, pods.logs()
+        for name, client in clients.items():
+            assert "slow" in name or tuple(client.addresses) == ends, (name, pods.logs())
+        for name, client in writers.items():
+            assert_nothing_lost(pods, primary, client, name)
+        assert "sync_full:0" in str(pods.execute(primary, "INFO", "stats"))
+        assert pods.execute(FIRST, "CONFIG", "GET", "min-replicas-to-write") == ["min-replicas-to-write", "1"]
+
+
+@pytest.mark.parametrize("mode", MODES)
+def test_agent_that_is_killed_in_a_switchover_demotes_its_server_after_its_restart(mode: str) -> None:
+    with running(mode, "9.1") as (pods, _), ExitStack() as stack:
+        direct = {str(m): writer(lambda pod=pod: pod.address, str(m)) for m, pod in pods.pods.items()}
+        for client in direct.values():
+            stack.enter_context(client)
+        if mode == "lease":
+            request_switchover(pods.api, NAMESPACE, INSTANCE, SECOND)
+        else:
+            stack.enter_context(ThreadPoolExecutor(1)).submit(run_prestop, pods, FIRST)
+        eventually(lambda: pods.info(FIRST)["master_failover_state"] == "waiting-for-sync", pods)
+        pods.pods[FIRST].kill_agent()
+        time.sleep(1.5)  # Longer than the CLIENT PAUSE.
+        pods.pods[FIRST].start_agent()
+        eventually(lambda: pods.settled() and pods.info(FIRST).get("master_failover_state") == "no-failover", pods, 60)
+        (primary,) = pods.primaries()
+        before = len(direct[str(primary)].acknowledged)
+        eventually(lambda: len(direct[str(primary)].acknowledged) > before, pods)
+        stack.close()
+        for name, client in direct.items():
+            if client.acknowledged:
+                assert_nothing_lost(pods, primary, client, name)

@@ -1,0 +1,61 @@
+"""The clients of a primary that gives up its role: their route, and their disconnection at its demotion (ADR 0014).
+
+Agents import this module at startup, so it must not import anything slow (ADR 0011).
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Protocol, cast
+
+from valkeyctl.dataplane.model import Address, Member
+
+if TYPE_CHECKING:
+    from valkeyctl.dataplane.connection.client import Command
+
+MAX_FENCE_S = 5.0
+"""Seconds after which a fenced primary counts as abandoned by its switchover, and is demoted."""
+
+
+class Server(Protocol):
+    """A connection to one server, from `pulumi up` or from an agent."""
+
+    def call(self, *commands: Command) -> list[object]:
+        """Send the commands as one pipeline, and return their replies. Never retries.
+
+        Raises ReplyError or AccessDeniedError for an error reply. After an UnreachableError, the commands may have run.
+        """
+        ...
+
+
+class Routing:
+    """The writer of the primary Service's endpoint. This base class is for servers without a Service."""
+
+    def route_to(self, primary: Member, timeout_s: float, /) -> None:
+        """Return once the primary Service selects `primary`, or after about `timeout_s` seconds. Never raises."""
+
+
+NO_ROUTING = Routing()
+
+
+def transaction(server: Server, *commands: Command) -> list[object]:
+    """Run the commands atomically, and return their replies. One that fails does not stop the others."""
+    return cast("list[object]", server.call(("MULTI",), *commands, ("EXEC",))[-1])
+
+
+def close_clients(server: Server, *then: Command) -> int:
+    """Close the connections of all users but the system users, and return their number. Raises as `Server.call`.
+
+    The commands in `then` follow in the same transaction, so no client can connect in between.
+    """
+    users = (line.split()[1] for line in cast("list[bytes]", server.call(("ACL", "LIST"))[0]))
+    kills = [("CLIENT", "KILL", "USER", user) for user in users if not user.startswith(b"_")]
+    return sum(count for count in transaction(server, *kills, *then)[: len(kills)] if isinstance(count, int))
+
+
+def demote(server: Server, to: Address, *then: Command) -> None:
+    """Make a primary a replica of `to`, even if it is fenced. Idempotent. Raises as `Server.call`.
+
+    Its clients are closed first, because `REPLICAOF` replies UNBLOCKED to those that are blocked, and READONLY to
+    those that are paused. The commands in `then` follow in the same transaction.
+    """
+    close_clients(server, ("FAILOVER", "ABORT"), ("REPLICAOF", to.host, to.port), *then)

@@ -1,0 +1,183 @@
+"""The switchover of a replication group, for `pulumi up` and the agents in all failover modes (ADR 0014).
+
+A replica replies READONLY even while it is paused, and a demotion replies UNBLOCKED to blocked clients. So the old
+primary keeps its role, with writes suspended, until its clients have somewhere else to go:
+
+1. Pause writes until the target has all of them. The pause expires, so an interruption here changes nothing.
+2. Fence the old primary: start `FAILOVER TO` and disconnect the replicas, in one transaction. The server refuses
+   replicas during a `FAILOVER`, so this one never completes. Its pause has no timeout, and ignores `CLIENT UNPAUSE`.
+3. Promote the target, attach the other replicas to it, and move the primary Service.
+4. Close the old primary's clients. One that returns through an outdated route waits, and is closed again.
+5. Demote the old primary.
+
+Once the target may have been promoted, only a demotion ends the fence. `INFO` shows it (`ServerInfo.is_fenced`), so
+after an interruption the server's agent or the next reconcile demotes the server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING, cast
+
+from valkeyctl.dataplane.errors import ReplyError, UnreachableError, ValkeyctlError
+from valkeyctl.dataplane.info import parse_info
+from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.replication.clients import (
+    MAX_FENCE_S,
+    NO_ROUTING,
+    Routing,
+    Server,
+    close_clients,
+    demote,
+    transaction,
+)
+from valkeyctl.dataplane.replication.model import GET_MIN_REPLICAS, NO_PRIMARY
+from valkeyctl.dataplane.server_info import ServerInfo
+from valkeyctl.dataplane.wait import CLOCK, Clock, Poll
+
+if TYPE_CHECKING:
+    from valkeyctl.dataplane.connection.client import Command
+
+CATCH_UP_S = 4.0
+"""Seconds for the target to catch up. After that, the primary keeps its role."""
+PAUSE_MS = 1000
+"""The duration of the pause in step 1, which is renewed at every poll."""
+FENCE_S = MAX_FENCE_S - 1.0
+"""Seconds for steps 3 and 4, so that they end before the fence counts as abandoned."""
+ROUTE_S, ATTACH_S = 2.0, 0.3
+"""Seconds to wait for the primary Service to move, and for the replicas that `min-replicas-to-write` requires."""
+ROUNDS_S = (0.1, 0.5, 1.2, 2.0, 3.0)
+"""Seconds from the change of the Service to each closing of the clients."""
+PROXY_SYNC_S = 1.0
+"""The default `minSyncPeriod` of kube-proxy. After it, the first round that finds no client is the last."""
+POLL_S, WATCH_S = 0.005, 0.05
+"""Seconds between queries while clients wait, and between the rounds."""
+_INFO: Command = ("INFO", "replication")
+
+
+@dataclass
+class SwitchoverDriver:
+    """One switchover from `primary` to `target`.
+
+    Attributes:
+        address: The target's address as the primary lists it in `INFO replication`.
+        servers: The connections to both, and to the other replicas that are to follow the target.
+        may_have_promoted: Whether the target may have become the primary, even if `run` has raised.
+    """
+
+    primary: Member
+    target: Member
+    address: Address
+    servers: Mapping[Member, Server]
+    routing: Routing = NO_ROUTING
+    clock: Clock = CLOCK
+    may_have_promoted: bool = field(default=False, init=False)
+    _owns_fence: bool = field(default=True, init=False)
+    _ends_at: float = field(default=0.0, init=False)
+
+    def run(self, catch_up_s: float = CATCH_UP_S) -> None:
+        """Switch over, and return when the old primary is a replica. Does nothing if it is one already.
+
+        `catch_up_s` can shorten the seconds for the target to catch up.
+
+        Raises ValkeyctlError. The old primary then accepts writes again, or else it is fenced or demoted.
+        """
+        old = self.servers[self.primary]
+        if not self._info(self.primary).is_primary:
+            return
+        min_replicas = int(cast("list[bytes]", old.call(GET_MIN_REPLICAS)[0])[1])
+        restore: Command = ("CONFIG", "SET", "min-replicas-to-write", min_replicas)
+        offset, upstream = self._catch_up(min(catch_up_s, CATCH_UP_S)), NO_PRIMARY
+        try:
+            self._fence(offset)
+            self.may_have_promoted = True
+            self._promote()
+            upstream = self.address
+            self._move_clients(offset, min_replicas)
+        finally:
+            if not self.may_have_promoted:
+                transaction(old, *([("FAILOVER", "ABORT")] if self._owns_fence else []), restore)
+            elif self._info(self.primary).is_fenced:  # Otherwise its agent has demoted it, and may have promoted it.
+                demote(old, upstream, restore, ("CLIENT", "UNPAUSE"))
+
+    def _catch_up(self, timeout_s: float) -> int:
+        """Pause writes until the target has all of them, and return its offset. Raises ValkeyctlError."""
+        first, is_close = self._info(self.primary), False
+        for _ in Poll("the target to catch up", timeout_s, POLL_S, clock=self.clock):
+            # Writes continue until the target has reached the first offset, so a stalled target delays no client.
+            is_close = is_close or self._target_has(first)
+            if is_close:
+                reply = self.servers[self.primary].call(("CLIENT", "PAUSE", PAUSE_MS, "WRITE"), _INFO)[1]
+                if self._target_has(paused := ServerInfo(parse_info(reply))):
+                    return paused.offset
+        raise ReplyError(f"{self.primary} remains the primary", cause=f"{self.target} did not catch up in time")
+
+    def _target_has(self, primary: ServerInfo) -> bool:
+        target = self._info(self.target)
+        same_stream = target.fields["master_replid"] == primary.fields["master_replid"]
+        return target.is_replica and same_stream and target.offset >= primary.offset
+
+    def _fence(self, offset: int) -> None:
+        """Fence the old primary, and check that its offset is still `offset`. Raises ValkeyctlError."""
+        self._ends_at = self.clock.now() + FENCE_S
+        replies = transaction(
+            self.servers[self.primary],
+            ("FAILOVER", "TO", self.address.host, self.address.port),
+            ("CLIENT", "KILL", "TYPE", "replica"),
+            # Without replicas, the server would reply NOREPLICAS before it pauses a write.
+            ("CONFIG", "SET", "min-replicas-to-write", 0),
+            _INFO,
+        )
+        fenced, self._owns_fence = ServerInfo(parse_info(replies[-1])), replies[0] == b"OK"
+        if not (self._owns_fence and fenced.is_fenced):
+            raise ReplyError(f"{self.primary} rejected FAILOVER TO {self.target}", cause=str(replies[0]))
+        # The pause may have expired. It also does not stop the primary's periodic PING to its replicas.
+        if (fenced.offset != offset and not self._target_has(fenced)) or not self._remaining_s:
+            raise ReplyError(f"{self.primary} remains the primary", cause="the switchover was too slow")
+
+    def _promote(self) -> None:
+        """Promote the target. Raises ValkeyctlError."""
+        self.servers[self.target].call(("REPLICAOF", "NO", "ONE"))
+
+    def _await_discovery(self) -> None:
+        """Wait for the ways other than the Service by which clients find the primary. Never raises."""
+
+    def _move_clients(self, offset: int, min_replicas: int) -> None:
+        """Route clients to the target, and close the connections that still lead to the old primary."""
+        others = [server for member, server in self.servers.items() if member not in (self.primary, self.target)]
+        for server in others:
+            with suppress(ValkeyctlError):
+                server.call(("REPLICAOF", self.address.host, self.address.port))
+        if 0 < min_replicas <= len(others):
+            attaching = Poll("the replicas", ATTACH_S, POLL_S, clock=self.clock)
+            attaching.until(lambda: not self._needs_replica(offset, min_replicas))
+        self.routing.route_to(self.target, min(ROUTE_S, self._remaining_s))
+        routed_at, rounds = self.clock.now(), ROUNDS_S
+        self._await_discovery()
+        for _ in Poll("the clients to move", self._remaining_s, WATCH_S, clock=self.clock):
+            if (elapsed_s := self.clock.now() - routed_at) < ROUNDS_S[0]:
+                continue
+            if not rounds or self._needs_replica(offset, min_replicas):
+                return
+            if elapsed_s >= rounds[0]:
+                rounds = tuple(after_s for after_s in rounds if after_s > elapsed_s)
+                if not close_clients(self.servers[self.primary]) and elapsed_s > PROXY_SYNC_S:
+                    return
+
+    def _needs_replica(self, offset: int, min_replicas: int) -> bool:
+        """Return whether the target rejects writes without the old primary, or its backlog may soon lack `offset`."""
+        try:
+            target = self._info(self.target)
+        except UnreachableError:
+            return True
+        too_few = int(target.fields.get("min_slaves_good_slaves", min_replicas)) < min_replicas
+        return too_few or target.offset - offset > int(target.fields["repl_backlog_size"]) // 4
+
+    @property
+    def _remaining_s(self) -> float:
+        return max(0.0, self._ends_at - self.clock.now())
+
+    def _info(self, member: Member) -> ServerInfo:
+        return ServerInfo(parse_info(self.servers[member].call(_INFO)[0]))
