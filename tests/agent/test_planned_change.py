@@ -11,10 +11,13 @@ from contextlib import ExitStack, contextmanager, suppress
 import pytest
 from valkey import Valkey
 
+from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, GroupPods, eventually, group_pods, run_prestop
 from tests.agent.group_sentinels import NAME, SENTINEL_PORT, Sentinels, sentinel_group
-from tests.agent.pods import NAMESPACE, PASSWORD
+from tests.agent.pods import NAMESPACE, PASSWORD, Pods
 from tests.agent.test_lease_failover import LEASE_STATE, form
+from tests.agent.test_prestop import run_prestop_hook
+from tests.core import core_on
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
@@ -161,3 +164,20 @@ def test_agent_that_is_killed_in_a_switchover_demotes_its_server_after_its_resta
         for name, client in direct.items():
             if client.acknowledged:
                 assert_nothing_lost(pods, primary, client, name)
+
+
+@core_on("8.1")
+def test_blocked_cluster_clients_are_redirected(version: str) -> None:
+    with Pods(cluster.SPEC, version) as pods, ExitStack() as stack:
+        cluster.form(pods)
+        (key,) = cluster.fill(pods, 0, 1)
+        pods.execute(FIRST, "DEL", key)
+        waiting: list[Command] = [("BLPOP", key, 1), ("XREAD", "BLOCK", 1000, "STREAMS", key, "$")]
+        clients = [Client(lambda: pods.pods[FIRST].address, lambda _, one=one: one) for one in waiting]
+        for client in clients:
+            stack.enter_context(client)
+        eventually(lambda: all(client.acknowledged for client in clients), pods)
+        assert "switchover complete" in run_prestop_hook(pods.pods[FIRST], timeout_s=30)
+        stack.close()
+        assert [{error.split()[0] for error in client.errors} for client in clients] == [{"MOVED"}, {"MOVED"}]
+        assert all(len(client.addresses) <= 2 for client in clients)

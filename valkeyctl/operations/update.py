@@ -175,7 +175,6 @@ def _run_interim(topology: Topology, context: UpdateContext, *, rolls_out: bool)
             _roll_out(updater, BootstrapPhase(desired, context), context)
             await_aofs(updater.session, reporter.deadline, context)
         if desired.has_temporary_replica:
-            updater.await_dns([Member(shard, 0) for shard in range(desired.shards)])
             move_primaries(desired.ref, 0, updater, is_cluster=desired.cluster is not None)
             first = {f"s{shard}": pod_name(desired.instance, Member(shard, 0)) for shard in range(desired.shards)}
             reporter.write(replace(reporter.status, primaries=first))

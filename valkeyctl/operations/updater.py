@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, Generic
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanLine
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
@@ -205,10 +205,6 @@ class Updater(Operation, ABC, Generic[SpecT]):
     @abstractmethod
     def reconcile(self) -> None:
         """Reconcile the servers, replace the outdated Pods and place the primaries."""
-
-    def await_dns(self, targets: Collection[Member]) -> None:
-        """Wait until clients can follow a switchover to these members."""
-        self._pods.await_dns(targets)
 
     def apply_zones(self, zones: Mapping[str, str]) -> None:
         """Publish the members' zones to clients. `zones` is the result of `record_zones`."""

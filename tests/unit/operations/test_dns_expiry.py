@@ -9,7 +9,7 @@ import pytest
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import DNS_CACHE_S, Member
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.rollout.dns import DnsExpiry
+from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.rollout.evict import PodReplacer
 
 

@@ -7,11 +7,11 @@ from collections.abc import Mapping, Sequence
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse, steps
-from valkeyctl.dataplane.cluster.election import retry_election
 from valkeyctl.dataplane.cluster.slots.migrate import Move, apply_migrations
 from valkeyctl.dataplane.cluster.steps import Action
+from valkeyctl.dataplane.cluster.switchover import start_election, switch_over
 from valkeyctl.dataplane.connection.client import Client, Command
-from valkeyctl.dataplane.connection.pool import ConnectionPool
+from valkeyctl.dataplane.connection.pool import ConnectionPool, PooledServer
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 
 # Error replies that mean that the step has already taken effect.
@@ -20,15 +20,6 @@ _TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
     steps.Forget: ("Unknown node",),
     # The node is already a primary: it failed over by itself, or the reply to an earlier attempt was lost.
     steps.TakeOver: ("CLUSTER FAILOVER to a replica",),
-    steps.ClusterSwitchover: ("CLUSTER FAILOVER to a replica",),
-}
-
-_FAILOVER_OPTIONS: Mapping[type[Action], tuple[str, ...]] = {
-    # FORCE skips coordination with the lost primary. Unlike TAKEOVER, it still needs a majority vote.
-    steps.ForceFailover: ("FORCE",),
-    steps.TakeOver: ("TAKEOVER",),
-    # Without an option, the primary takes part and no acknowledged write is lost.
-    steps.ClusterSwitchover: (),
 }
 
 
@@ -56,8 +47,25 @@ def apply_all(
 
     for member, result in pool.each({member: endpoints[member] for member in by_member}, query).items():
         failed.update(dict.fromkeys(by_member[member], result) if isinstance(result, errors.ValkeyctlError) else result)
+    for step in actions:
+        if isinstance(step, steps.ForceFailover | steps.ClusterSwitchover) and step not in failed:
+            try:
+                _elect(step, pool, endpoints)
+            except errors.ValkeyctlError as error:
+                failed[step] = error
     # Slot migrations are slow, so they run last.
     return {**failed, **apply_migrations(pool, moves, endpoints)} if moves else failed
+
+
+def _elect(
+    step: steps.ForceFailover | steps.ClusterSwitchover, pool: ConnectionPool, endpoints: Mapping[Member, Endpoint]
+) -> None:
+    replica = PooledServer(pool, endpoints[step.member])
+    if isinstance(step, steps.ForceFailover):
+        # FORCE skips coordination with the lost primary. Unlike TAKEOVER, it still needs a majority vote.
+        start_election(replica, "FORCE")
+    else:
+        switch_over(PooledServer(pool, endpoints[step.primary]), step.version, replica)
 
 
 def _apply_on_member(
@@ -77,13 +85,6 @@ def _apply_on_member(
         if isinstance(step, steps.Detach) and _subcommand_unknown(failed[step]):
             del failed[step]
             failed.update(_detach_by_reset(session, step))
-    failovers = [
-        step
-        for step in actions
-        if isinstance(step, steps.ForceFailover | steps.ClusterSwitchover) and step not in failed
-    ]
-    if failovers:
-        retry_election(lambda: _is_primary(session), lambda: session.execute(_commands(failovers[0], endpoints)))
     emptied = next((s for s in actions if isinstance(s, steps.Detach | steps.Leave) and s not in failed), None)
     if emptied is not None:
         failed.update(_flush_persisted_keys(session, emptied))
@@ -106,8 +107,10 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
             return [("CLUSTER", "REPLICATE", primary_id)]
         case steps.Detach():
             return [("CLUSTER", "REPLICATE", "NO", "ONE")]
-        case steps.ForceFailover() | steps.TakeOver() | steps.ClusterSwitchover():
-            return [("CLUSTER", "FAILOVER", *_FAILOVER_OPTIONS[type(step)])]
+        case steps.TakeOver():
+            return [("CLUSTER", "FAILOVER", "TAKEOVER")]
+        case steps.ForceFailover() | steps.ClusterSwitchover():
+            return []  # An election takes several round trips, which `_elect` makes.
         case steps.Forget(node_id=node_id):
             return [("CLUSTER", "FORGET", node_id)]
         case steps.CloseSlot(slot=slot):
@@ -122,15 +125,10 @@ def _commands(step: Action, endpoints: Mapping[Member, Endpoint]) -> list[Comman
             return [("CONFIG", "SET", *(word for directive in directives for word in directive))]
 
 
-def _is_primary(session: Client) -> bool:
-    reply = session.execute([parse.ROLE])[0]
-    return isinstance(reply, bytes) and parse.is_primary(reply)
-
-
 def _involved_members(step: Action) -> tuple[Member, ...]:
     if isinstance(step, steps.Meet | steps.Announce | steps.MigrateSlots | steps.MigrateKeys):
         return (step.member, step.to)
-    return (step.member,)
+    return (step.member, step.primary) if isinstance(step, steps.ClusterSwitchover) else (step.member,)
 
 
 def _already_applied(step: Action, reply: errors.ValkeyctlError) -> bool:

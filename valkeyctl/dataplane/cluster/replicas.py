@@ -230,7 +230,7 @@ def plan_switchovers(state: ClusterState, shards: Sequence[Shard], builder: Plan
 def start_switchover(state: ClusterState, primary: NodeView, candidate: NodeView, builder: PlanBuilder[Action]) -> bool:
     """Plan a switchover to `candidate` and return True, or plan the announcements that it needs and return False."""
     if gossip_allows_switchover(state, primary, candidate, builder):
-        builder.add(ClusterSwitchover(candidate.member, primary.member))
+        builder.add(ClusterSwitchover(candidate.member, primary.member, primary.version))
         return True
     builder.symptom(candidate.member, f"the primaries learn that it replicates {primary.member}")
     return False

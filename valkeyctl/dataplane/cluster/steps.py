@@ -133,10 +133,12 @@ class ClusterSwitchover(BaseStep):
     attempt after 5 s.
 
     Two consecutive plans must contain the step. Members are observed in parallel, so one may have closed a cluster bus
-    link that the other just reported as connected, and the votes sent over that link would be lost.
+    link that the other just reported as connected, and the votes sent over that link would be lost. `version` is
+    that of the primary.
     """
 
     primary: Member
+    version: str = field(default="", compare=False)
     retry_after_s: ClassVar[float] = 6.0
     confirm_after_s: ClassVar[float] = 0.001
 

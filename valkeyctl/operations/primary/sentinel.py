@@ -26,6 +26,7 @@ from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
 from valkeyctl.dataplane.sentinel.steps import StopMonitoring
 from valkeyctl.kube.replication import with_sentinel_primary
 from valkeyctl.kube.sentinels import SentinelAccess
+from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.primary.switchover import DECISION_CACHE_S, SWITCHOVER_TIMEOUT_S, GroupLoop, until_switched
 
 _ANNOUNCE_TIMEOUT_S = 15.0
@@ -78,6 +79,9 @@ class SentinelStrategy:
         If no Sentinel knows the servers yet, the servers switch over directly. This happens when Sentinels are added to
         a group whose primary still runs an old template that does not let them authenticate.
         """
+        group = loop.group
+        if group.spec.formed and not group.spec.external:  # The Sentinels send clients to the target's host name.
+            DnsExpiry(loop.deadline).wait(group.discovery, [to], loop.operation)
         if not any(isinstance(item, SentinelView) and item.knows_servers for item in self._query_sentinels().values()):
             self._bypassed = True
             try:

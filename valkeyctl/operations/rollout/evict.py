@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
-from valkeyctl.dataplane.model import DNS_CACHE_S, Member, pluralize
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.view import join_truncated
@@ -21,8 +21,8 @@ from valkeyctl.kube.pods.eviction import delete_pod, evict
 from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_state_of, read_pod_states
 from valkeyctl.kube.pods.workloads import is_observed, kind_of, name_of, set_paused, sync_paused
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
+from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.pods.watch import PodStartDeadline, has_failing_sidecar
-from valkeyctl.operations.rollout.dns import DnsExpiry
 from valkeyctl.operations.rollout.model import Replace
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
 from valkeyctl.operations.session import Session
@@ -198,14 +198,8 @@ class PodReplacer:
 
     def await_dns(self, targets: Collection[Member]) -> None:
         """Wait until clients can follow a switchover to these members. Raises the errors of the operation."""
-        if not self.session.desired.announces_pod_names:
-            return
-        self.refresh()
-        for _ in Poll("DNS caches", DNS_CACHE_S, _POLL_S):
-            if not (reason := self.pending_dns(targets)):
-                return
-            self.operation.check_interrupted()
-            self.operation.progress(reason)
+        if self.session.desired.announces_pod_names:
+            self._dns.wait(self.discovery, targets, self.operation)
 
     def pause_deployments(self) -> None:
         """Pause the Deployments that are still resumed, waiting up to `CONTROLLER_TIMEOUT_S` seconds for their status.

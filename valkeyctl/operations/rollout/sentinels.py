@@ -35,11 +35,11 @@ from valkeyctl.operations.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, PulumiOperation
 from valkeyctl.operations.pods.code import CodeStore
+from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.pods.repair import restore_selector_labels
 from valkeyctl.operations.pods.watch import PodStartDeadline, SidecarWatch, has_failing_sidecar
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
 from valkeyctl.operations.rollout.canary import Canary
-from valkeyctl.operations.rollout.dns import DnsExpiry
 from valkeyctl.operations.rollout.evict import Evictor, describe_replacement, is_refused_by
 from valkeyctl.operations.rollout.model import Await, Finished, Pods, Replace, rollout_pods
 from valkeyctl.operations.rollout.plan import describe_image_drift

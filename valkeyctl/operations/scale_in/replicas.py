@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_scale_in
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member
@@ -30,6 +31,7 @@ from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_gro
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import PulumiOperation
 from valkeyctl.operations.pause import holds_data
+from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.primary.mode import current_strategy
 from valkeyctl.operations.primary.sentinel import reconcile_sentinels
 from valkeyctl.operations.primary.switchover import GroupLoop, SwitchoverStrategy
@@ -42,6 +44,7 @@ from valkeyctl.operations.session import hold_update_lease, kube_client
 
 SCALE_IN_TIMEOUT_S = 60.0
 """Seconds allowed for a remaining member to synchronize and become primary. On timeout, no replica is removed."""
+_ENDPOINT_TYPE = "cluster-preferred-endpoint-type"
 _API_RETRY_S = 20.0
 """Seconds for which requests are retried while the API server is unavailable."""
 
@@ -136,15 +139,26 @@ class _ClusterScaleIn:
         return dict.fromkeys(primary.member for primary in primaries)
 
     def move_primaries(self, operation: Operation) -> None:
+        leaving = self.switchovers()
+        if self._announces_names(leaving):
+            remaining = [Member(primary.shard, ordinal) for primary in leaving for ordinal in range(self.keep)]
+            DnsExpiry(Deadline.after(SCALE_IN_TIMEOUT_S)).wait(self.cluster.discovery, remaining, operation)
         reconcile_cluster(
             self.cluster.spec,
             self.cluster.discovery,
             self.cluster.dialer,
             # Switchovers run sequentially, and after a rollout every shard may need one.
-            deadline_s=SCALE_IN_TIMEOUT_S + max(0, len(self.switchovers()) - 1) * EXTRA_SWITCHOVER_S,
+            deadline_s=SCALE_IN_TIMEOUT_S + max(0, len(leaving) - 1) * EXTRA_SWITCHOVER_S,
             operation=operation,
             planner=lambda spec, view: plan_scale_in(spec, view, keep=self.keep),
         )
+
+    def _announces_names(self, members: Collection[Member]) -> bool:
+        """Return whether these nodes redirect clients to host names."""
+        endpoints = {member: at for member, at in self.cluster.discovery().items() if member in members}
+        with ConnectionPool(self.cluster.dialer, timeout_s=TIMEOUT_S) as pool:
+            replies = pool.each(endpoints, lambda node: node.execute([("CONFIG", "GET", _ENDPOINT_TYPE)]))
+        return [[_ENDPOINT_TYPE.encode(), b"hostname"]] in replies.values()
 
 
 @dataclass(frozen=True)

@@ -455,8 +455,6 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
             self._record_switchover(request)
             return
         self._await_writable_disk(view, primary, target)
-        if self._context.finished:
-            self._pods.await_dns([target])
         self._loop.switch_over(target, primary)
         # Record it immediately, so that the next update does not repeat it if this one fails later.
         self._record_switchover(request)

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import time
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S, SOURCE, ShutdownSwitchover
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, info_fields
-from valkeyctl.dataplane.cluster.election import retry_election
+from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, ServerLink, info_fields
+from valkeyctl.dataplane.cluster.switchover import switch_over
+from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import ListedReplica, redirect_count
 from valkeyctl.dataplane.wait import Poll
 
@@ -44,22 +45,18 @@ class ClusterShutdown(ShutdownSwitchover):
                 link.execute(("CONFIG", "SET", "shutdown-on-sigterm", "default"))
 
     def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
-        host, command = replica.at.host, ("CLUSTER", "FAILOVER")
+        host, version = replica.at.host, self._monitor.state.fields.get("valkey_version", "")
         attempt_deadline = min(deadline, time.monotonic() + self._ATTEMPT_S)
         try:
-            with self._local.connect_to(host, replica.at.port) as link:
+            with self._local.connect_to(host, replica.at.port) as link, closing(ServerLink(self._local.connect)) as own:
                 if failover_disabled(link):
                     self._log.info(
                         SOURCE, f"skipping replica {host}: cluster-replica-no-failover is set, as for a pause"
                     )
                     return
-                reply = link.execute(command)[0]
-                if isinstance(reply, RawErrorReply):
-                    self._log.warning(SOURCE, f"replica {host} rejected CLUSTER FAILOVER: {reply.text}")
-                    return
-                retry_election(self._is_over, lambda: link.execute(command))
-        except (OSError, MalformedReplyError) as error:
-            self._log.warning(SOURCE, f"cannot send CLUSTER FAILOVER to replica {host}: {error}")
+                switch_over(own, version, ServerLink(lambda: link))
+        except (OSError, MalformedReplyError, ValkeyctlError) as error:
+            self._log.warning(SOURCE, f"CLUSTER FAILOVER failed on replica {host}: {error}")
             return
         Poll("the switchover", attempt_deadline - time.monotonic(), self._POLL_S).until(self._is_over)
         if self._monitor.state.is_replica:

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.deadline import Deadline, Milestone
-from valkeyctl.dataplane.model import DNS_CACHE_S
+from valkeyctl.dataplane.model import DNS_CACHE_S, Member
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.objects import age_s
-from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.state import PodState, read_pod_states
 
 
 @dataclass
@@ -29,3 +32,12 @@ class DnsExpiry:
                 self.deadline.record(pod.member, Milestone.DNS_AWAITED, int(known_s))
                 reason = f"waiting up to {DNS_CACHE_S} s for DNS caches to get the new address of Pod {pod.pod}"
         return reason
+
+    def wait(self, discovery: MemberDiscovery, targets: Collection[Member], operation: Operation) -> None:
+        """Wait until clients can find these members by name. Raises KubeError or the errors of the operation."""
+        pods = read_pod_states(discovery, targets)
+        for _ in Poll("DNS caches", DNS_CACHE_S, 0.5):
+            if not (reason := self.pending(pods)):
+                return
+            operation.check_interrupted()
+            operation.progress(reason)
