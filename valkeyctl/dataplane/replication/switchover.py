@@ -78,18 +78,18 @@ class SwitchoverDriver:
     _ends_at: float = field(default=0.0, init=False)
 
     def run(self, catch_up_s: float = CATCH_UP_S) -> None:
-        """Switch over, and return when the old primary is a replica. Does nothing if it is one already.
+        """Switch over, and return when the old primary is a replica. Does nothing if it is one, or is becoming one.
 
         `catch_up_s` can shorten the seconds for the target to catch up.
 
         Raises ValkeyctlError. The old primary then accepts writes again, or else it is fenced or demoted.
         """
         old = self.servers[self.primary]
-        if not self._info(self.primary).is_primary:
+        if not (first := self._info(self.primary)).is_primary or first.failing_over:
             return
         min_replicas = int(cast("list[bytes]", old.call(GET_MIN_REPLICAS)[0])[1])
         restore: Command = ("CONFIG", "SET", "min-replicas-to-write", min_replicas)
-        offset, upstream = self._catch_up(min(catch_up_s, CATCH_UP_S)), NO_PRIMARY
+        offset, upstream = self._catch_up(first, min(catch_up_s, CATCH_UP_S)), NO_PRIMARY
         try:
             self._fence(offset)
             self.may_have_promoted = True
@@ -97,16 +97,19 @@ class SwitchoverDriver:
             upstream = self.address
             self._move_clients(offset, min_replicas)
         finally:
-            if not self.may_have_promoted:
-                transaction(old, *([("FAILOVER", "ABORT")] if self._owns_fence else []), restore)
-            elif self._info(self.primary).is_fenced:  # Otherwise its agent has demoted it, and may have promoted it.
+            # If the server is not fenced, its agent may have demoted and promoted it, or its `FAILOVER` has completed.
+            if not (self._owns_fence and self._info(self.primary).is_fenced):
+                old.call(restore)
+            elif self.may_have_promoted:
                 demote(old, upstream, restore, ("CLIENT", "UNPAUSE"))
+            else:
+                transaction(old, ("FAILOVER", "ABORT"), restore)
 
-    def _catch_up(self, timeout_s: float) -> int:
+    def _catch_up(self, first: ServerInfo, timeout_s: float) -> int:
         """Pause writes until the target has all of them, and return its offset. Raises ValkeyctlError."""
-        first, is_close = self._info(self.primary), False
+        is_close = False
         for _ in Poll("the target to catch up", timeout_s, POLL_S, clock=self.clock):
-            # Writes continue until the target has reached the first offset, so a stalled target delays no client.
+            # Writes continue until the target has reached the offset in `first`, so a stalled target delays no client.
             is_close = is_close or self._target_has(first)
             if is_close:
                 reply = self.servers[self.primary].call(("CLIENT", "PAUSE", PAUSE_MS, "WRITE"), _INFO)[1]
@@ -131,8 +134,12 @@ class SwitchoverDriver:
             _INFO,
         )
         fenced, self._owns_fence = ServerInfo(parse_info(replies[-1])), replies[0] == b"OK"
-        if not (self._owns_fence and fenced.is_fenced):
+        if not self._owns_fence:
             raise ReplyError(f"{self.primary} rejected FAILOVER TO {self.target}", cause=str(replies[0]))
+        # A server with I/O threads may disconnect the target only after the transaction, or even after the `FAILOVER`.
+        if not (fenced.is_fenced or self._info(self.primary).is_fenced):
+            self.may_have_promoted = True
+            raise ReplyError(f"{self.primary} is switching over by itself", cause="its replicas stayed connected")
         # The pause may have expired. It also does not stop the primary's periodic PING to its replicas.
         if (fenced.offset != offset and not self._target_has(fenced)) or not self._remaining_s:
             raise ReplyError(f"{self.primary} remains the primary", cause="the switchover was too slow")

@@ -33,7 +33,7 @@ from valkeyctl.agent.failover.lease.state import (
     describe,
     shared_info,
 )
-from valkeyctl.agent.failover.switchover import drive_switchover
+from valkeyctl.agent.failover.switchover import MAX_FOLLOWER_LAG_S, drive_switchover
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import LeaseSection
 from valkeyctl.agent.peers.client import RecentStatusCache
@@ -466,7 +466,9 @@ class LeaseController(Routing):
 
     def _switch_over(self, to: Member) -> None:
         state = self._monitor.refresh(POLL_TIMEOUT_S)
-        replicas, until = self._in_sync_replicas(state), self.fence.until
+        responsive = {m for m, at in self._acked_at.items() if self._now() - at < MAX_FOLLOWER_LAG_S} | {to}
+        replicas = {member: at for member, at in self._in_sync_replicas(state).items() if member in responsive}
+        until = self.fence.until
         within_s = 0.0 if until is None else until - DEMOTE_MARGIN_S - self._now() - 0.5
         can_start = to in replicas and within_s > 0
         if not (can_start and drive_switchover(self._local, self._peers, self, to, replicas, within_s, self._clock)):
