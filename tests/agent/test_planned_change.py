@@ -16,6 +16,7 @@ from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, GroupPods, ev
 from tests.agent.group_sentinels import NAME, SENTINEL_PORT, Sentinels, sentinel_group
 from tests.agent.pods import NAMESPACE, PASSWORD, Pods
 from tests.agent.test_lease_failover import LEASE_STATE, form
+from tests.agent.test_metrics import promotions
 from tests.agent.test_prestop import run_prestop_hook
 from tests.core import core_on
 from tests.dataplane.background import Background
@@ -138,6 +139,7 @@ def test_clients_are_closed_once_and_get_no_error(mode: str, version: str) -> No
             assert "slow" in name or tuple(client.addresses) == ends, (name, pods.logs())
         for name, client in writers.items():
             assert_nothing_lost(pods, primary, client, name)
+        assert promotions(pods) == (0, 1)
         assert "sync_full:0" in str(pods.execute(primary, "INFO", "stats"))
         assert pods.execute(FIRST, "CONFIG", "GET", "min-replicas-to-write") == ["min-replicas-to-write", "1"]
 

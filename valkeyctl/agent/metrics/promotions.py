@@ -6,11 +6,18 @@ every case, so its agent counts the promotion, and the sum over an instance coun
 
 from __future__ import annotations
 
+import threading
 import time
+from contextlib import suppress
+from typing import TYPE_CHECKING
 from collections.abc import Callable
 
 from valkeyctl.agent.counters import counters
+from valkeyctl.agent.server.client import MalformedReplyError, replication_info
 from valkeyctl.agent.server.state import ServerState
+
+if TYPE_CHECKING:
+    from valkeyctl.agent.peers.group import ReplicationGroup
 
 Silence = Callable[[ServerState], float]
 """Returns for how many seconds a replica's primary has been silent, or 0 if the silence is within normal bounds.
@@ -34,10 +41,12 @@ class PromotionCounter:
     """A listener of the monitor that counts the promotions of the local server. Durations are accurate to one poll.
 
     A server that has not been linked to a primary since it started replaces none, so its promotion is not counted.
+    The switchover of a replication group also breaks the link, so `group` is queried for the cause.
     """
 
-    def __init__(self, silence_s: Silence) -> None:
-        self._silence_s = silence_s
+    def __init__(self, silence_s: Silence, group: ReplicationGroup | None = None) -> None:
+        self._silence_s, self._group = silence_s, group
+        self._link_up = False
         self._run_id = ""
         self._contact_at: float | None = None
         self._primary_failed = False
@@ -57,12 +66,20 @@ class PromotionCounter:
             self._contact_at = None
 
     def _track_primary(self, state: ServerState) -> None:
+        was_up, self._link_up = self._link_up, state.link_up
         if not state.link_up:
-            self._primary_failed = True
+            if was_up:
+                self._primary_failed = True
+                if self._group is not None:
+                    threading.Thread(target=self._check_fence, args=(self._group,), daemon=True).start()
             return
         silence_s = self._silence_s(state)
         self._primary_failed = silence_s > 0 or state.primary_unreachable
         self._contact_at = state.at - silence_s
+
+    def _check_fence(self, group: ReplicationGroup) -> None:
+        with suppress(OSError, MalformedReplyError), group.connect_to_upstream() as link:
+            self._primary_failed = not replication_info(link).is_fenced
 
     def _count(self, since_contact_s: float) -> None:
         if self._primary_failed:

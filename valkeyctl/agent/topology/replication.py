@@ -89,7 +89,7 @@ class ReplicationTopology:
             self._status.record_poll,
             self._busy.on_poll,
             group.on_poll,
-            PromotionCounter(self._mode.primary_silence_s).on_poll,
+            PromotionCounter(self._mode.primary_silence_s, group).on_poll,
             self._mode.on_poll,
         ]
         if (file := environment.hosts_file) is not None:
