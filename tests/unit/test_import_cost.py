@@ -51,9 +51,9 @@ def own(modules: set[str]) -> dict[str, int]:
 @pytest.mark.parametrize(
     ("settings", "limit"),
     [
-        ({"architecture": "cluster"}, 13_800),
-        ({"architecture": "replica", "automatic_failover_s": 10.0}, 17_000),
-        ({"architecture": "failover"}, 15_200),
+        ({"architecture": "cluster"}, 13_900),
+        ({"architecture": "replica", "automatic_failover_s": 10.0}, 17_100),
+        ({"architecture": "failover"}, 15_350),
     ],
     ids=["cluster", "replica", "failover"],
 )

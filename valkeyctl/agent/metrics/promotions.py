@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
-from collections.abc import Callable
 
 from valkeyctl.agent.counters import counters
 from valkeyctl.agent.server.client import MalformedReplyError, replication_info

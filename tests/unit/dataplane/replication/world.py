@@ -201,7 +201,7 @@ class World:
                 other.role, other.upstream, other.linked = Role.PRIMARY, None, False
                 server.role, server.upstream, server.linked = Role.REPLICA, other.member, False
                 self._sync(server)
-            case steps.AbortSwitchover():
+            case steps.AbortSwitchover() | steps.DemoteFenced():
                 raise Unsafe("there is no switchover to abort")
 
     def _promote(self, server: Server) -> None:

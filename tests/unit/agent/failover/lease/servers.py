@@ -67,6 +67,7 @@ class Server:
     switchover_target: Member | None = None
     demoted: bool = False
     fenced: bool = False
+    paused_ticks: int = 0
     remote_kills: int = 0
     late_ticks: int = 0
     disk_full: bool = False
@@ -81,7 +82,7 @@ class Server:
     @property
     def writable(self) -> bool:
         """Return whether the server would accept a write now, ignoring disk errors."""
-        return self.alive and not self.frozen and not self.replica and self.switchover_target is None
+        return self.is_primary and self.switchover_target is None and self.paused_ticks <= 0
 
     @property
     def is_primary(self) -> bool:
@@ -95,7 +96,7 @@ class Server:
         return [self.do(command) for command in commands]
 
     def do(self, command: Command) -> Reply:  # noqa: C901, PLR0911, PLR0912 - one return per command
-        """Execute one command and return its reply. `CLIENT PAUSE` has no effect, as if it expired at once."""
+        """Execute one command and return its reply."""
         match [str(word) for word in command]:
             case ["INFO", "server"]:
                 return f"run_id:{self.run_id}\r\n".encode()
@@ -117,6 +118,8 @@ class Server:
             case ["FAILOVER", "ABORT"]:
                 self.replica &= not self.demoted
                 self.switchover_target, self.demoted, self.fenced = None, False, False
+            case ["CLIENT", "PAUSE" | "UNPAUSE", *limit]:
+                self.paused_ticks = 5 if limit else 0
             case ["CLIENT", "KILL", "TYPE", "replica"]:
                 self.fenced, self.listed = self.switchover_target is not None, {}
             case ["CLIENT", "KILL", "USER", _, "LADDR", _]:
@@ -153,6 +156,7 @@ class Server:
         if self.frozen or not self.alive:
             return
         self.late_ticks -= 1
+        self.paused_ticks -= 1
         if self.late_ticks <= 0:
             delayed, self.inbox = self.inbox, []
             for commands in delayed:

@@ -76,10 +76,10 @@ def test_fence_stays_armed_until_a_switchover_has_finished(tmp_path: Path) -> No
     """During `FAILOVER TO` the server reports the replica role, but becomes the primary again if the target refuses."""
     target = Member(0, 1)
     server = Server(Member(0, 0), "run", upstream=target, switchover_target=target, demoted=True)
-    link = Mock(execute=lambda *commands: [server.do(command) for command in commands])
+    link = Mock(execute=lambda *commands: server.execute(commands))
     fence = Fence(tmp_path)
     fence.arm(20.0)
-    fenced = FencedServer(Mock(connect=lambda: link), fence, Clock())
+    fenced = FencedServer(Mock(connect=lambda: link, environment=Mock(address="10.0.0.1")), fence, Clock())
     assert not fenced.demote(None)
     assert fence.until == 20.0
     server.switchover_target = None

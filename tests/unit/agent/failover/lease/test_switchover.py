@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 import pytest
 
 from tests.unit.agent.failover.lease.annotations import request_switchover
 from tests.unit.agent.failover.lease.world import ONE, TWO, ZERO, World
+from valkeyctl.agent.server.client import Command
+from valkeyctl.dataplane.model import Member
 
 
 def test_requested_switchover_loses_no_writes(world: World) -> None:
@@ -35,6 +38,34 @@ def test_switchover_succeeds_under_heavy_writes(world: World) -> None:
     world.run(5.0)
     assert world.primary in (ZERO, ONE), world.logs()
     assert world.longest_gap_s < 2.0
+
+
+@pytest.mark.parametrize("is_killed", [False, True], ids=["suspended", "killed"])
+@pytest.mark.parametrize("word", ["PAUSE", "TO", "ONE", "LIST", "UNPAUSE"])
+def test_interrupted_switchover_loses_no_writes(world: World, word: str, *, is_killed: bool) -> None:
+    """The agent stops before it pauses, fences, promotes, closes the clients or demotes, and loses the target."""
+
+    interrupted_at: list[float] = []
+
+    def interrupt(_by: Member, commands: Sequence[Command]) -> None:
+        if not interrupted_at and any(word in command for command in commands):
+            interrupted_at.append(world.now)
+            world.cuts |= {frozenset((ZERO, TWO))}
+            if is_killed:
+                world.later(0.0, lambda: world.kill_agent(ZERO, 1.0))
+            else:
+                world.pass_time(30.0, frozen=ZERO)
+        if is_killed and interrupted_at == [world.now]:
+            raise ConnectionResetError
+
+    world.before_command = interrupt
+    request_switchover(world, TWO)
+    world.run(45.0)
+    assert interrupted_at
+    world.heal()
+    world.assert_writes_resume()
+    assert world.primary is not None
+    assert set(world.acknowledged) <= set(world.servers[world.primary].log), world.logs()
 
 
 def test_request_for_ineligible_target_promotes_no_other_member(world: World) -> None:
