@@ -348,9 +348,10 @@ class LeaseGroup:
         return primaries[0] if primaries else None
 
     def _is_primary(self, member: Member) -> bool:
-        """Return whether the member is reachable and reports the primary role."""
+        """Return whether the member is reachable and reports the primary role, without being fenced."""
         with suppress(OSError, valkey.ValkeyError):
-            return self.replication_info(member)["role"] == "master"
+            info = self.replication_info(member)
+            return (info["role"], info["master_failover_state"]) == ("master", "no-failover")
         return False
 
     def settled(self) -> bool:

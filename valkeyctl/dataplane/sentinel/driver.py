@@ -9,15 +9,22 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from typing import cast
 
 from valkeyctl.dataplane.errors import ReplyError, ReplyTimeoutError, UnreachableError, ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.clients import Server
-from valkeyctl.dataplane.replication.switchover import POLL_S, SwitchoverDriver
+from valkeyctl.dataplane.replication.switchover import CATCH_UP_S, POLL_S, SwitchoverDriver
 from valkeyctl.dataplane.sentinel.parse import pairs
 from valkeyctl.dataplane.wait import Poll
 
-_DISCOVERY_POLL_S = 0.02
+START_AT_INFO_AGE_MS = range(550, 650)
+"""The age of the leader's last `INFO` from the target at which a switchover starts.
+
+The leader promotes within 300 ms, and notices that at its next `INFO`, which it sends once a second. Clients wait
+for both, so that `INFO` should come just after the promotion.
+"""
+_SENTINEL_POLL_S = 0.02
 
 
 @dataclass(kw_only=True)
@@ -30,6 +37,20 @@ class SentinelSwitchoverDriver(SwitchoverDriver):
     name: str
     leader: Member
     sentinels: Mapping[Member, Server]
+
+    def run(self, catch_up_s: float = CATCH_UP_S) -> None:
+        """Wait for the moment that makes the write gap shortest, and switch over as `SwitchoverDriver.run` does."""
+        Poll("the Sentinel's next INFO", 1.2, _SENTINEL_POLL_S).until(self._is_info_due_soon)
+        super().run(catch_up_s)
+
+    def _is_info_due_soon(self) -> bool:
+        replicas = map(
+            pairs, cast("list[object]", self.sentinels[self.leader].call(("SENTINEL", "REPLICAS", self.name))[0])
+        )
+        return any(self._is_target(entry) and int(entry["info-refresh"]) in START_AT_INFO_AGE_MS for entry in replicas)
+
+    def _is_target(self, entry: Mapping[str, str]) -> bool:
+        return self.address.is_same(Address(entry["ip"], int(entry["port"])))
 
     def _promote(self) -> None:
         try:
@@ -53,7 +74,6 @@ class SentinelSwitchoverDriver(SwitchoverDriver):
         pending = [sentinel for member, sentinel in self.sentinels.items() if member != self.leader]
         for sentinel in pending or [self.sentinels[self.leader]]:
             with suppress(ValkeyctlError):
-                for _ in Poll("the Sentinels", self._remaining_s, _DISCOVERY_POLL_S):
-                    listed = pairs(sentinel.call(("SENTINEL", "MASTER", self.name))[0])
-                    if self.address.is_same(Address(listed["ip"], int(listed["port"]))):
+                for _ in Poll("the Sentinels", self._remaining_s, _SENTINEL_POLL_S):
+                    if self._is_target(pairs(sentinel.call(("SENTINEL", "MASTER", self.name))[0])):
                         break

@@ -100,7 +100,7 @@ def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Prefe
         return preference if ready and builder.actions else None
     # The last Sentinel leads, because clients ask the first, and the leader's `SENTINEL MASTERS` is the last to change.
     for leader in sorted(healthy, reverse=True):
-        if can_lead(state, leader, replica):
+        if can_lead(state, leader, replica) and state.sentinels[leader].info_period_ms != DEFAULT_INFO_PERIOD_MS:
             followers = tuple(m for m, one in state.servers.items() if m != wanted and state.is_in_sync(one))
             witnesses = tuple(member for member in healthy if member != leader)
             builder.add(SentinelFailover(primary.member, state.spec.name, wanted, target, leader, followers, witnesses))

@@ -28,6 +28,8 @@ def test_no_switchover_while_failover_is_imminent() -> None:
 def test_isolated_sentinel_does_not_lead_switchover() -> None:
     world = formed(spec_of(members=2))
     world.spec = replace(world.spec, requested_primary=member(1))
+    for step in actions(world):
+        world.apply(step)
 
     def change(current: SentinelView) -> SentinelView:
         return replace(current, others=tuple(replace(other, linked=False) for other in current.others))
@@ -82,6 +84,9 @@ def test_cached_priority_is_not_trusted() -> None:
 def test_single_replica_needs_no_priority_change() -> None:
     world = formed(spec_of(members=2))
     world.spec = replace(world.spec, requested_primary=member(1))
+    for step in actions(world):
+        assert isinstance(step, steps.SetInfoPeriod)
+        world.apply(step)
     assert actions(world) == (
         steps.SentinelFailover(member(0), NAME, member(1), world.spec.servers[member(1)], sentinel(2)),
     )

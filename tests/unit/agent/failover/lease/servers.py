@@ -91,7 +91,7 @@ class Server:
 
     def execute(self, commands: Sequence[Command]) -> list[Reply]:
         """Execute a pipeline, which may be one transaction, and return its replies."""
-        if commands[0] == ("MULTI",):
+        if ("MULTI",) in commands:
             return [self.execute(commands[1:-1])]
         return [self.do(command) for command in commands]
 
