@@ -21,7 +21,7 @@ SHARDS = 3
 def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, monkeypatch: pytest.MonkeyPatch) -> None:
     spec = Spec("t", SHARDS, 2, planned_layout(SHARDS), formed=True)
     view = formed(replace(spec, primaries=dict.fromkeys(range(leaving), 2))).view()
-    found: Any = SimpleNamespace(api=None, discovery=None, dialer=None, spec=spec, observe=lambda: view)
+    found: Any = SimpleNamespace(api=None, discovery=dict, dialer=None, spec=spec, observe=lambda: view)
     deadlines = list[float]()
     monkeypatch.setattr(scale_in, "find_instance", lambda *_a, **_k: found)
     monkeypatch.setattr(scale_in, "reconcile_cluster", lambda *_a, deadline_s, **_k: deadlines.append(deadline_s))

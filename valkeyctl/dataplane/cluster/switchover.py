@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
@@ -37,7 +38,7 @@ def _close_blocked_clients(primary: Server) -> None:
     if parse_info(primary.call(("INFO", "clients"))[0])["blocked_clients"] == "0":
         return
     listed = primary.call(("CLIENT", "PAUSE", PAUSE_MS, "WRITE"), ("CLIENT", "LIST", "TYPE", "normal"))[1]
-    clients = (dict(word.partition(b"=")[::2] for word in line.split()) for line in cast("bytes", listed).splitlines())
+    clients = (dict(re.findall(rb"(\S+?)=(\S*)", line)) for line in cast("bytes", listed).splitlines())
     blocked = (one[b"id"] for one in clients if b"b" in one[b"flags"] and not one[b"user"].startswith(b"_"))
     # `XREAD` is no write, so only a pause of all commands keeps a client from blocking again.
     primary.call(*(("CLIENT", "KILL", "ID", one) for one in blocked), ("CLIENT", "PAUSE", PAUSE_MS, "ALL"))

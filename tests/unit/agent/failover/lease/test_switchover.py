@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Sequence
 from dataclasses import replace
 
@@ -40,8 +41,11 @@ def test_switchover_succeeds_under_heavy_writes(world: World) -> None:
     assert world.longest_gap_s < 2.0
 
 
-@pytest.mark.parametrize("is_killed", [False, True], ids=["suspended", "killed"])
-@pytest.mark.parametrize("word", ["PAUSE", "TO", "ONE", "LIST", "UNPAUSE"])
+@pytest.mark.parametrize(
+    ("word", "is_killed"),
+    # Before the fence, a suspended agent is an ordinary failover: the watchdog kills a server that accepts writes.
+    [("PAUSE", True), ("TO", True), *itertools.product(("ONE", "LIST", "UNPAUSE"), (True, False))],
+)
 def test_interrupted_switchover_loses_no_writes(world: World, word: str, *, is_killed: bool) -> None:
     """The agent stops before it pauses, fences, promotes, closes the clients or demotes, and loses the target."""
 
