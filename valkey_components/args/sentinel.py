@@ -104,7 +104,7 @@ class SentinelSettings(PodSettings):
     anonymous_discovery: bool = Field(
         default=False,
         description="Lets clients run the read-only discovery commands on the Sentinels without a password, for "
-        "libraries that cannot send a separate Sentinel password. The servers still require theirs. A change "
+        "libraries that cannot send one to a Sentinel. The servers still require theirs. A change "
         "replaces the Sentinel Pods.",
     )
 

@@ -20,9 +20,9 @@ from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
 from tests.unit.kube import pod_builders
 from tests.unit.kube.conftest import fake
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.failover.sentinel.client import remove_expired_passwords
+from valkeyctl.agent.failover.sentinel.client import copy_passwords, remove_expired_passwords
 from valkeyctl.agent.server.client import connect_authenticated
-from valkeyctl.dataplane.auth.acl import DEFAULT, INSTANCE_USERS, OPERATOR, REPLICATION, SENTINEL
+from valkeyctl.dataplane.auth.acl import DEFAULT, INSTANCE_USERS, OPERATOR, REPLICATION, SENTINEL, password_hash
 from valkeyctl.dataplane.auth.system_secret import EXPIRES_KEY, SystemSecret, decode_data
 from valkeyctl.dataplane.errors import DeadlineExceededError
 from valkeyctl.kube.api.client import connect
@@ -166,7 +166,10 @@ def test_sentinel_changes_its_passwords_without_a_restart(
     try:
         sentinel.start()
         sentinel.execute("SENTINEL", "MONITOR", "other", "127.0.0.1", 1, 1)
+        with connect_authenticated(sentinel.address, sentinel.port, (old[OPERATOR].encode(),), 5.0) as link:
+            copy_passwords(link, "other", [password_hash(b"application")])
         rotation_of(fake, target=name, sentinels=True, client_secret=name, sentinel_port=sentinel.port).rotate("first")
+        assert accepted({DEFAULT: "application"})
         data = {
             **decode_data(fake.objects[f"{secrets}/{name}-system"]),
             DEFAULT: decode_data(fake.objects[f"{secrets}/{name}"])["password"],
@@ -193,5 +196,26 @@ def test_sentinel_changes_its_passwords_without_a_restart(
                 assert client.execute_command("SENTINEL", "MYID")
             with pytest.raises(valkey.exceptions.NoPermissionError if anonymous else valkey.AuthenticationError):
                 client.execute_command("SENTINEL", "FAILOVER", "other")
+    finally:
+        sentinel.stop()
+
+
+def test_shared_sentinel_accepts_the_current_passwords_of_each_instance(tmp_path: Path) -> None:
+    sentinel, own = script.SentinelPod(tmp_path, VERSIONS[0]), script.CLIENT_PASSWORD
+    steps = (
+        ("orders", ["one"], {"one"}),
+        ("carts", ["one", "two", own], {"one", "two"}),
+        ("orders", ["three"], {"one", "two", "three"}),
+        ("carts", [], {"three"}),
+    )
+    try:
+        sentinel.start()
+        address = (sentinel.address, sentinel.port)
+        with connect_authenticated(*address, (script.OPERATOR_PASSWORD.encode(),), 5.0) as link:
+            for name, passwords, expected in steps:
+                copy_passwords(link, name, [password_hash(password.encode()) for password in passwords])
+                known = (own, "one", "two", "three")
+                assert {one for one in known if accepted_users(*address, {DEFAULT: one.encode()})} == {own, *expected}
+                assert not accepted_users(*address, {f"_copies.{name}": b"one", OPERATOR: b"one"})
     finally:
         sentinel.stop()

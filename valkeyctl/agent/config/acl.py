@@ -44,13 +44,14 @@ def server_users(environment: Environment) -> dict[str, User]:
     return users
 
 
-def _desired_users(environment: Environment) -> dict[str, User]:
+def desired_users(environment: Environment) -> dict[str, User]:
+    """Return the built-in users and those of the spec by name. Raises OSError or ValueError."""
     return {user.name: user for user in with_application_users(environment, server_users(environment))}
 
 
 def render_acl_file(environment: Environment) -> str:
     """Return the ACL file with the built-in users and those of the spec. Raises OSError or ValueError."""
-    users = _desired_users(environment)
+    users = desired_users(environment)
     if is_replaying(environment):
         users[DEFAULT] = User(DEFAULT, (), UNRESTRICTED, enabled=False)
     return render_users(users.values())
@@ -71,7 +72,7 @@ def begin_replay(environment: Environment) -> None:
     user sent them (ADR 0020). Call it before `write_acl_file`. Idempotent. Raises OSError or ValueError.
     """
     with _file_lock:
-        if environment.aof_checks_acl and not allows_all_writes(_desired_users(environment)[DEFAULT].rules):
+        if environment.aof_checks_acl and not allows_all_writes(desired_users(environment)[DEFAULT].rules):
             replace_file(environment.run / _REPLAY_FILE, b"")
 
 
@@ -89,7 +90,7 @@ def end_replay(environment: Environment, link: ServerConnection) -> None:
     with _file_lock:
         if info_fields(link.execute(("INFO", "persistence"))[0]).get("loading") != "0":
             return
-        replace_file(environment.run / ACL_FILE, render_users(_desired_users(environment).values()).encode())
+        replace_file(environment.run / ACL_FILE, render_users(desired_users(environment).values()).encode())
         if isinstance(reply := link.execute(("ACL", "LOAD"))[0], RawErrorReply):
             raise PermissionError(f"ACL LOAD failed: {reply.text}")
         (environment.run / _REPLAY_FILE).unlink(missing_ok=True)

@@ -30,6 +30,10 @@ RESTORE = "_restore"
 ADMIN = "_admin"
 """The unrestricted user of `cli.sh`. It is meant for people, and no program depends on it."""
 
+COPIES_PREFIX = "_copies."
+"""The prefix of one disabled user on a Sentinel for each monitored name. Its passwords record which ones of `DEFAULT`
+are copies from that instance, because several instances can share a Sentinel."""
+
 INSTANCE_USERS = (OPERATOR, REPLICATION, EXPORTER, BACKUP, RESTORE, ADMIN)
 """The users with a password in an instance's system Secret."""
 SENTINEL_SET_USERS = (OPERATOR, SENTINEL)
@@ -78,6 +82,11 @@ def listed_hashes(acl_list: object) -> frozenset[tuple[str, str]]:
     lines: list[object] = acl_list if isinstance(acl_list, list) else []  # pyright: ignore[reportUnknownVariableType]
     users = (line.decode(errors="replace").split() for line in lines if isinstance(line, bytes))
     return frozenset((words[1], word[1:]) for words in users for word in words[2:] if word.startswith("#"))
+
+
+def copied_hashes(listed: Iterable[tuple[str, str]], *, besides: str = "") -> set[str]:
+    """Return the hashes among a Sentinel's `listed_hashes` that instances have copied, omitting the user `besides`."""
+    return {digest for user, digest in listed if user.startswith(COPIES_PREFIX) and user != besides}
 
 
 def _allow(*commands: str) -> Rules:

@@ -24,6 +24,7 @@ from valkeyctl.dataplane.auth.acl import (
     OPERATOR,
     SENTINEL,
     SENTINEL_SET_USERS,
+    copied_hashes,
     listed_hashes,
     password_hash,
 )
@@ -218,16 +219,13 @@ def _is_staged(secret: Object) -> bool:
 
 def _accept_staged(passwords: SystemSecret, session: Client) -> None:
     """Make the Sentinel accept the staged passwords and the ones that they replace, and no older ones."""
+    listed = listed_hashes(_execute(session, [("ACL", "LIST")])[0])
+    commands: list[Command] = []
     # With `anonymousDiscovery`, the `default` user has no password, and must not get one.
-    users = sorted({user for user, _ in listed_hashes(_execute(session, [("ACL", "LIST")])[0])})
-    _execute(
-        session,
-        [
-            ("ACL", "SETUSER", user, "resetpass", *(f"#{password_hash(each)}" for each in passwords.accepted(user)))
-            for user in users
-            if passwords.staged(user)
-        ],
-    )
+    for user in filter(passwords.staged, sorted({user for user, _ in listed})):
+        hashes = {*map(password_hash, passwords.accepted(user)), *(copied_hashes(listed) if user == DEFAULT else ())}
+        commands.append(("ACL", "SETUSER", user, "resetpass", *(f"#{digest}" for digest in hashes)))
+    _execute(session, commands)
 
 
 def _use_staged(passwords: SystemSecret, session: Client) -> None:

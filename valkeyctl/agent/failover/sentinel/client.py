@@ -6,7 +6,7 @@ import contextlib
 import queue
 import threading
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -21,7 +21,15 @@ from valkeyctl.agent.server.client import (
     TlsHandshake,
     connect_authenticated,
 )
-from valkeyctl.dataplane.auth.acl import RULES_ON_SENTINELS, SENTINEL, listed_hashes, password_hash
+from valkeyctl.dataplane.auth.acl import (
+    COPIES_PREFIX,
+    DEFAULT,
+    RULES_ON_SENTINELS,
+    SENTINEL,
+    copied_hashes,
+    listed_hashes,
+    password_hash,
+)
 from valkeyctl.dataplane.auth.system_secret import SystemSecret
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import Monitored, SentinelReply, majority
@@ -174,6 +182,30 @@ def remove_expired_passwords(link: ServerConnection, secret: SystemSecret) -> bo
         if (password := secret.expired(user)) and (user, password_hash(password)) in listed:
             link.execute(("ACL", "SETUSER", user, f"!{password_hash(password)}"))
     return True
+
+
+def copy_passwords(link: ServerConnection, name: str, hashes: Collection[str]) -> None:
+    """Make a Sentinel's `default` accept the password `hashes` of the instance `name`, instead of its earlier ones.
+
+    The Sentinel's own passwords and those of other instances stay valid. Idempotent, also after an interruption. Raises
+    as `ServerConnection.execute`.
+    """
+    listed, record = listed_hashes(link.execute(("ACL", "LIST"))[0]), COPIES_PREFIX + name
+    accepted, recorded = ({digest for user, digest in listed if user == each} for each in (DEFAULT, record))
+    if not accepted:  # With `anonymousDiscovery`, `default` has no password, and must not get one.
+        return
+    wanted = set(hashes) - (accepted - copied_hashes(listed))
+    outdated = recorded - wanted
+    # A copy is recorded before it is added, and until it has been removed.
+    changes = (
+        (record, "#", wanted - recorded),
+        (DEFAULT, "#", wanted - accepted),
+        (DEFAULT, "!", outdated - copied_hashes(listed, besides=record)),
+        (record, "!", outdated),
+    )
+    for user, operator, digests in changes:
+        for digest in digests:
+            link.execute(("ACL", "SETUSER", user, operator + digest))
 
 
 def _query(link: ServerConnection, name: str) -> tuple[bytes, SentinelReply] | None:

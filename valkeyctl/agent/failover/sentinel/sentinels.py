@@ -1,14 +1,16 @@
-"""The Sentinels of the local member's group: queries to them, and the rotation of their password on its server."""
+"""The Sentinels of the local member's group: queries to them, and the passwords that they share with it."""
 
 from __future__ import annotations
 
 import threading
 import time
+from collections.abc import Collection
 from contextlib import suppress
 
 from valkeyctl.agent.config.acl import (
     applied_sentinel_hashes,
     desired_sentinel_hashes,
+    desired_users,
     mounted_sentinel_hashes,
     record_sentinel_hashes,
     with_previous_passwords,
@@ -23,9 +25,10 @@ from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
+from valkeyctl.agent.server.state import replication_state
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
-from valkeyctl.dataplane.auth.acl import OPERATOR
+from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.kube.records.desired_state import SentinelConfig
 
@@ -84,6 +87,13 @@ class SentinelSet:
             return False
         return True
 
+    def copy_passwords(self, hashes: Collection[str]) -> None:
+        """Make each Sentinel that responds accept these password hashes from clients. Idempotent."""
+        spec = self.spec
+        for address in () if spec is None else spec.addresses:
+            with suppress(OSError, MalformedReplyError), self.connect(address) as link:
+                sentinel_client.copy_passwords(link, self.name, hashes)
+
     def observe(self) -> StartupState:
         """Query the peers and then the Sentinels."""
         peers = self._group.peer_statuses()
@@ -137,17 +147,29 @@ class SentinelSet:
 
 
 class SentinelUserSync:
-    """The loop that keeps the local server accessible to the Sentinels while their password changes."""
+    """The loop that makes the local server accept the Sentinels' password, and the Sentinels that of applications."""
 
     def __init__(self, local: LocalMember, sentinels: SentinelSet) -> None:
         self._local, self._environment, self._log = local, local.environment, local.log
         self._sentinels = sentinels
 
     def run(self, worker: Worker) -> None:
-        """Call `sync` periodically until the agent stops."""
+        """Call `sync` and `copy_default_passwords` periodically until the agent stops."""
         while worker.keep_running(SENTINEL_USER_POLL_S):
             with suppress(OSError):  # A transient volume error is retried on the next pass.
                 self.sync()
+            with suppress(OSError, ValueError):
+                self.copy_default_passwords()
+
+    def copy_default_passwords(self) -> None:
+        """On a primary, copy the passwords of `default` to the Sentinels. Raises OSError or ValueError.
+
+        It has to be repeated, because a Sentinel starts without the copies (ADR 0020).
+        """
+        server = replication_state(self._local.monitor.state)
+        if server is not None and server.is_primary:
+            user = desired_users(self._environment)[DEFAULT]
+            self._sentinels.copy_passwords(user.hashes if user.enabled else ())
 
     def sync(self) -> None:
         """Add a changed password to the accepted ones, and drop the old ones once no Sentinel needs them.
