@@ -14,8 +14,8 @@ from valkeyctl.dataplane.wait import Poll
 if TYPE_CHECKING:
     from valkeyctl.dataplane.replication.clients import Server
 
-PAUSE_MS = 250
-"""The time for which clients whose connection was closed wait for the election, after which they get MOVED."""
+PAUSE_MS = 150
+"""The time for which clients wait for the election, after which they get MOVED. valkey-glide gives up after 250 ms."""
 ELECTION_RETRY_DELAYS_S = (0.15, 0.3, 0.6)
 """The delays before each retry.
 
