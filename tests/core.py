@@ -1,6 +1,6 @@
 """Decorators that run a test on both major versions of Valkey. Any other test runs on the newest only.
 
-The versions differ in slot migration, cluster failover and shutdown, Sentinel's switchover, file formats, ACL rules and
+The versions differ in slot migration, cluster failover and shutdown, blocked clients, file formats, ACL rules and
 settings. `make test` runs the tests marked `core`, and `make test-full` the rest.
 """
 

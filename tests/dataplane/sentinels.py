@@ -17,7 +17,7 @@ import valkey
 
 from tests.dataplane.servers import PORT, READY_S, VERSIONS, Server, binary, new_address
 from tests.operation import ProgressLog
-from valkeyctl.dataplane.auth.acl import MONITORING_COMMANDS, RULES_ON_SENTINELS, SENTINEL_RULES_ON_SERVERS
+from valkeyctl.dataplane.auth.acl import GROUP_COMMANDS, RULES_ON_SENTINELS, SENTINEL_RULES_ON_SERVERS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.operation import SILENT
@@ -136,7 +136,7 @@ class ReplicationGroup:
         host, address, port = "", new_address(), PORT
         if self.names:
             host, address, port = "localhost", "127.0.0.1", _free_port()
-        acl_rules = " ".join(f"+{command}" for command in MONITORING_COMMANDS)
+        acl_rules = " ".join(f"+{command}" for command in GROUP_COMMANDS)
         (directory / "users").write_text(
             f"user default on >{APPLICATION.password} ~* &* +@all\n"
             f"user {OPERATOR.user} on >{OPERATOR.password} {acl_rules}\n"

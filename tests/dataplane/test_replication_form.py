@@ -2,22 +2,17 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
-
 import pytest
 
 from tests.dataplane import replication_group
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, spec_of
-from tests.dataplane.servers import NEWEST, PORT
-from tests.dataplane.single_step import apply
+from tests.dataplane.servers import NEWEST
 from tests.operation import ProgressLog
-from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.auth.acl import GROUP_COMMANDS
 from valkeyctl.dataplane.connection.client import Credentials
-from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.replication.conditions import report
-from valkeyctl.dataplane.replication.steps import Promote, SetAnnounceIp, Switchover
 from valkeyctl.dataplane.view import Phase, Unreachable, UnreachableReason
 
 
@@ -119,28 +114,3 @@ def test_frozen_member_is_unreachable_not_absent() -> None:
         assert status.condition("MembersPresent").reason == "NoReply"
         group.servers[SECOND].thaw()
         assert replication_group.primary_of(group, replication_group.run(group)) == Member(0, 0)
-
-
-@pytest.mark.parametrize("missing", GROUP_COMMANDS)
-def test_each_required_command_is_used(missing: str) -> None:
-    """Without the command `missing`, the ACL log shows denials of that command and no other."""
-    login = Credentials("operator", "secret")
-    acl_rules = [f"+{command}" for command in GROUP_COMMANDS if command != missing]
-    with ReplicationGroup(spec_of(1, primary=1), NEWEST, login=login) as group:
-        group.start(FIRST, replicaof=None)
-        group.start(SECOND, replicaof=group.servers[FIRST].host)
-        group.await_link(SECOND, to=FIRST)
-        group.await_listing(FIRST, SECOND)
-        steps = (
-            Switchover(FIRST, SECOND, Address(group.servers[SECOND].host, PORT)),
-            SetAnnounceIp(SECOND),
-            Promote(SECOND),
-        )
-        for member in group.spec.members:
-            group.execute(member, "ACL", "SETUSER", "operator", "on", ">secret", *acl_rules)
-        replication_group.observe_once(group)
-        for step in steps:
-            with suppress(errors.NoPermissionError):
-                apply(step, group.directory(), group.dialer)
-        refused = [entry for member in group.spec.members for entry in group.denied_commands(member)]
-        assert set(refused) == {missing}

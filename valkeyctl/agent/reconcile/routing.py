@@ -298,7 +298,7 @@ class ClientRouter(Routing):
         env = self._local.environment
         try:
             slices = read_endpoints(self._local.api(), env.namespace, env.instance)
-            if slices.points_to(env.pod) and (endpoints := self._endpoints_of([successor])):
+            if slices.last_primary == env.pod and (endpoints := self._endpoints_of([successor])):
                 with suppress(ApiConflictError):  # The successor's agent was faster.
                     self._write(slices, DesiredEndpoints(rw=tuple(endpoints)))
         except ValkeyctlError as error:

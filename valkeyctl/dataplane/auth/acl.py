@@ -126,12 +126,13 @@ CLUSTER_COMMANDS = (
 """The commands that reconcile a cluster. They need all keys, because `MIGRATE` writes to its target as this user."""
 CLUSTER_COMMANDS_SINCE_9 = ("cluster|getslotmigrations", "cluster|migrateslots")
 """The commands of atomic slot migration. Servers before 9.0 reject these names even in ACL rules."""
-GROUP_COMMANDS = ("client|kill", "config|get", "config|set", "failover", "info", "replconf", "replicaof")
-"""The commands that reconcile a replication group."""
+GROUP_COMMANDS = (
+    *("acl|list", "client|kill", "client|pause", "client|unpause", "config|get", "config|set"),
+    *("exec", "failover", "info", "multi", "replicaof"),
+)
+"""The commands that reconcile and switch over a replication group, with or without Sentinels."""
 ROLLOUT_COMMANDS = ("bgrewriteaof",)
 """The commands that prepare a rollout to a lower memory limit."""
-MONITORING_COMMANDS = ("client|kill", "config|get", "config|set", "failover", "info", "replconf")
-"""The commands that reconciling the Sentinels of a replication group runs on its servers."""
 PAUSE_COMMANDS = ("client|pause", "client|unpause", "config|set", "info")
 """The commands that prepare a pause."""
 NO_EVICT = ("CLIENT", "NO-EVICT", "ON")
@@ -153,6 +154,7 @@ AGENT_COMMANDS = (
     "module|list",
     "multi",
     "ping",
+    "replconf",
     "script|kill",
     "shutdown",
 )
@@ -300,7 +302,7 @@ def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
     if cluster:
         operator = ("~*", *_allow_cluster_commands_since_9(CLUSTER_COMMANDS), *_allow(*CLUSTER_COMMANDS, *shared))
     else:
-        operator = _allow(*GROUP_COMMANDS, *MONITORING_COMMANDS, *shared)
+        operator = _allow(*GROUP_COMMANDS, *shared)
     return {
         DEFAULT: DEFAULT_RULES,
         OPERATOR: operator,

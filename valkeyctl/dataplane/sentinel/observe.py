@@ -35,7 +35,6 @@ SERVER_COMMANDS: tuple[Command, ...] = (
     ("INFO", "server", "replication", "persistence"),
     ("CONFIG", "GET", "replica-priority"),
 )
-ROLE: Command = ("INFO", "replication")
 _NO_QUORUM = "NOQUORUM"
 _ID_LENGTH = 40
 

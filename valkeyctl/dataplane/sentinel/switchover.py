@@ -115,14 +115,14 @@ def can_lead(state: SentinelState, member: Sentinel, replica: MonitoredServerVie
     return (
         state.monitoring[member].config_epoch == state.newest_epoch
         and view.reaches_quorum
-        and _can_be_elected(state, member)
+        and _reaches_majority(state, member)
         and not view.in_tilt
         and state.would_promote(member, replica.member)
     )
 
 
-def _can_be_elected(state: SentinelState, member: Sentinel) -> bool:
-    """Return whether a Sentinel is connected to enough voters. It requests votes once, over open connections only."""
+def _reaches_majority(state: SentinelState, member: Sentinel) -> bool:
+    """Return whether a Sentinel is connected to enough others, which must learn of its failover at once."""
     others = state.sentinels[member].others
     reached = 1 + sum(1 for other in others if other.linked and not other.down)
     return reached >= max(state.monitoring[member].quorum, majority(len(others) + 1))

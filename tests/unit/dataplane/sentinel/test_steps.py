@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.unit.dataplane.sentinel.world import NAME, address, member
-from valkeyctl.dataplane.auth.acl import MONITORING_COMMANDS, SENTINEL_COMMANDS
+from valkeyctl.dataplane.auth.acl import GROUP_COMMANDS, SENTINEL_COMMANDS
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.apply import commands_of
@@ -31,7 +31,7 @@ ALL_STEPS: list[steps.Action] = [
 def test_step_names_its_member_and_uses_only_listed_commands(step: steps.Action) -> None:
     assert step.describe().startswith(f"{step.member}: ")
     assert "hunter2" not in f"{step.describe()} {step!r}"
-    needed = SENTINEL_COMMANDS if isinstance(step.member, Sentinel) else MONITORING_COMMANDS
+    needed = SENTINEL_COMMANDS if isinstance(step.member, Sentinel) else GROUP_COMMANDS
     for name, *arguments in commands_of(step, SECRET):
         assert f"{name}|{arguments[0]}".lower() in needed
 
