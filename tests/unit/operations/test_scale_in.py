@@ -1,16 +1,20 @@
-"""Tests of the deadline for switchovers before a cluster's replicas are scaled in."""
+"""Tests of the deadline for switchovers before replicas are scaled in, and of their wait for DNS caches."""
 
 from __future__ import annotations
 
 from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from tests.unit.dataplane.cluster.views import formed
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.connection.pool import ConnectionPool
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.operations.pods.dns import DnsExpiry
+from valkeyctl.operations.primary.sentinel import SentinelStrategy
 from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
 from valkeyctl.operations.scale_in import replicas as scale_in
 
@@ -19,6 +23,9 @@ SHARDS = 3
 
 @pytest.mark.parametrize(("leaving", "extra"), [(0, 0), (1, 0), (3, 2)])
 def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    wait = Mock()
+    monkeypatch.setattr(DnsExpiry, "wait", wait)
+    monkeypatch.setattr(ConnectionPool, "each", lambda *_: {0: [[b"cluster-preferred-endpoint-type", b"hostname"]]})
     spec = Spec("t", SHARDS, 2, planned_layout(SHARDS), formed=True)
     view = formed(replace(spec, primaries=dict.fromkeys(range(leaving), 2))).view()
     found: Any = SimpleNamespace(api=None, discovery=dict, dialer=None, spec=spec, observe=lambda: view)
@@ -28,3 +35,11 @@ def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, m
     unused: Any = None
     scale_in.move_primaries(unused, 1, unused, is_cluster=True)
     assert deadlines == [scale_in.SCALE_IN_TIMEOUT_S + extra * EXTRA_SWITCHOVER_S]
+    assert wait.call_args.args[1] == [Member(shard, ordinal) for shard in range(leaving) for ordinal in (0, 1)]
+
+
+def test_every_switchover_through_sentinels_first_waits_for_dns(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(DnsExpiry, "wait", Mock(side_effect=TimeoutError))
+    loop = Mock(group=Mock(spec=Mock(formed=True, external={})))
+    with pytest.raises(TimeoutError):
+        SentinelStrategy(Mock(), Mock(), Mock(), Mock()).switch_over(Member(0, 0), Member(0, 1), loop)
