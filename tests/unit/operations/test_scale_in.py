@@ -40,6 +40,6 @@ def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, m
 
 def test_every_switchover_through_sentinels_first_waits_for_dns(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(DnsExpiry, "wait", Mock(side_effect=TimeoutError))
-    loop = Mock(group=Mock(spec=Mock(formed=True, external={})))
+    loop = Mock(group=SimpleNamespace(spec=Mock(formed=True, external={}), discovery=None))
     with pytest.raises(TimeoutError):
         SentinelStrategy(Mock(), Mock(), Mock(), Mock()).switch_over(Member(0, 0), Member(0, 1), loop)
