@@ -218,7 +218,6 @@ def _proxy_config(node: Node, etc: Path) -> str:
             "kind": "KubeProxyConfiguration",
             "clientConnection": {"kubeconfig": str(etc / "kube-proxy.kubeconfig")},
             "mode": "iptables",
-            "iptables": {"minSyncPeriod": "100ms"},
             "hostnameOverride": node.name,
             "clusterCIDR": str(node.subnets.pods),
             "detectLocalMode": "ClusterCIDR",
