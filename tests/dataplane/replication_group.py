@@ -111,12 +111,6 @@ class ReplicationGroup:
             info: Mapping[str, object] = client.info("replication")
             return info
 
-    def denied_commands(self, member: Member) -> list[str]:
-        """Return the commands that `ACL LOG` lists as denied, named as in ACL rules."""
-        with self.client(member) as client:
-            entries: list[Mapping[str, str]] = client.acl_log()
-            return [entry["object"] for entry in entries if entry["reason"] == "command"]
-
     def follow(self, member: Member, other: Member) -> None:
         """Make `member` replicate from `other` with a manual `REPLICAOF`."""
         self.execute(member, "REPLICAOF", self.servers[other].host, PORT)

@@ -9,7 +9,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from pathlib import Path
 from types import TracebackType
 
@@ -315,17 +315,6 @@ class ReplicationGroup:
         for server in (*self.servers.values(), *self.sentinels.values()):
             server.kill()
         shutil.rmtree(self.root, ignore_errors=True)
-
-
-def resized(spec: SentinelSpec, sentinels: int, quorum: int, leaving: int = 0) -> SentinelSpec:
-    """Return `spec` with a new Sentinel count and quorum, plus `leaving` Sentinels that are being removed."""
-    return replace(
-        spec,
-        sentinels=sentinels,
-        quorum=quorum,
-        ids={ordinal: fixed_id(ordinal) for ordinal in range(sentinels)},
-        leaving=tuple(sentinel(ordinal) for ordinal in range(sentinels, sentinels + leaving)),
-    )
 
 
 def fixed_id(ordinal: int) -> str:

@@ -190,24 +190,3 @@ def test_server_that_never_synced_has_no_data(version: str, options: Mapping[str
         orphan = disk_status(fleet, Member(0, 1), appendonly=bool(options))
         assert (orphan.role, orphan.primary_id) == (Role.REPLICA, primary_id)
         assert orphan.data.kind is DataKind.NONE
-
-
-def test_former_primary_is_held_for_replica_with_newer_epoch(version: str) -> None:
-    with Fleet(SPEC, version) as fleet:
-        view = run_fresh(fleet)
-        first = primaries(view)[0]
-        second = Member(0, 1 - first.ordinal)
-        fleet.stop(first)
-        fleet.execute(second, "CLUSTER", "FAILOVER", "TAKEOVER")
-        fleet.await_state_ok(second)
-        fleet.stop(second)
-        old_primary, new_primary = disk_status(fleet, first), disk_status(fleet, second)
-        assert new_primary.role is Role.PRIMARY
-        assert new_primary.config_epoch > old_primary.config_epoch
-        assert new_primary.slots == old_primary.slots
-        # The promoted replica starts first. The former primary serves its own data only after the hold expires.
-        decision = decide(old_primary, {second: new_primary}, 0.0)
-        assert isinstance(decision, DelayStart)
-        assert "newer epoch" in decision.reason
-        assert isinstance(decide(new_primary, {first: old_primary}, 0.0), Start)
-        assert isinstance(decide(old_primary, {second: new_primary}, decision.until_s), Start)

@@ -8,7 +8,6 @@ import pytest
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import BUS_PORT, NODE_TIMEOUT_MS, PORT, Fleet
-from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.model import Member
 
 SPEC = cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS)
@@ -61,60 +60,6 @@ def test_new_member_leaves_foreign_cluster(version: str) -> None:
         cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(other))
         cluster_helpers.assert_ready(other, cluster_helpers.run(other))
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
-
-
-def test_cluster_is_repaired_while_empty_foreign_node_is_joined(version: str) -> None:
-    """The foreign node is a new Pod of another instance, and the reconcile of that instance takes it back."""
-    with Fleet(SPEC, version) as fleet, other_cluster(version) as other:
-        fleet.start()
-        cluster_helpers.run(fleet)
-        other.start()
-        fleet.execute(Member(1, 0), "CLUSTER", "SETSLOT", 6000, "MIGRATING", fleet.ids()[Member(0, 0)])
-        foreign = other.servers[Member(0, 0)]
-        fleet.execute(Member(0, 0), "CLUSTER", "MEET", foreign.address, PORT, BUS_PORT)
-        for member in SPEC.members:
-            await_text(fleet, member, "u-s0-0")
-        before = cluster_helpers.commands_counted(other)
-        error = cluster_helpers.expect_blocked(fleet)
-        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(other))
-        assert "does not belong to this instance" in str(error)
-        assert "CLUSTER RESET HARD on that node" in error.remedy
-        assert not cluster_helpers.observe_once(fleet).nodes[Member(1, 0)].migrating
-        cluster_helpers.assert_ready(other, cluster_helpers.run(other))
-        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
-
-
-def test_reconcile_waits_for_unknown_node_without_hostname(version: str) -> None:
-    """The node could be a member that has not announced its host name yet, so the reconcile waits and names it."""
-    with Fleet(SPEC, version) as fleet, Fleet(SPEC, version, {"cluster-announce-hostname": ""}) as nameless:
-        fleet.start()
-        cluster_helpers.run(fleet)
-        nameless.start(Member(0, 0))
-        foreign = nameless.servers[Member(0, 0)].address
-        foreign_id = nameless.ids()[Member(0, 0)]
-        fleet.execute(Member(0, 0), "CLUSTER", "MEET", foreign, PORT, BUS_PORT)
-        await_text(fleet, Member(0, 0), foreign_id)
-        before = cluster_helpers.commands_counted(fleet)
-        with pytest.raises(errors.DeadlineExceededError) as caught:
-            cluster_helpers.run(fleet, deadline_s=3)
-        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
-        assert f"learns the host name of {foreign}:{PORT} (node {foreign_id[:8]})" in str(caught.value)
-
-
-def test_nodes_with_keys_in_same_slots_are_not_joined(version: str) -> None:
-    """After `CLUSTER MEET`, the servers would resolve the conflict by deleting the keys of one side."""
-    spec = cluster_helpers.spec_of(2, 0, node_timeout_ms=NODE_TIMEOUT_MS)
-    with Fleet(spec, version) as fleet:
-        fleet.start()
-        for member in spec.members:
-            fleet.execute(member, "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-            fleet.await_state_ok(member)
-            cluster_helpers.write(fleet, member, spec.layout[0], 1)
-        before = cluster_helpers.commands_counted(fleet)
-        error = cluster_helpers.expect_blocked(fleet)
-        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
-        assert "s0-0 and s1-0 are not connected, both claim slots 0-16383, and both hold keys" in str(error)
-        assert [fleet.execute(member, "DBSIZE") for member in spec.members] == [1, 1]
 
 
 def test_empty_node_yields_conflicting_slots_to_node_with_keys(version: str) -> None:

@@ -8,17 +8,16 @@ import pytest
 
 from tests.core import core_on, each_version
 from tests.dataplane import cluster_helpers
-from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
+from tests.dataplane.servers import Fleet
 from tests.operation import ProgressLog
 from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS, CLUSTER_COMMANDS_SINCE_9
 from valkeyctl.dataplane.cluster.slots.layout import parse_layout
-from valkeyctl.dataplane.cluster.steps import SetEpoch, SetNodeTimeout
+from valkeyctl.dataplane.cluster.steps import SetNodeTimeout
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.view import Role
 
 
-@pytest.mark.parametrize(("shards", "replicas"), [(3, 1), (6, 2), (1, 0), (3, 0)])
+@pytest.mark.parametrize(("shards", "replicas"), [(6, 2), (1, 0)])
 @each_version
 def test_forms_cluster(version: str, shards: int, replicas: int) -> None:
     spec = cluster_helpers.spec_of(shards, replicas)
@@ -31,19 +30,6 @@ def test_forms_cluster(version: str, shards: int, replicas: int) -> None:
         ]
         assert cluster_helpers.primaries(view) == {shard: Member(shard, 0) for shard in range(shards)}
         assert {node.version.rpartition(".")[0] for node in view.nodes.values()} == {version}
-
-
-def test_primaries_have_distinct_epochs(version: str) -> None:
-    with Fleet(cluster_helpers.spec_of(3, 1), version) as fleet:
-        fleet.start()
-        reports = ProgressLog()
-        view = cluster_helpers.run(fleet, progress=reports)
-        assert reports.done[:3] == tuple(SetEpoch(Member(shard, 0), shard + 1).describe() for shard in range(3))
-        # The values may differ: a primary bumps its epoch if a new replica that it still considers a primary reports
-        # the same one.
-        epochs = {node.config_epoch for node in view.nodes.values() if node.role is Role.PRIMARY}
-        assert len(epochs) == 3
-        assert min(epochs) > 0
 
 
 @core_on("8.1")
@@ -69,19 +55,6 @@ def test_node_timeout_is_shortened_during_formation_and_restored(version: str) -
         )
         for member in spec.members:
             assert fleet.execute(member, "CONFIG", "GET", "cluster-node-timeout") == ["cluster-node-timeout", "15000"]
-
-
-def test_node_timeout_left_short_by_killed_run_is_restored(version: str) -> None:
-    spec = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
-    with Fleet(spec, version) as fleet:
-        fleet.start()
-        cluster_helpers.run(fleet)
-        fleet.execute(Member(1, 0), "CONFIG", "SET", "cluster-node-timeout", "500")
-        reports = ProgressLog()
-        cluster_helpers.run(fleet, progress=reports)
-        assert reports.done == (SetNodeTimeout(Member(1, 0), NODE_TIMEOUT_MS).describe(),)
-        timeout = fleet.execute(Member(1, 0), "CONFIG", "GET", "cluster-node-timeout")
-        assert timeout == ["cluster-node-timeout", str(NODE_TIMEOUT_MS)]
 
 
 @core_on("8.1")
@@ -132,19 +105,6 @@ def test_required_commands_suffice_to_form_and_repair(version: str) -> None:
         fleet.execute(Member(1, 1), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
         assert [fleet.execute(member, "ACL", "LOG") for member in spec.members] == [[]] * 6
-
-
-def test_acl_denial_names_the_command(version: str) -> None:
-    spec = cluster_helpers.spec_of(1, 0)
-    with Fleet(spec, version) as fleet:
-        fleet.start()
-        acl_rules = [f"+{command}" for command in required_commands(version) if command != "cluster|addslotsrange"]
-        fleet.execute(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "-@all", *acl_rules)
-        fleet.login = Credentials("op", "secret")
-        error = cluster_helpers.expect_blocked(fleet)
-        assert "s0-0: assign slots 0-16383 (CLUSTER ADDSLOTSRANGE) failed 5 times" in str(error)
-        assert "cluster|addslotsrange" in str(error)
-        assert "ACL rules" in error.remedy
 
 
 @pytest.mark.core

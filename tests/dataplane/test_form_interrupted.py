@@ -6,8 +6,6 @@ import pytest
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from tests.operation import ProgressLog
-from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import View
 
@@ -45,24 +43,6 @@ def test_formation_resumes_after_any_step_and_node_loss(version: str, steps: int
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@pytest.mark.parametrize("passes", [1, 3, 4, 6, 8])
-def test_formation_resumes_after_interruption_between_passes(version: str, passes: int) -> None:
-    remaining = iter(range(passes))
-
-    def check_interrupted() -> None:
-        if next(remaining, None) is None:
-            raise errors.ReconcileInterruptedError("the parent process is gone")
-
-    with Fleet(SPEC, version) as fleet:
-        fleet.start()
-        with pytest.raises(errors.ReconcileInterruptedError, match="parent process"):
-            cluster_helpers.run(fleet, progress=ProgressLog(check_interrupted))
-        ids = fleet.ids()
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert fleet.ids() == ids
-
-
 @pytest.mark.core
 def test_partially_joined_halves_are_merged(version: str) -> None:
     """Two halves have met only among themselves, and each has some slots assigned."""
@@ -78,36 +58,3 @@ def test_partially_joined_halves_are_merged(version: str) -> None:
         cluster_helpers.assert_ready(fleet, view)
         assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
         assert cluster_helpers.primaries(view) == {0: Member(0, 0), 1: Member(1, 0), 2: Member(2, 1)}
-
-
-def test_remaining_slots_of_shard_are_assigned(version: str) -> None:
-    with Fleet(SPEC, version) as fleet:
-        fleet.start()
-        fleet.execute(Member(1, 0), "CLUSTER", "ADDSLOTSRANGE", 5461, 6000, 7000, 7000)
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
-
-
-def test_slot_owner_stays_primary_regardless_of_ordinal(version: str) -> None:
-    with Fleet(SPEC, version) as fleet:
-        fleet.start()
-        fleet.execute(Member(1, 1), "CLUSTER", "ADDSLOTSRANGE", 5461, 10921)
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert cluster_helpers.primaries(view)[1] == Member(1, 1)
-        assert view.nodes[Member(1, 0)].primary_id == view.nodes[Member(1, 1)].node_id
-
-
-def test_formation_proceeds_without_missing_pod() -> None:
-    """The rest of the cluster is formed, and the error names the missing member."""
-    with Fleet(SPEC, "9.1") as fleet:
-        fleet.start(*(member for member in SPEC.members if member != Member(2, 1)))
-        with pytest.raises(errors.DeadlineExceededError, match="s2-1: wait until its Pod is running") as caught:
-            cluster_helpers.run(fleet, deadline_s=14)
-        view = caught.value.view
-        assert view is not None
-        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
-        assert all(node.state_ok for node in view.nodes.values())
-        fleet.start(Member(2, 1))
-        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))

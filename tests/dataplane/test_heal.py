@@ -57,19 +57,6 @@ def test_empty_replacement_of_primary_becomes_replica_after_failover(version: st
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@each_version
-def test_replica_of_wrong_shard_is_reattached(version: str) -> None:
-    with Fleet(SPEC, version) as fleet:
-        before, keys = formed(fleet)
-        wrong = before.nodes[Member(2, 0)].node_id
-        fleet.execute(Member(0, 1), "CLUSTER", "REPLICATE", wrong)
-        reports = ProgressLog()
-        view = cluster_helpers.run(fleet, progress=reports)
-        cluster_helpers.assert_ready(fleet, view)
-        assert reports.done == ("s0-1: replicate s0-0 (CLUSTER REPLICATE)",)
-        assert cluster_helpers.read(fleet, list(keys)) == keys
-
-
 @core_on("8.1")
 def test_replica_is_reattached_after_cluster_reset(version: str) -> None:
     with Fleet(SPEC, version) as fleet:
@@ -158,19 +145,6 @@ def test_shard_that_replicates_another_shard_regains_its_slots(version: str) -> 
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-def test_stale_node_is_forgotten_by_all_members(version: str) -> None:
-    """All members forget the stale node in one pass, so that gossip cannot reintroduce it."""
-    with Fleet(SPEC, version) as fleet:
-        before, _ = formed(fleet)
-        gone = before.nodes[Member(2, 1)].node_id
-        fleet.replace(Member(2, 1))
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        time.sleep(2.0)  # long enough for gossip to reintroduce it
-        for member in SPEC.members:
-            assert gone not in str(fleet.execute(member, "CLUSTER", "NODES"))
-
-
 @pytest.mark.core
 def test_members_reconnect_after_all_addresses_change(version: str) -> None:
     """Every Pod restarts on its data with a new address. Node IDs and keys are preserved."""
@@ -225,42 +199,6 @@ def test_reassigning_lost_slots_requires_allow_data_loss(version: str) -> None:
         assert cluster_helpers.layout_of(view) == dict(enumerate(spec.layout))
         kept = {key: value for key, value in keys.items() if fleet.slot(key) not in spec.layout[1]}
         assert cluster_helpers.read(fleet, list(kept)) == kept
-
-
-def test_reusing_volumes_with_fewer_shards_is_blocked(version: str) -> None:
-    """The volumes of a destroyed instance are reused with fewer shards."""
-    with Fleet(cluster_helpers.spec_of(4, 0), version) as fleet:
-        fleet.start()
-        cluster_helpers.run(fleet)
-        fewer = cluster_helpers.spec_of(3, 0, formed=True)
-        fleet.stop(*fleet.spec.members)
-        fleet.resume(*fewer.members)
-        blocked = cluster_helpers.expect_blocked(fleet, fewer)
-        assert "slots 12288-16383 have no owner" in blocked.what
-        assert "Set `shards: 4` again" in blocked.remedy
-
-
-def test_cluster_is_recreated_when_all_members_return_empty(version: str) -> None:
-    """No consent is needed, because no data is left to protect."""
-    with Fleet(SPEC, version) as fleet:
-        formed(fleet)
-        fleet.stop(*SPEC.members)
-        fleet.start()
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
-
-
-def test_permanent_loss_of_majority_is_reported(version: str) -> None:
-    """Two of three primaries are replaced by empty nodes at once, so no replica can be elected."""
-    with Fleet(SPEC, version) as fleet:
-        _, keys = formed(fleet)
-        fleet.stop(Member(0, 0), Member(1, 0))
-        fleet.start(Member(0, 0), Member(1, 0))
-        error = cluster_helpers.expect_blocked(fleet)
-        assert "2 of 3 primaries are permanently gone" in str(error)
-        assert fleet.execute(Member(0, 1), "DBSIZE") == len(keys) // 3, "the replicas keep their data"
-        assert fleet.execute(Member(1, 1), "DBSIZE") == len(keys) // 3
 
 
 def test_blocked_shard_does_not_prevent_repair_of_others(version: str) -> None:

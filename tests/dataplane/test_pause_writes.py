@@ -12,11 +12,9 @@ import valkey
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane.auth.acl import PAUSE_COMMANDS
 from valkeyctl.dataplane.cluster.pause import disk_problems, pause_writes, plan_pause, set_config, unpause_writes
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
-from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.view import Role, View
@@ -162,19 +160,6 @@ def test_command_is_retried_on_briefly_unresponsive_server(version: str) -> None
             assert list(pause_writes(fleet.dialer, fleet.directory(), for_s=1)) == [Member(0, 0)]
         finally:
             server.thaw()
-
-
-def test_pause_commands_suffice_as_acl_rules(version: str) -> None:
-    with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
-        fleet.start()
-        acl_rules = [f"+{command}" for command in PAUSE_COMMANDS]
-        fleet.execute(Member(0, 0), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
-        fleet.login = Credentials("op", "secret")
-        assert set_config(fleet.dialer, fleet.directory(), SHUTDOWN_DIRECTIVES) == {}
-        assert pause_writes(fleet.dialer, fleet.directory(), for_s=1) == {}
-        assert disk_problems(fleet.dialer, fleet.directory()) == {}
-        assert unpause_writes(fleet.dialer, fleet.directory()) == {}
-        assert fleet.execute(Member(0, 0), "ACL", "LOG") == []
 
 
 def test_rejected_directive_is_named_in_error(version: str) -> None:

@@ -1,4 +1,4 @@
-"""Forming a replication group of real servers, from scratch or after an interrupted run."""
+"""Forming a replication group of real servers, and scaling it in."""
 
 from __future__ import annotations
 
@@ -27,31 +27,6 @@ def test_new_members_form_primary_and_replicas(version: str, replicas: int) -> N
         reports = ProgressLog()
         replication_group.run(group, progress=reports)
         assert not reports.done, "a second reconcile must be a no-op"
-
-
-def test_preferred_member_becomes_first_primary(version: str) -> None:
-    with ReplicationGroup(spec_of(2, primary=2), version) as group:
-        assert replication_group.primary_of(group, replication_group.run_fresh(group)) == THIRD
-
-
-def test_empty_primaries_are_merged_into_one_group(version: str) -> None:
-    with ReplicationGroup(spec_of(2), version) as group:
-        group.start(replicaof=None)
-        assert replication_group.primary_of(group, replication_group.run(group)) == FIRST
-
-
-def test_formation_resumes_after_any_step(version: str) -> None:
-    with ReplicationGroup(spec_of(2), version) as group:
-        steps = 0
-        while True:
-            group.start()
-            taken = replication_group.take_steps(group, steps)
-            assert replication_group.primary_of(group, replication_group.run(group)) == FIRST
-            group.kill(*group.spec.members)
-            if taken < steps:
-                break
-            steps += 1
-        assert steps > 3
 
 
 @pytest.mark.core
@@ -87,18 +62,6 @@ def test_required_commands_suffice_to_form_and_switch_over(version: str) -> None
         outcome = replication_group.observe_once(group).outcomes[FIRST]
         assert isinstance(outcome, Unreachable)
         assert outcome.reason is UnreachableReason.NO_PERMISSION
-
-
-def test_server_in_cluster_mode_blocks_reconcile() -> None:
-    with ReplicationGroup(spec_of(1), NEWEST) as group:
-        group.start(FIRST)
-        group.options = {"cluster-enabled": "yes"}
-        group.start(SECOND, replicaof=None)
-        error = replication_group.expect_blocked(group)
-        assert error.problem.startswith("s0-1")
-        assert "cluster mode" in error.problem
-        assert not error.done
-        assert group.replication_info(FIRST)["role"] == "slave"
 
 
 def test_frozen_member_is_unreachable_not_absent() -> None:

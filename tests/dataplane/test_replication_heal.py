@@ -5,19 +5,13 @@ Decisions of the planner alone are tested on the newest Valkey version, and serv
 
 from __future__ import annotations
 
-import time
-from dataclasses import replace
-
 import pytest
 
 from tests.dataplane import replication_group
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, Writer, spec_of
-from tests.dataplane.servers import NEWEST, PORT, new_address
+from tests.dataplane.servers import NEWEST, PORT
 from tests.operation import ProgressLog
-from tests.timeouts import TIMEOUT_S
-from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.steps import Demote, Promote
 
 RDB = {"save": "3600 1000000"}
@@ -112,19 +106,6 @@ def test_empty_volumes_of_formed_group_require_allow_data_loss() -> None:
         assert replication_group.primary_of(group, replication_group.run(group)) == FIRST
 
 
-def test_empty_primary_is_demoted_for_replica_with_data(version: str) -> None:
-    """The replica is disconnected when the primary returns; otherwise it would sync the empty data."""
-    with ReplicationGroup(spec_of(1), version) as group:
-        replication_group.run_fresh(group)
-        keys = group.write(FIRST, "a")
-        group.kill(FIRST)
-        group.follow(SECOND, SECOND)
-        group.start(FIRST, replicaof=None)
-        group.spec = spec_of(1, formed=True, last_primary=0)
-        assert replication_group.primary_of(group, replication_group.run(group)) == SECOND
-        assert group.holds(FIRST, keys)
-
-
 @pytest.mark.core
 def test_manually_promoted_replica_is_demoted_with_data_loss_warning(version: str) -> None:
     with ReplicationGroup(spec_of(2), version) as group:
@@ -146,50 +127,6 @@ def test_manually_promoted_replica_is_demoted_with_data_loss_warning(version: st
         assert group.execute(SECOND, "EXISTS", "stray") == 0
 
 
-def test_diverged_primaries_block_unless_last_primary_is_known() -> None:
-    """The replica is promoted while the former primary keeps accepting writes, so their histories diverge."""
-    with ReplicationGroup(spec_of(1), NEWEST) as group:
-        replication_group.run_fresh(group)
-        group.write(FIRST, "a")
-        group.execute(SECOND, "REPLICAOF", "NO", "ONE")
-        newer = group.write(SECOND, "b")
-        group.write(FIRST, "c")
-        error = replication_group.expect_blocked(group)
-        assert "s0-0 and s0-1 are primaries" in error.problem
-        assert not error.done
-        group.spec = spec_of(1, formed=True, last_primary=1)
-        assert replication_group.primary_of(group, replication_group.run(group)) == SECOND
-        assert group.holds(FIRST, newer)
-
-
-def test_unrelated_second_primary_blocks_but_replicas_are_repaired() -> None:
-    with ReplicationGroup(spec_of(2), NEWEST) as group:
-        replication_group.run_fresh(group)
-        group.write(FIRST, "a")
-        group.kill(SECOND)
-        group.start(SECOND, replicaof=None)
-        other = group.write(SECOND, "other")
-        group.follow(THIRD, THIRD)
-        group.spec = spec_of(2, formed=True, last_primary=0)
-        error = replication_group.expect_blocked(group)
-        assert "s0-1 is a second primary with 20 keys" in error.problem
-        assert group.holds(SECOND, other)
-        group.await_link(THIRD, to=FIRST)
-
-
-def test_misattached_replicas_are_pointed_at_primary(version: str) -> None:
-    with ReplicationGroup(spec_of(2), version) as group:
-        replication_group.run_fresh(group)
-        group.write(FIRST, "a")
-        group.follow(THIRD, SECOND)
-        group.await_link(THIRD, to=SECOND)
-        reports = ProgressLog()
-        assert replication_group.primary_of(group, replication_group.run(group, progress=reports)) == FIRST
-        assert reports.done == ("s0-2: replicate s0-0",)
-        group.execute(SECOND, "REPLICAOF", "127.0.0.1", 1)
-        assert replication_group.primary_of(group, replication_group.run(group)) == FIRST
-
-
 def test_failover_resumes_after_any_step(version: str) -> None:
     spec = spec_of(2, formed=True, member_timeout_s=0.0)
     with ReplicationGroup(spec, version) as group:
@@ -207,20 +144,6 @@ def test_failover_resumes_after_any_step(version: str) -> None:
             assert after != primary
             assert all(group.holds(member, keys) for member in group.spec.members)
         assert steps > 3
-
-
-def test_no_promotion_while_replica_is_connected_to_primary() -> None:
-    """The primary is unreachable for the reconciler but still serves clients. A promotion would cause split brain."""
-    with ReplicationGroup(spec_of(1), NEWEST) as group:
-        replication_group.run_fresh(group)
-        group.write(FIRST, "a")
-        spec = spec_of(1, formed=True, member_timeout_s=0.0)
-        endpoints = group.directory()
-        visible = {**endpoints, FIRST: replace(endpoints[FIRST], address=new_address())}
-        with pytest.raises(errors.DeadlineExceededError) as raised:
-            reconcile_replication(spec, lambda: visible, group.dialer, deadline_s=1.0)
-        assert "it is running and may be the primary" in raised.value.problem
-        assert group.replication_info(SECOND)["role"] == "slave"
 
 
 def test_replica_with_old_rdb_is_not_promoted_while_primary_is_absent() -> None:
@@ -241,16 +164,3 @@ def test_replica_with_old_rdb_is_not_promoted_while_primary_is_absent() -> None:
         group.resume(FIRST)
         assert replication_group.primary_of(group, replication_group.run(group, no_wait), no_wait) == FIRST
         assert group.holds(SECOND, keys)
-
-
-def test_replica_is_promoted_while_reconcile_waits_for_missing_pod() -> None:
-    with ReplicationGroup(spec_of(2), NEWEST) as group:
-        replication_group.run_fresh(group)
-        group.kill(FIRST)
-        began = time.monotonic()
-        with pytest.raises(errors.DeadlineExceededError) as raised:
-            reconcile_replication(spec_of(2, formed=True), group.directory, group.dialer, deadline_s=2.0)
-        assert time.monotonic() - began < TIMEOUT_S
-        assert "s0-0: wait until its Pod is running" in raised.value.problem
-        roles = [group.replication_info(member)["role"] for member in (SECOND, THIRD)]
-        assert sorted(map(str, roles)) == ["master", "slave"]

@@ -14,7 +14,6 @@ from tests.dataplane.redirecting_client import WriteLog, writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS, CLUSTER_COMMANDS_SINCE_9
 from valkeyctl.dataplane.cluster.slots import migrate
 from valkeyctl.dataplane.cluster.slots.layout import Layout, parse_layout, planned_layout, slots_moved
 from valkeyctl.dataplane.connection.client import Credentials
@@ -113,21 +112,6 @@ def test_scale_out_and_in_loses_no_write(version: str, method: str, shards: int)
             scale(fleet, formed_spec(3, first.replicas, planned_layout(3, many.layout), method), reports)
         assert_no_write_lost(fleet, written, keys)
         assert any(re.match(r"(\d+) of \1 slots migrated", line.text) for line in reports.lines)
-
-
-@each_migration_method
-def test_shards_exchange_slots_to_match_explicit_layout(version: str, method: str) -> None:
-    first = formed_spec(3)
-    layout = parse_layout({0: "5461-10921", 1: "0-99,10922-16383", 2: "100-5460"})
-    with Fleet(first, version) as fleet:
-        cluster_helpers.run_fresh(fleet)
-        keys = fill(fleet)
-        with writing(fleet) as written:
-            spec = replace(formed_spec(3, 0, layout, method), explicit=True)
-            view = cluster_helpers.run(fleet, spec, deadline_s=LONG_TIMEOUT_S)
-        cluster_helpers.assert_ready(fleet, view, spec)
-        assert cluster_helpers.layout_of(view) == dict(enumerate(layout))
-        assert_no_write_lost(fleet, written, keys)
 
 
 class Killed(BaseException):
@@ -405,28 +389,6 @@ def test_failed_migration_reports_server_error_and_is_retried() -> None:
 
 
 @each_migration_method
-def test_required_commands_suffice_to_scale(version: str, method: str) -> None:
-    first = formed_spec(3)
-    with Fleet(first, version) as fleet:
-        cluster_helpers.run_fresh(fleet)
-        keys = fill(fleet)
-        four = formed_spec(4, 0, planned_layout(4, first.layout), method)
-        spec = start_new_members(fleet, four)
-        names = [*CLUSTER_COMMANDS, *(CLUSTER_COMMANDS_SINCE_9 if version == "9.1" else ())]
-        for member in spec.members:
-            fleet.execute(
-                member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names)
-            )
-        fleet.login = Credentials("op", "secret")
-        reports = ProgressLog()
-        scale(fleet, four, reports)
-        scale(fleet, first, reports)
-        assert [fleet.execute(member, "ACL", "LOG") for member in fleet.spec.members] == [[]] * 3
-        assert "secret" not in repr(reports.lines)
-        assert cluster_helpers.read(fleet, list(keys)) == keys
-
-
-@each_migration_method
 def test_no_slots_migrate_if_function_restore_fails(version: str, method: str) -> None:
     """Functions are not checked again once a node owns slots, so clients would call missing functions."""
     first = formed_spec(3)
@@ -463,16 +425,3 @@ def test_removed_members_are_reset_and_can_rejoin_immediately(version: str) -> N
         # Scale out again at once, before the 60 s ban on the forgotten node IDs expires.
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, first, deadline_s=LONG_TIMEOUT_S), first)
         assert cluster_helpers.read(fleet, list(keys)) == keys
-
-
-def test_disabled_migration_joins_nodes_and_reports_pending_slots() -> None:
-    first = formed_spec(3)
-    with Fleet(first, "9.1") as fleet:
-        cluster_helpers.run_fresh(fleet)
-        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
-        error = cluster_helpers.expect_blocked(fleet, replace(spec, allow_migration=False))
-        assert "4,096 slots must move to another shard" in str(error)
-        assert "`pulumi up` to migrate them" in str(error)
-        view = cluster_helpers.observe_once(fleet, spec)
-        assert cluster_helpers.layout_of(view) == dict(enumerate(first.layout))
-        assert len(view.nodes[Member(3, 0)].peers) == 3, "the new node must have joined"

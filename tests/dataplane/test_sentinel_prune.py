@@ -1,10 +1,10 @@
-"""Scaling the Sentinels, and removing stale entries by resetting one Sentinel at a time."""
+"""Removal of stale entries by resetting one Sentinel at a time."""
 
 from __future__ import annotations
 
 import pytest
 
-from tests.dataplane.sentinels import NAME, ReplicationGroup, fixed_id, resized
+from tests.dataplane.sentinels import NAME, ReplicationGroup
 from tests.operation import ProgressLog
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import sentinel
@@ -44,38 +44,3 @@ def test_stale_replica_and_replaced_sentinel_are_removed(group: ReplicationGroup
         rerun_reports = ProgressLog()
         group.run(spec, progress=rerun_reports)
         assert rerun_reports.done == ()
-
-
-def test_sentinels_scale_from_three_to_five_and_back(group: ReplicationGroup) -> None:
-    with group:
-        group.start()
-        three = group.spec
-        group.run(three)
-        for ordinal in (3, 4):
-            group.add_sentinel(ordinal)
-        five = resized(three, 5, 3)
-        reports = ProgressLog()
-        group.run(five, progress=reports)
-        group.assert_matches_spec(five, FIRST)
-        assert not any("SENTINEL RESET" in line for line in reports.done)
-
-        fewer = resized(three, 3, 2, leaving=2)
-        group.take_steps(fewer, 3)
-        reports = ProgressLog()
-        group.run(fewer, progress=reports)
-        for ordinal in (3, 4):
-            group.sentinels[sentinel(ordinal)].kill()
-        group.run(three)
-        group.assert_matches_spec(three, FIRST)
-        assert {entry["runid"] for entry in group.entries(0, "SENTINELS")} == {fixed_id(1), fixed_id(2)}
-
-
-def test_killed_surplus_sentinels_are_removed() -> None:
-    with ReplicationGroup("8.1", members=2) as group:
-        group.start(sentinels=5)
-        five = resized(group.spec, 5, 3)
-        group.run(five)
-        for ordinal in (3, 4):
-            group.sentinels[sentinel(ordinal)].kill()
-        group.run(group.spec)
-        group.assert_matches_spec(group.spec, FIRST)

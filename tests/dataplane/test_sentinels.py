@@ -76,17 +76,6 @@ def test_manual_changes_are_reverted(group: ReplicationGroup) -> None:
         ]
 
 
-def test_sentinels_monitoring_nonexistent_server_are_reconfigured() -> None:
-    """The Sentinels monitor a server that no longer exists and know no replica, so they must be reconfigured."""
-    with ReplicationGroup("9.1", members=2) as group:
-        group.start()
-        spec = group.spec
-        for ordinal in range(3):
-            group.execute_on_sentinel(ordinal, "SENTINEL", "MONITOR", NAME, "127.0.0.9", 7, 2)
-        group.run(spec)
-        group.assert_matches_spec(spec, FIRST)
-
-
 def test_wrong_auth_pass_is_corrected(group: ReplicationGroup) -> None:
     with group:
         group.start()

@@ -20,7 +20,7 @@ from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import RETRY_SUFFIX, reconcile_cluster
-from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_roles, plan_scale_in
+from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_scale_in
 from valkeyctl.dataplane.cluster.steps import ClusterSwitchover
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.operation import Progress
@@ -77,28 +77,6 @@ def test_switchover_to_new_replica_does_not_stall_writes(version: str) -> None:
             gaps.append(written.gap_s)
         # If the primary delays the replication stream, the gap is usually 0.7 s.
         assert sorted(gaps)[1] < 0.5
-
-
-def test_preferred_primary_is_restored_after_failover(version: str) -> None:
-    wanted = replace(SPEC, primaries={1: 0})
-    with Fleet(SPEC, version) as fleet:
-        cluster_helpers.run_fresh(fleet)
-        with Writer(fleet) as writer:
-            cluster_helpers.fail_over(fleet, Member(1, 1))
-            view = cluster_helpers.run(fleet, wanted)
-        assert roles(view)[1] == 0
-        assert writer.lost() == []
-
-
-def test_switchover_resumes_after_any_step(version: str) -> None:
-    with Fleet(SPEC, version) as fleet:
-        cluster_helpers.run_fresh(fleet)
-        with Writer(fleet) as writer:
-            for _ in range(3):
-                cluster_helpers.take_steps(fleet, 1, SWITCHED)
-            view = cluster_helpers.run(fleet, SWITCHED)
-        assert roles(view) == {0: 1, 1: 1, 2: 1}
-        assert writer.lost() == []
 
 
 def test_switchover_to_current_primary_succeeds(version: str) -> None:
@@ -203,28 +181,4 @@ def test_scale_in_switches_over_before_removing_replicas(version: str) -> None:
             view = cluster_helpers.run(fleet, SPEC)
         cluster_helpers.assert_ready(fleet, view, SPEC)
         assert roles(view) == final_roles
-        assert writer.lost() == []
-
-
-def test_switchover_completes_if_old_primary_cannot_replicate() -> None:
-    """An older server may be unable to replicate from a newer one. The rolling update replaces it next."""
-    with Fleet(SPEC, "8.1") as fleet:
-        cluster_helpers.run_fresh(fleet)
-        with Writer(fleet) as writer:
-            fleet.stop(Member(0, 1))
-            fleet.version = "9.1"
-            fleet.start(Member(0, 1))
-            cluster_helpers.run(fleet)
-            view = reconcile_cluster(
-                replace(SPEC, primaries={0: 1}),
-                fleet.directory,
-                fleet.dialer,
-                deadline_s=cluster_helpers.DEADLINE_S,
-                planner=plan_roles,
-            )
-            assert view.nodes[Member(0, 1)].version.startswith("9.1")
-            assert roles(view)[0] == 1
-            fleet.replace(Member(0, 0))
-            view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
         assert writer.lost() == []

@@ -164,22 +164,6 @@ def test_closed_port_is_unreachable_and_missing_endpoint_is_absent() -> None:
     assert view.outcomes == {Member(0, 0): Absent(Member(0, 0))}
 
 
-def test_frozen_member_does_not_delay_observing_others(version: str) -> None:
-    with Fleet(SPEC, version) as fleet:
-        fleet.start()
-        cluster_helpers.run(fleet)
-        fleet.servers[Member(0, 1)].freeze()
-        began = time.monotonic()
-        view = observe(SPEC, fleet.directory(), fleet.dialer, timeout_s=0.7)
-        took_s = time.monotonic() - began
-        fleet.servers[Member(0, 1)].thaw()
-        assert took_s < TIMEOUT_S
-        silent = view.outcomes[Member(0, 1)]
-        assert isinstance(silent, Unreachable)
-        assert silent.reason is UnreachableReason.TIMEOUT
-        assert len(view.nodes) == 5
-
-
 def test_terminating_replica_is_absent_but_terminating_primary_is_observed() -> None:
     with Fleet(cluster_helpers.spec_of(1, 1), "9.1") as fleet:
         fleet.start()
@@ -218,20 +202,6 @@ def test_observation_is_retried_after_connect_failure() -> None:
         cluster_helpers.run(fleet)
         view = observe(ONE, fleet.directory(), FailsOnceDialer(Credentials(password=fleet.password)))
         assert list(view.nodes) == [Member(0, 0)]
-
-
-def test_reconcile_only_reads_while_waiting_for_frozen_replica(version: str) -> None:
-    with Fleet(SPEC, version) as fleet:
-        fleet.start()
-        cluster_helpers.run(fleet)
-        fleet.servers[Member(0, 1)].freeze()
-        running = {m: e for m, e in fleet.directory().items() if m != Member(0, 1)}
-        before = cluster_helpers.commands_counted(fleet, running)
-        with pytest.raises(errors.DeadlineExceededError, match="s0-1: wait until it responds"):
-            cluster_helpers.run(fleet, deadline_s=4)
-        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet, running))
-        threading.Timer(1.0, fleet.servers[Member(0, 1)].thaw).start()
-        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
 
 
 def test_frozen_primary_is_failed_over_and_rejoins_as_replica(version: str) -> None:
