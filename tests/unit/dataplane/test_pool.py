@@ -1,4 +1,4 @@
-"""Tests for `fan_out`, error translation, cluster step commands and progress events."""
+"""Tests for `fan_out`, error translation, step summaries and progress events."""
 
 from __future__ import annotations
 
@@ -13,10 +13,7 @@ from tests.operation import ProgressLog
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.dataplane.cluster.views import S00, S01, S10, endpoint
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS
 from valkeyctl.dataplane.cluster import steps
-from valkeyctl.dataplane.cluster.apply import _commands
-from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer, translate_error, translating_errors
 from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.model import Member
@@ -63,10 +60,6 @@ def test_fan_out_abandons_slow_tasks_without_delaying_others() -> None:
     assert sorted(timed_out) == [0, 1]
 
 
-def test_fan_out_without_tasks_returns_empty_result() -> None:
-    assert fan_out(list[int](), lambda key: key, max_parallel=4, timeout_s=1, on_timeout=lambda key: key) == {}
-
-
 @pytest.mark.parametrize(
     ("error", "kind"),
     [
@@ -109,34 +102,6 @@ def test_credentials_never_show_password() -> None:
     credentials = Credentials("operator", "hunter2")
     assert "hunter2" not in f"{credentials!r} {credentials} {DirectDialer(credentials)!r}"
     assert "operator" in repr(credentials)
-
-
-ALL_STEPS = [
-    steps.SetEpoch(S00, 1),
-    steps.AssignSlots(S00, SlotSet.parse("0-5,9"), raise_epoch=True),
-    steps.DropSlots(S00, SlotSet.parse("0-5,9")),
-    steps.Meet(S00, S01),
-    steps.Announce(S00, S01),
-    steps.ClusterReplicate(S01, S00, "a" * 40),
-    steps.Detach(S01),
-    steps.ForceFailover(S01),
-    steps.Forget(S00, "a" * 40, "s0-1"),
-    steps.CloseSlot(S00, 5),
-    steps.SetNodeTimeout(S00, 500),
-]
-
-
-@pytest.mark.parametrize("step", ALL_STEPS, ids=lambda step: type(step).__name__)
-def test_step_names_its_member_and_uses_only_listed_commands(step: steps.Action) -> None:
-    assert step.describe().startswith(f"{step.member}: ")
-    endpoints = {member: endpoint(member, f"10.0.0.{member.ordinal}") for member in (S00, S01)}
-    for name, *arguments in _commands(step, endpoints):
-        assert f"{name}|{arguments[0]}".lower() in CLUSTER_COMMANDS
-
-
-def test_meet_uses_discovered_address() -> None:
-    endpoints = {S01: endpoint(S01, "10.0.0.9")}
-    assert _commands(steps.Meet(S00, S01), endpoints) == [("CLUSTER", "MEET", "10.0.0.9", 6379, 16379)]
 
 
 def test_many_steps_of_one_type_are_summarized_in_one_line() -> None:

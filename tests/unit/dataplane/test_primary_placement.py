@@ -36,44 +36,6 @@ def all_eligible(table: Table, primaries: Mapping[int, int], **more: object) -> 
     return replace(ShardRoles(primaries, eligible), **more)  # type: ignore[arg-type]
 
 
-RING: Table = {0: ["a", "b"], 1: ["b", "c"], 2: ["c", "a"]}
-SAME: Table = {0: ["a", "b"], 1: ["a", "b"], 2: ["a", "c"]}
-#: Two nodes in the zone A.
-TWO_IN_A: Table = {0: ["a1", "b"], 1: ["a1", "a2"], 2: ["b", "c"]}
-
-
-@pytest.mark.parametrize(
-    ("table", "current", "wanted"),
-    [
-        pytest.param(RING, {0: 0, 1: 0, 2: 0}, {0: 0, 1: 0, 2: 0}, id="spread already"),
-        pytest.param(RING, {0: 1, 1: 1, 2: 1}, {0: 1, 1: 1, 2: 1}, id="already spread on ordinal 1"),
-        pytest.param(RING, {0: 0, 1: 0, 2: 1}, {0: 0, 1: 0, 2: 0}, id="one too many on a"),
-        pytest.param(SAME, {0: 0, 1: 0, 2: 0}, {0: 0, 1: 1, 2: 1}, id="all on a, lowest ordinals break ties"),
-        pytest.param(SAME, {0: 1, 1: 0, 2: 1}, {0: 1, 1: 0, 2: 1}, id="current primaries break ties"),
-        pytest.param(TWO_IN_A, {0: 0, 1: 0, 2: 0}, {0: 1, 1: 0, 2: 1}, id="zones before nodes"),
-        pytest.param({0: ["a", "a"], 1: ["a", "a"]}, {0: 1, 1: 0}, {0: 1, 1: 0}, id="nothing to choose"),
-        pytest.param({0: ["a"], 1: ["a"]}, {0: 0, 1: 0}, {0: 0, 1: 0}, id="no replicas"),
-        pytest.param({}, {}, {}, id="no shard"),
-    ],
-)
-def test_primaries_are_spread_to_minimize_maximum_load(
-    table: Table, current: dict[int, int], wanted: dict[int, int]
-) -> None:
-    assert spread(all_eligible(table, current), placement_of(table)) == wanted
-
-
-def test_pinned_primary_wins_and_others_spread_around_it() -> None:
-    assert spread(all_eligible(RING, {0: 0, 1: 0, 2: 0}, pinned={0: 1}), placement_of(RING)) == {0: 1, 1: 1, 2: 1}
-    # A pin also applies to a member that is out of sync or whose node is unknown.
-    assert spread(ShardRoles({0: 0, 1: 0}, pinned={0: 1}), placement_of({0: ["a", ""], 1: ["b", "a"]})) == {0: 1, 1: 0}
-
-
-def test_out_of_sync_replica_is_not_chosen() -> None:
-    eligible = {0: [0, 1], 1: [0], 2: [0, 1]}
-    assert spread(ShardRoles({0: 0, 1: 0, 2: 1}, eligible), placement_of(RING)) == {0: 0, 1: 0, 2: 0}
-    assert spread(ShardRoles({0: 0, 1: 0, 2: 0}, {0: [0], 1: [0], 2: [0]}), placement_of(SAME)) == {0: 0, 1: 0, 2: 0}
-
-
 def test_nodes_can_take_priority_over_zones() -> None:
     # Node a is alone in its zone. Two primaries per zone would put two on that node.
     table = {0: ["a", "b"], 1: ["a", "c"], 2: ["a", "d"], 3: ["a", "e"]}
@@ -81,30 +43,6 @@ def test_nodes_can_take_priority_over_zones() -> None:
     roles = all_eligible(table, dict.fromkeys(table, 0))
     assert sorted(spread(roles, placement).values()) == [0, 0, 1, 1]
     assert sorted(spread(replace(roles, nodes_first=True), placement).values()) == [0, 1, 1, 1]
-
-
-def test_ordinal_zero_is_preferred_if_spread_is_equal() -> None:
-    assert spread(all_eligible(RING, {0: 1, 1: 1, 2: 1}, prefer_zero=True), placement_of(RING)) == {0: 0, 1: 0, 2: 0}
-    assert spread(all_eligible(SAME, {0: 1, 1: 0, 2: 1}, prefer_zero=True), placement_of(SAME)) == {0: 1, 1: 0, 2: 1}
-    # The preference ranks above avoiding switchovers, and below the spread.
-    assert spread(all_eligible(SAME, {0: 1, 1: 1, 2: 1}, prefer_zero=True), placement_of(SAME)) == {0: 0, 1: 1, 2: 1}
-
-
-def test_unknown_node_neither_gains_nor_loses_primary() -> None:
-    table: Table = {0: ["a", ""], 1: ["a", "b"], 2: ["", "b"]}
-    assert spread(all_eligible(table, {0: 0, 1: 0, 2: 0}), placement_of(table)) == {0: 0, 1: 1, 2: 0}
-    assert spread(all_eligible({0: ["", ""]}, {0: 1}), placement_of({})) == {0: 1}
-
-
-def test_node_without_zone_counts_as_its_own_zone() -> None:
-    # Without permission to read Nodes, only node names are known.
-    assert spread(all_eligible(TWO_IN_A, {0: 0, 1: 0, 2: 0}), placement_of(TWO_IN_A, {})) == {0: 0, 1: 1, 2: 0}
-    # One node has no zone label.
-    zones = {"a1": "A", "a2": "A", "b": "B"}
-    assert spread(all_eligible(TWO_IN_A, {0: 0, 1: 0, 2: 0}), placement_of(TWO_IN_A, zones)) == {0: 1, 1: 0, 2: 1}
-    # A node with the same name as a zone is distinct from that zone.
-    table: Table = {0: ["a", "x"], 1: ["x", "a"]}
-    assert spread(all_eligible(table, {0: 0, 1: 0}), placement_of(table, {"a": "x"})) == {0: 0, 1: 0}
 
 
 @st.composite

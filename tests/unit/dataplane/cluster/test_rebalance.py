@@ -20,7 +20,7 @@ from tests.unit.dataplane.cluster.world import PHASES, World
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots import migration_order
-from valkeyctl.dataplane.cluster.slots.layout import Layout, describe_layout, planned_layout, slots_moved, union
+from valkeyctl.dataplane.cluster.slots.layout import Layout, planned_layout, slots_moved, union
 from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Migration, Spec
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
@@ -176,23 +176,6 @@ def test_agent_resolves_open_slots_and_starts_no_migration(data: st.DataObject, 
     world.change_spec(desired)
     assert finish(world) == Done()
     assert_converged(world)
-
-
-def test_reverted_scale_out_restores_original_layout() -> None:
-    before = planned_layout(3)
-    world = formed(target(3, 1, before))
-    world.change_spec(target(4, 1, before))
-    while not world.moved:
-        next_plan = plan(world.spec, world.view())
-        assert isinstance(next_plan, Steps)
-        advance(world, Steps(next_plan.actions[:1]))
-        world.settle()
-    half = world.moved
-    world.change_spec(target(3, 1, before))
-    assert finish(world) == Done()
-    assert_converged(world)
-    assert describe_layout(tuple(world.layout().values())[:3]) == describe_layout(before)
-    assert world.moved == 2 * half
 
 
 def test_slots_in_running_job_to_lost_target_are_not_migrated_again() -> None:

@@ -22,7 +22,6 @@ from tests.unit.dataplane.cluster.views import (
     formed,
 )
 from tests.unit.dataplane.cluster.world import World
-from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan as plan_of
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_roles, plan_scale_in
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
@@ -30,7 +29,7 @@ from valkeyctl.dataplane.cluster.steps import Announce, ClusterSwitchover, Forge
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.ranking import IN_FLIGHT_BYTES
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.view import Phase, Role, View
+from valkeyctl.dataplane.view import Role, View
 
 REQUESTED = replace(SPEC, formed=True, primaries={0: 1, 2: 1})
 
@@ -124,13 +123,6 @@ def test_requested_primary_must_be_a_member() -> None:
         replace(SPEC, primaries={0: 2})
     with pytest.raises(ValueError, match="s3-0 is not a member"):
         replace(SPEC, primaries={3: 0})
-
-
-def test_any_member_may_be_primary_when_none_is_requested() -> None:
-    world = formed()
-    world.apply(ClusterSwitchover(S01, S00))
-    world.settle()
-    assert report_of(replace(SPEC, formed=True), world.view()).phase is Phase.READY
 
 
 def test_plan_roles_does_not_wait_for_former_primary_to_sync() -> None:

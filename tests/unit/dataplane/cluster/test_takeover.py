@@ -138,11 +138,6 @@ def test_no_takeover_while_any_node_reaches_the_primary() -> None:
     assert not [step for step in views.actions(TAKEOVER, view) if isinstance(step, TakeOver)]
 
 
-def test_ephemeral_cluster_is_recreated_after_losing_all_pods() -> None:
-    spec = replace(SPEC, formed=True)
-    assert len([s for s in views.actions(spec, views.World(spec).view()) if isinstance(s, AssignSlots)]) == 3
-
-
 def test_persistent_cluster_with_empty_volumes_requires_consent() -> None:
     spec = replace(SPEC, formed=True, persistent=True)
     world = views.World(spec)

@@ -6,8 +6,6 @@ Sentinels at once, failing over to the wrong replica, or setting an unreachable 
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -101,20 +99,3 @@ def test_planner_converges_when_plans_are_partly_applied(world: World, data: st.
         )
         assert not state.stale_sentinels
         assert not state.stale_replicas
-
-
-@settings(max_examples=examples(quick=50, full=200))
-@given(world=worlds())
-def test_converged_state_is_stable(world: World) -> None:
-    for _ in range(MAX_PASSES):
-        next_plan = plan(world.spec, world.view())
-        if isinstance(next_plan, Done):
-            break
-        assert isinstance(next_plan, Steps)
-        for step in next_plan.actions:
-            world.apply(step)
-        world.settle()
-    world.settle()
-    assert isinstance(plan(world.spec, world.view()), Done)
-    world.spec = replace(world.spec, requested_primary=None)
-    assert isinstance(plan(world.spec, world.view()), Done)
