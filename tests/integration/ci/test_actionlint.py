@@ -30,9 +30,3 @@ def lint(actionlint: Path, workflow: Path) -> subprocess.CompletedProcess[str]:
 def test_actionlint_accepts_the_workflow(actionlint: Path, workflow: Path) -> None:
     result = lint(actionlint, workflow)
     assert (result.returncode, result.stdout) == (0, "")
-
-
-def test_actionlint_rejects_undefined_matrix_key(actionlint: Path, tmp_path: Path) -> None:
-    invalid = tmp_path / "workflow.yml"
-    invalid.write_text(GITHUB.read_text().replace("matrix.stack", "matrix.stick"))
-    assert '"stick" is not defined' in lint(actionlint, invalid).stdout

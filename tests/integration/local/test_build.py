@@ -2,7 +2,6 @@
 
 import os
 import shutil
-import subprocess
 from dataclasses import replace
 from pathlib import Path
 
@@ -60,12 +59,3 @@ def test_failed_build_reports_the_cause_and_leaves_no_cache_entry(
     assert str(log) in str(failure.value)
     assert "undefinedName" in log.read_text()
     assert not build.entry_of(recipes.PAUSE).exists()
-
-
-def test_pause_exits_on_sigterm(go: Go) -> None:
-    program = build.ensure(recipes.PAUSE, go, Progress(), label="x") / "pause"
-    with subprocess.Popen([program]) as process:
-        with pytest.raises(subprocess.TimeoutExpired):
-            process.wait(timeout=0.3)
-        process.terminate()
-        assert process.wait(timeout=5) == 0

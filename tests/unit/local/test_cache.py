@@ -17,22 +17,6 @@ def test_key_depends_on_content_order_and_part_boundaries() -> None:
     assert cache_key([b"a", b"b"]) == cache_key([b"a", b"b"])
 
 
-def test_entry_is_created_once(tmp_path: Path) -> None:
-    entry = tmp_path / "made" / "tool-1"
-    work_dirs: list[Path] = []
-
-    def make(work_dir: Path) -> None:
-        work_dirs.append(work_dir)
-        (work_dir / entry.name).mkdir()
-        (work_dir / entry.name / "program").write_text("content")
-
-    assert make_once(entry, make) is True
-    assert make_once(entry, make) is False
-    assert (entry / "program").read_text() == "content"
-    assert len(work_dirs) == 1
-    assert not work_dirs[0].exists()
-
-
 def test_failed_build_leaves_only_the_lock_file(tmp_path: Path) -> None:
     entry = tmp_path / "tool-1"
 

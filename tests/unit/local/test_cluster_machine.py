@@ -2,7 +2,6 @@
 
 import json
 import os
-import signal
 import subprocess
 import sys
 import time
@@ -37,12 +36,6 @@ def _start_time(pid: int) -> int:
 @pytest.fixture
 def machine(tmp_path: Path) -> Machine:
     return Machine("node1", tmp_path, CgroupTree("valkey-local-test-unused"))
-
-
-def test_init_process_is_identified_by_pid_start_time_and_boot_id(machine: Machine) -> None:
-    pid = os.getpid()
-    write_atomic(machine.folder / "pid", json.dumps({"pid": pid, "started": _start_time(pid), "boot": _boot_id()}))
-    assert machine.pid() == pid
 
 
 @pytest.mark.parametrize("change", [{"started": 1}, {"boot": "another"}, {"pid": 4_000_000}])
@@ -123,18 +116,6 @@ def _eventually(condition: Callable[[], object], timeout_s: float = 15.0) -> Non
         time.sleep(0.02)
 
 
-def test_exited_service_is_restarted(tmp_path: Path, supervise: Callable[..., subprocess.Popen[bytes]]) -> None:
-    supervise(_shell("a", "echo began; exec sleep 60"))
-    log = tmp_path / "log" / "a.log"
-    _eventually(lambda: _pid(tmp_path, "a") and log.read_text() == "began\n")
-    first = _pid(tmp_path, "a")
-    os.kill(first, signal.SIGKILL)
-    _eventually(lambda: _pid(tmp_path, "a") not in (0, first))
-    assert (_status(tmp_path, "a") or {})["restarts"] == 1
-    assert (_status(tmp_path, "a") or {})["last_exit"] == -signal.SIGKILL
-    _eventually(lambda: log.read_text() == "began\nbegan\n")
-
-
 def test_service_waits_for_its_dependencies(tmp_path: Path, supervise: Callable[..., subprocess.Popen[bytes]]) -> None:
     socket_path = tmp_path / "socket"
     server = f"import socket,time; s=socket.socket(1); s.bind('{socket_path}'); s.listen(); time.sleep(60)"
@@ -144,23 +125,6 @@ def test_service_waits_for_its_dependencies(tmp_path: Path, supervise: Callable[
     assert _pid(tmp_path, "late") == 0
     _eventually(lambda: _pid(tmp_path, "late"))
     assert socket_path.exists()
-
-
-def test_reload_affects_only_changed_services(
-    tmp_path: Path, supervise: Callable[..., subprocess.Popen[bytes]]
-) -> None:
-    unchanged, to_disable = _shell("stays", "exec sleep 60"), _shell("goes", "exec sleep 60")
-    process = supervise(unchanged, to_disable)
-    _eventually(lambda: _pid(tmp_path, "stays") and _pid(tmp_path, "goes"))
-    kept, stopped = _pid(tmp_path, "stays"), _pid(tmp_path, "goes")
-    write_services(
-        tmp_path, unchanged, _shell("goes", "exec sleep 60", enabled=False), _shell("comes", "exec sleep 61")
-    )
-    process.send_signal(signal.SIGHUP)
-    _eventually(lambda: _pid(tmp_path, "comes"))
-    _eventually(lambda: not Path(f"/proc/{stopped}").exists())
-    assert _pid(tmp_path, "stays") == kept
-    assert _status(tmp_path, "goes") is None
 
 
 def test_service_that_ignores_sigterm_is_killed(

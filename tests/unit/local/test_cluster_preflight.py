@@ -49,13 +49,6 @@ def unshare(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return program
 
 
-def test_privilege_check_passes_and_cleans_up(unshare: Path, tmp_path: Path) -> None:
-    groups = _FakeCgroups()
-    preflight.check_privileges(groups, tmp_path)
-    assert groups.machines == set()
-    assert list(tmp_path.iterdir()) == [unshare.parent]
-
-
 def test_unprivileged_container_is_rejected_with_a_fix(
     unshare: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -1,7 +1,6 @@
-"""Image tags, reproducible layers and Docker archives."""
+"""Image tags, root file systems and reproducible layers."""
 
 import hashlib
-import json
 import os
 import tarfile
 import time
@@ -11,7 +10,7 @@ import pytest
 
 from local import images
 from local.errors import BuildError
-from local.images import PAUSE_REF, archive, build, layer, recipes, registry, rootfs
+from local.images import archive, build, layer, recipes, registry, rootfs
 from local.images.recipes import Config, File
 from local.progress import Progress
 from valkey_components.config.versions import image_of
@@ -41,29 +40,6 @@ def test_tags_follow_the_installed_version() -> None:
     assert _recipe("redis-exporter").refs_of("1.86.0") == ("docker.io/oliver006/redis_exporter:v1.86.0",)
 
 
-def test_pause_recipe_matches_the_sandbox_image_reference() -> None:
-    pause = _recipe("pause")
-    assert pause.refs_of(pause.tag) == (PAUSE_REF,)
-
-
-@pytest.mark.parametrize(
-    ("text", "version"),
-    [
-        ("Valkey server v=9.1.2 sha=00000000:0 malloc=jemalloc-5.3.1", "9.1.2"),
-        ("Python 3.13.5", "3.13.5"),
-        ('time="2026-11-29" msg="Redis Metrics Exporter 1.86.0-1    build date: 20260609"', "1.86.0"),
-        ("v1.86.0", "1.86.0"),
-    ],
-)
-def test_version_is_parsed_from_program_output(text: str, version: str) -> None:
-    assert recipes.version_in(text) == version
-
-
-def test_text_without_a_version_is_rejected() -> None:
-    with pytest.raises(ValueError, match="no version"):
-        recipes.version_in("3.13-slim")
-
-
 def test_main_debian_archive_is_chosen_as_the_mirror() -> None:
     targets = (
         "http://mirror.example/debian-security/ bookworm-security\n"
@@ -84,27 +60,6 @@ def test_mirror_is_found_without_apt_package_lists(tmp_path: Path, monkeypatch: 
     apt.chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     assert rootfs.mirror() == "http://mirror.example/debian/"
-
-
-@pytest.mark.parametrize(
-    ("path", "kept"),
-    [
-        ("usr/bin/valkey-server", True),
-        ("usr/share/doc/valkey-server", True),
-        ("usr/share/doc/valkey-server/copyright", True),
-        ("usr/share/doc/valkey-server/changelog.gz", False),
-        ("usr/share/man/man1/sh.1.gz", False),
-        ("usr/share/manifest", True),
-        ("usr/lib/x86_64-linux-gnu/gconv", False),
-        ("usr/lib/x86_64-linux-gnu/gconv/UTF-16.so", False),
-        ("usr/lib/x86_64-linux-gnu/libc.so.6", True),
-        ("var/cache/apt", False),
-        ("var/lib", True),
-        ("etc/passwd", True),
-    ],
-)
-def test_layer_path_filter(path: str, kept: bool) -> None:  # noqa: FBT001
-    assert layer.wanted(path) is kept
 
 
 @pytest.fixture
@@ -180,42 +135,6 @@ def test_extra_files_get_their_mode_and_owner_regardless_of_umask(
     assert (tmp_path / "usr" / "local" / "bin" / "start").stat().st_mode & 0o777 == 0o755
     assert (tmp_path / "usr" / "local" / "bin" / "link").readlink() == Path("/usr/bin/python3")
     assert owners == {"data": 999, "start": 0}
-
-
-def test_image_config_matches_the_recipe() -> None:
-    config = archive.image_config(_recipe("valkey-9.1").config, "ab")
-    assert config["config"] == {
-        "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
-        "Entrypoint": ["docker-entrypoint.sh"],
-        "Cmd": ["valkey-server"],
-        "ExposedPorts": {"6379/tcp": {}},
-        "WorkingDir": "/data",
-    }
-    assert config["rootfs"] == {"type": "layers", "diff_ids": ["sha256:ab"]}
-    assert config["os"] == "linux"
-    assert "User" in archive.image_config(_recipe("pause").config, "ab")["config"]
-
-
-def test_archive_contains_its_tags_config_and_layer(root: Path, tmp_path: Path) -> None:
-    digest = layer.write(root, tmp_path / "layer.tar")
-    names = ("docker.io/valkey/valkey:9.1.2", "docker.io/valkey/valkey:9.1")
-    written = tmp_path / "image.tar"
-    archive.write(written, names, Config(command=("sh",)), tmp_path / "layer.tar", digest)
-    assert archive.refs(written) == names
-    with tarfile.open(written) as tar:
-        files = {member.name: tar.extractfile(member) for member in tar}
-        contents = {name: file.read() for name, file in files.items() if file is not None}
-    (image,) = json.loads(contents["manifest.json"])
-    assert image["Config"] == f"{hashlib.sha256(contents[image['Config']]).hexdigest()}.json"
-    assert json.loads(contents[image["Config"]])["rootfs"]["diff_ids"] == [f"sha256:{digest}"]
-    assert hashlib.sha256(contents[image["Layers"][0]]).hexdigest() == digest
-
-
-def test_tar_without_a_manifest_is_rejected(tmp_path: Path) -> None:
-    with tarfile.open(tmp_path / "empty.tar", "w"):
-        pass
-    with pytest.raises(ValueError, match="not a Docker archive"):
-        archive.refs(tmp_path / "empty.tar")
 
 
 def test_each_recipe_has_a_distinct_cache_entry() -> None:

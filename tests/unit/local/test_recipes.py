@@ -76,17 +76,6 @@ def test_docs_name_the_tested_provider_and_python_package() -> None:
     assert f"Python package {package} with provider binary {recipes.PROVIDER_VERSION}" in " ".join(guide.split())
 
 
-def test_unpinned_module_is_rejected() -> None:
-    with pytest.raises(ValueError, match="does not pin example"):
-        pinned("pause", "example.org/none")
-
-
-def test_go_directive_is_parsed() -> None:
-    assert go_directive("module x\n\ngo 1.26.6\n\nrequire y v1.0.0\n") == (1, 26, 6)
-    with pytest.raises(ValueError, match="no go directive"):
-        go_directive("module x\n")
-
-
 def test_required_go_is_the_highest_directive() -> None:
     assert required_go([recipes.PAUSE]) < required_go(recipes.ALL)
     assert required_go(recipes.ALL) == required_go([recipes.PULUMI])

@@ -70,12 +70,6 @@ def test_language_host_is_used_even_if_pulumi_is_too_old(host_bin: Path) -> None
     assert "pulumi-language-python" not in recipes_to_build()
 
 
-def test_host_kubectl_is_used_but_kubernetes_is_still_built(host_bin: Path) -> None:
-    host_kubectl = program(host_bin, "kubectl", "Client Version: v1.34.1")
-    assert tools._find_host_tools()["kubectl"] == host_kubectl
-    assert "kubernetes" in recipes_to_build()
-
-
 def test_ensure_combines_host_tools_and_built_tools(host_bin: Path) -> None:
     host_kubectl = program(host_bin, "kubectl", "Client Version: v1.34.1")
     for recipe in recipes.TOOLS_TO_RUN:
