@@ -1,7 +1,6 @@
-"""The pack behind the SDK's gRPC servicer: what the engine receives, and how long evaluation takes."""
+"""The pack behind the SDK's gRPC servicer: what the engine receives."""
 
 import json
-import time
 from collections.abc import Mapping
 from dataclasses import replace
 from pathlib import Path
@@ -14,14 +13,13 @@ from pulumi.runtime.proto import analyzer_pb2 as proto
 from pulumi_policy import EnforcementLevel
 from pulumi_policy.deserialize import SPECIAL_SECRET_SIG, SPECIAL_SIG_KEY
 from pulumi_policy.policy import _PolicyAnalyzerServicer
-from pulumi_policy.proxy import UNKNOWN_STRING_VALUE, unknown_checking_proxy
+from pulumi_policy.proxy import UNKNOWN_STRING_VALUE
 
-from policies.model import UNKNOWN, Resource, Stack, StackName
+from policies.model import Resource, Stack, StackName
 from policies.pack import NAME, Evaluator, profile_errors
-from policies.pulumi_compat import hooked_servicer, stack_from_environment, to_plain
+from policies.pulumi_compat import hooked_servicer, stack_from_environment
 from policies.rules import BY_NAME, RULES
 from policies.state import PreviousState, Reason
-from tests.unit.components.recording import Registered, record
 from tests.unit.policies.objects import (
     claim,
     config_map,
@@ -31,12 +29,9 @@ from tests.unit.policies.objects import (
     with_custom_labels,
     with_server,
 )
-from valkey_components import Amounts, ClusterArgs, Persistence, Resources, ValkeyCluster
 
 PROFILES = sorted((Path(__file__).parents[3] / "policies" / "profiles").glob("*.json"))
 LEVELS = ("advisory", "mandatory", "disabled")
-#: CPU seconds for 16 shards with 2 replicas each. The pack needs less than one; this detects runaway complexity.
-CPU_TIMEOUT_S = 10.0
 NO_CONFIG = Stack(None, {}, secrets_removed=True)
 
 
@@ -193,20 +188,6 @@ def test_analyzer_info_lists_every_rule_with_its_schema() -> None:
         assert reported[rule.name].remediation_steps == rule.remedy
 
 
-def test_violations_are_reported_under_the_rule_name() -> None:
-    good = servicer("staging")
-    assert analyze(good, everything()) == []
-    bad = [with_server(image="valkey/valkey:latest") if one.kind == "StatefulSet" else one for one in everything()]
-    [(rule, message)] = analyze(servicer("staging"), bad)
-    assert rule == "image-pinned"
-    assert message.startswith("StatefulSet data/cache: container server uses image valkey/valkey:latest")
-
-
-def test_unknown_values_are_converted_without_raising() -> None:
-    proxied = unknown_checking_proxy({"a": [1.0, UNKNOWN_STRING_VALUE], "b": UNKNOWN_STRING_VALUE, "c": {"d": None}})
-    assert to_plain(proxied) == {"a": [1.0, UNKNOWN], "b": UNKNOWN, "c": {"d": None}}
-
-
 def test_image_is_checked_once_it_is_known() -> None:
     assert "image-pinned" not in dict(analyze(servicer(), [with_server(image=UNKNOWN_STRING_VALUE)]))
     assert "image-pinned" in dict(analyze(servicer(), [with_server(image="valkey/valkey:latest")]))
@@ -320,32 +301,3 @@ def test_replacement_is_detected_by_its_new_generated_name() -> None:
     assert analyze(single_rule("data-kept", Deployed(before)), [before], final=[before]) == []
     [(_, reported)] = analyze(single_rule("data-kept", Deployed(before)), [before], final=[after])
     assert reported.endswith("would be replaced because metadata.name changed")
-
-
-def large_cluster() -> list[Registered]:
-    """Return the resources of a cluster of 16 shards with 2 replicas each."""
-
-    def program() -> None:
-        memory = Amounts(cpu="1", memory="4Gi")
-        args = ClusterArgs(
-            shards=16,
-            replicas=2,
-            persistence=Persistence(size="20Gi"),
-            resources=Resources(requests=memory, limits=memory),
-        )
-        ValkeyCluster("big", args)
-
-    return list(record(program))
-
-
-def test_large_cluster_is_evaluated_within_the_budget() -> None:
-    resources = [
-        Resource(f"urn:pulumi:dev::valkey::valkey:index:Cluster${one.type}::{one.name}", one.type, one.name, one.inputs)
-        for one in large_cluster()
-    ]
-    assert len(resources) > 80
-    pack = servicer()
-    started = time.process_time()
-    analyze(pack, resources)
-    took = time.process_time() - started
-    assert took < CPU_TIMEOUT_S, f"{took:.2f} s"

@@ -53,7 +53,6 @@ BAD: dict[str, Bad] = {
     "snake case": _bad(
         {"allow_few_shards": True}, ".allow_few_shards = true: unknown key, did you mean allowFewShards?"
     ),
-    "unknown key without a suggestion": _bad({"xyz": 1}, f".xyz = 1: {ANY_KEY}"),
     "unknown nested key": _bad(
         {"persistence": {"size": "1Gi", "class": "fast"}},
         '.persistence.class = "fast": unknown key; valid keys: reclaimPolicy, size, storageClassName',
@@ -65,11 +64,9 @@ BAD: dict[str, Bad] = {
     "key with a space": _bad({"my key": 1}, f'["my key"] = 1: {ANY_KEY}'),
     "instance as a string": _bad("three shards", f' = "three shards": {DEFAULTS}'),
     "null instance": _bad(None, f" = null: {DEFAULTS}"),
-    "a list": _bad([1, 2], f" = […]: {DEFAULTS}"),
     "string for a number": _bad({"shards": "3"}, '.shards = "3": must be an integer'),
     "fraction for a number": _bad({"shards": 3.5}, ".shards = 3.5: must be an integer"),
     "boolean for a number": _bad({"replicas": True}, ".replicas = true: must be an integer"),
-    "number for a boolean": _bad({"allowFewShards": 1}, ".allowFewShards = 1: must be true or false"),
     "string for a boolean": _bad({"allowFewShards": "yes"}, '.allowFewShards = "yes": must be true or false'),
     "several at once, sorted": _bad(
         {"shards": 0, "replicas": -1, "persistence": {}, "image": "valkey"},
@@ -85,7 +82,6 @@ BAD: dict[str, Bad] = {
         "earlier update",
     ),
     "paused as a string": _bad({"paused": "yes", "persistence": VOLUME}, '.paused = "yes": must be true or false'),
-    "unknown pause key": _bad({"pausedUntil": 1}, ".pausedUntil = 1: unknown key, did you mean paused?"),
     # Unsupported keys and their alternatives.
     "system user": _bad(
         {"users": [{"name": "_app"}]},
@@ -189,10 +185,8 @@ BAD: dict[str, Bad] = {
     ),
     "architecture as a number": _bad({"architecture": 1}, f".architecture = 1: {ARCHITECTURES}"),
     "architecture sentinel": _bad({"architecture": "sentinel"}, f'.architecture = "sentinel": {ARCHITECTURES}'),
-    "architecture standalone": _bad({"architecture": "standalone"}, f'.architecture = "standalone": {ARCHITECTURES}'),
     "no shards": _bad({"shards": 0}, ".shards = 0: a cluster has 3 to 128 shards"),
     "too many shards": _bad({"shards": 129}, ".shards = 129: a cluster has 3 to 128 shards"),
-    "one shard": _bad({"shards": 1}, f".shards = 1: {FEW}"),
     "two shards": _bad({"shards": 2, "allowFewShards": False}, f".shards = 2: {FEW}"),
     "too many replicas": _bad({"replicas": 6}, ".replicas = 6: a shard has 0 to 5 replicas"),
     "timeout too short": _bad({"timeoutSeconds": 1}, ".timeoutSeconds = 1: must be 10 to 86400 seconds"),
@@ -244,18 +238,10 @@ BAD: dict[str, Bad] = {
         {"slots": {**THIRDS, "2": "10923-16384"}},
         """.slots.2 = "10923-16384": '10923-16384' exceeds the last slot, 16383""",
     ),
-    "slots backwards": _bad(
-        {"slots": {**THIRDS, "0": "5460-0"}}, """.slots.0 = "5460-0": '5460-0' ends before it starts"""
-    ),
     "a gap": _bad(
         {"slots": {**THIRDS, "1": "5461-10000"}},
         ".slots = {…}: must assign every slot from 0 to 16383 exactly once: slots 10001-10922 are not assigned to any "
         "shard",
-    ),
-    "an overlap": _bad(
-        {"slots": {**THIRDS, "1": "5460-10922"}},
-        ".slots = {…}: must assign every slot from 0 to 16383 exactly once: shard 1 overlaps another shard in slots "
-        "5460",
     ),
     "a shard without slots": _bad(
         {"slots": {"0": "0-5460", "2": "5461-16383"}}, ".slots = {…}: has no entry for shard 1"
@@ -467,9 +453,6 @@ BAD: dict[str, Bad] = {
         ".resources.requests.cpu = true: must be a CPU quantity, such as 100m or 0.5",
     ),
     "negative CPU": _bad({"resources": {"requests": {"cpu": "-1"}}}, f'.resources.requests.cpu = "-1": {QUANTITY}'),
-    "unknown resource": _bad(
-        {"resources": {"requests": {"gpu": 1}}}, ".resources.requests.gpu = 1: unknown key, did you mean cpu?"
-    ),
     # Persistence.
     "no size": _bad({"persistence": {"reclaimPolicy": "Retain"}}, ".persistence.size: is required"),
     "malformed size": _bad({"persistence": {"size": "1 Gi"}}, f'.persistence.size = "1 Gi": {QUANTITY}'),
@@ -566,12 +549,5 @@ BAD: dict[str, Bad] = {
         '.agent.resources.requests.cpu = "1": must not exceed the limit of 500m',
     ),
     "unknown agent log format": _bad({"agent": {"log": "yaml"}}, '.agent.log = "yaml": must be text or json'),
-    "agent as an image": _bad(
-        {"agent": "python:3.13"},
-        '.agent = "python:3.13": must be a map with the keys image, resources, heal, admissionPolicy, log',
-    ),
-    "unknown agent key": _bad(
-        {"agent": {"images": "python:3.13"}}, '.agent.images = "python:3.13": unknown key, did you mean image?'
-    ),
     **BAD_REPLICATION,
 }

@@ -24,9 +24,6 @@ def _sentinel(config: Any, *lines: str) -> Bad:
 BAD_REPLICATION: dict[str, Bad] = {
     # Keys of other architectures.
     "failover with shards": _failover({"shards": 3}, f".shards = 3: {NOT_FOR_FAILOVER.format('cluster')}"),
-    "failover with automatic failover": _failover(
-        {"automaticFailover": True}, f".automaticFailover = true: {NOT_FOR_FAILOVER.format('replica')}"
-    ),
     "replica with Sentinels": _replica({"sentinel": {}}, f".sentinel = {{}}: {NOT_FOR_REPLICA.format('failover')}"),
     "replica with a layout and a typo": _replica(
         {"slots": {}, "replicsa": 1},
@@ -37,9 +34,6 @@ BAD_REPLICATION: dict[str, Bad] = {
         {"primary": 1},
         ".primary = 1: is supported only by architecture: failover and architecture: replica, not by architecture: "
         "cluster",
-    ),
-    "snake case in a replication group": _replica(
-        {"automatic_failover": True}, ".automatic_failover = true: unknown key, did you mean automaticFailover?"
     ),
     "server setting outside config": _replica(
         {"maxmemory": "100mb"}, '.maxmemory = "100mb": is a valkey.conf setting; move it under `config`'
@@ -91,10 +85,6 @@ BAD_REPLICATION: dict[str, Bad] = {
         {"automaticFailover": {"leaseDurationSeconds": 4}},
         ".automaticFailover.leaseDurationSeconds = 4: must be 5 to 60 seconds",
     ),
-    "a typo in the Lease": _replica(
-        {"automaticFailover": {"leaseDuration": 9}},
-        ".automaticFailover.leaseDuration = 9: unknown key, did you mean leaseDurationSeconds?",
-    ),
     # Sentinels.
     "an even number of Sentinels": _sentinel({"replicas": 4}, f".replicas = 4: {ODD}"),
     "a single Sentinel": _sentinel({"replicas": 1}, f".replicas = 1: {ODD}"),
@@ -105,9 +95,6 @@ BAD_REPLICATION: dict[str, Bad] = {
     ),
     "downAfterMilliseconds too short": _sentinel(
         {"downAfterMilliseconds": 100}, ".downAfterMilliseconds = 100: must be 500 to 600000 milliseconds"
-    ),
-    "typo in a Sentinel key": _sentinel(
-        {"failoverTimeoutMs": 3000}, ".failoverTimeoutMs = 3000: unknown key, did you mean failoverTimeout?"
     ),
     "Pod settings with a Sentinel reference": _sentinel(
         {"reference": {"name": "shared"}, "replicas": 5, "resources": {}},

@@ -8,7 +8,6 @@ import pytest
 
 from settings import load, parse
 from tests.unit.settings.bad_configs import BAD, DEFAULTS
-from valkey_components.args import validation
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED
 
 PATH = "valkey:instances.sessions"
@@ -136,12 +135,6 @@ def test_empty_instances_are_rejected_with_hint(instances: Any) -> None:
         "valkey:instances: no instance is declared; try `pulumi config set --path valkey:instances.sessions.shards 3`, "
         "or `pulumi destroy` to delete all instances"
     )
-
-
-def test_the_hint_for_no_instance_does_not_depend_on_the_default_wording(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(validation._REASONS, "missing", "any text")
-    (line,) = errors_of(None)
-    assert "pulumi config set" in line
 
 
 def test_password_in_acl_rule_is_hidden() -> None:

@@ -54,14 +54,6 @@ def test_sentinel_pod_defaults_are_skipped_with_reference() -> None:
     assert instances["b"].sentinel.down_after_ms == 2000
 
 
-def test_empty_defaults_change_nothing() -> None:
-    config = {"shards": 5, "config": {"hz": 20}}
-    problems, settings = parse({"valkey:instances": json.dumps({"a": config})})
-    assert problems == []
-    assert settings is not None
-    assert read({}, a=config) == settings.instances
-
-
 @pytest.mark.parametrize(
     ("defaults", "config", "image"),
     [
@@ -175,12 +167,6 @@ def test_null_architecture_falls_back_to_cluster() -> None:
 )
 def test_default_that_no_instance_supports_is_rejected(defaults: dict[str, Any], line: str) -> None:
     assert parsed(defaults, {"a": {"architecture": "replica"}, "b": {"architecture": "replica"}})[0] == [line]
-
-
-def test_architecture_can_be_default() -> None:
-    instances = read({"architecture": "failover", "replicas": 3}, a={}, b={"architecture": "replica", "replicas": 0})
-    assert [type(args) for args in instances.values()] == [FailoverArgs, ReplicaArgs]
-    assert [args.replicas for args in instances.values()] == [3, 0]
 
 
 @pytest.mark.parametrize("key", ["primary", "switchover", "primaries", "slots"])

@@ -29,12 +29,10 @@ STACKS = sorted(path.name for path in (CHECKOUT / "stacks").glob("Pulumi.*.yaml"
 PROGRAM_ONLY = {
     "users with the same connection Secret": "compares the names of users",
     "a gap": "arithmetic on slots",
-    "an overlap": "arithmetic on slots",
     "a shard without slots": "depends on how many shards there are",
     "slots of an unknown shard": "depends on how many shards there are",
     "primary of an unknown shard": "depends on how many shards there are",
     "primary ordinal above replicas": "depends on how many replicas there are",
-    "slots backwards": "arithmetic on slots",
     "maxmemory above the limit": "arithmetic on quantities",
     "maxmemory without its unit": "arithmetic on quantities",
     "memory limit too large": "arithmetic on quantities",
