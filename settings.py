@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Annotated, Any, Literal, cast
 
 import pulumi
@@ -42,7 +41,6 @@ from valkey_components.args.validation import Path as KeyPath
 from valkey_components.config.versions import DEFAULT_VERSION
 from valkey_components.names import collisions, instance_name_problem, namespace_problem
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
-from valkeyctl.kube.api.kubeconfig import is_contents
 from valkeyctl.providers import Connection
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED, read_stack_config
 
@@ -72,6 +70,7 @@ class Kubernetes(Model):
     kubeconfig: Annotated[str, AfterValidator(_non_empty)] | None = Field(
         default=None,
         description="Path to a kubeconfig, or its contents as a secret (`pulumi config set --secret --path`). "
+        "A leading `~/` is the home directory of whoever runs Pulumi. "
         "Defaults to `$KUBECONFIG`, then `~/.kube/config`, then the ServiceAccount of the Pod in which Pulumi runs.",
         examples=["~/.kube/config"],
     )
@@ -196,10 +195,9 @@ def _apply_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
 
 def _settings(config: StackConfig) -> Settings:
     kubernetes = config.kubernetes
-    kubeconfig = kubernetes.kubeconfig
-    if kubeconfig and not is_contents(kubeconfig):
-        kubeconfig = str(Path(kubeconfig).expanduser())
-    connection = Connection(context=kubernetes.context, kubeconfig=kubeconfig, transport=kubernetes.transport)
+    connection = Connection(
+        context=kubernetes.context, kubeconfig=kubernetes.kubeconfig, transport=kubernetes.transport
+    )
     return Settings(
         connection=connection,
         namespace=kubernetes.namespace,

@@ -3,16 +3,24 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+import os
+import sys
+from collections.abc import Generator, Mapping
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pulumi
 import pulumi_kubernetes as kubernetes
 
 from valkeyctl.providers import Connection
+from valkeyctl.providers.base import DELETE_UNREACHABLE
 from valkeyctl.providers.pulumi_compat import ProviderInputs
+
+if sys.platform != "win32":
+    import pwd
 
 #: A constant, so that a kubeconfig change (a renewed certificate, another file, a newly pinned context) never makes
 #: Pulumi replace resources. A stack cannot move to another Kubernetes cluster; that requires a new stack.
@@ -26,7 +34,6 @@ _UNSUPPORTED_SETTINGS = {
 _STRING_INPUTS = ("cluster", "context", "kubeconfig", "namespace")
 #: Provider inputs that the engine stores as JSON: Python name → (name in the engine, default).
 _ENCODED: Mapping[str, tuple[str, Any]] = {
-    "delete_unreachable": ("deleteUnreachable", False),
     "kube_client_settings": ("kubeClientSettings", {}),
     "suppress_deprecation_warnings": ("suppressDeprecationWarnings", False),
 }
@@ -47,16 +54,12 @@ class ManagedProvider(kubernetes.Provider):
 
     def __init__(self, name: str, connection: Connection, opts: pulumi.ResourceOptions | None = None) -> None:
         self.connection = connection
-        kubeconfig = connection.kubeconfig
-        super().__init__(
-            name,
-            context=connection.context,
-            # An empty string selects the default kubeconfig. With None, the SDK would store the value of $KUBECONFIG in
-            # the state, which causes a diff on every other machine and fails if it lists several files.
-            kubeconfig="" if kubeconfig is None else pulumi.Output.secret(kubeconfig),
-            **_fixed_settings(),
-            opts=opts,
-        )
+        given = connection.kubeconfig
+        # An empty string selects the default kubeconfig. With None, the SDK would store the value of $KUBECONFIG in
+        # the state, which causes a diff on every other machine and fails if it lists several files.
+        kubeconfig = "" if given is None else pulumi.Output.secret(given).apply(_portable_kubeconfig)
+        with _without_provider_variables():
+            super().__init__(name, context=connection.context, kubeconfig=kubeconfig, **_fixed_settings(), opts=opts)
 
 
 @dataclass(frozen=True)
@@ -106,6 +109,48 @@ def access_of(component: pulumi.ComponentResource, name: str, connection: Connec
     return KubernetesAccess(ManagedProvider(provider_name, connection, opts), connection)
 
 
+def _portable_kubeconfig(kubeconfig: str | None) -> str | None:
+    """Return the provider's `kubeconfig` input, which keeps a leading `~/` so that the state works for every user.
+
+    pulumi-kubernetes takes `~` from the user database, and the dynamic resources take it from $HOME, as a shell does.
+    If that selects different files, expand the path and log a warning: the files could be for different clusters.
+    """
+    if not kubeconfig or not kubeconfig.startswith("~"):
+        return kubeconfig
+    path = Path(kubeconfig).expanduser()
+    if not kubeconfig.startswith("~/"):  # The provider supports neither `~user/` nor `~\`.
+        return str(path)
+    if sys.platform == "win32":
+        return kubeconfig
+    with suppress(KeyError):  # A container's UID often has no entry.
+        if Path(pwd.getpwuid(os.getuid()).pw_dir, kubeconfig[2:]).resolve() == path.resolve():
+            return kubeconfig
+    pulumi.log.warn(
+        "Pulumi's state gets this machine's path of the kubeconfig, and will not work on other machines\n"
+        "  cause: $HOME is not this user's home directory in the user database, where pulumi-kubernetes resolves `~`\n"
+        "  fix:   Remove `kubeconfig` from the stack config, and set $KUBECONFIG instead."
+    )
+    return str(path)
+
+
+@contextmanager
+def _without_provider_variables() -> Generator[None]:
+    """Hide the `PULUMI_K8S_*` variables from the SDK, which would store them in the state as inputs of a provider.
+
+    The provider's process still reads them, so each applies only to the run for which it is set.
+    """
+    hidden = {name: os.environ.pop(name) for name in list(os.environ) if name.startswith("PULUMI_K8S_")}
+    if hidden.get(DELETE_UNREACHABLE) == "true":
+        pulumi.log.warn(
+            f"{DELETE_UNREACHABLE} is set, so a network outage can remove running objects from Pulumi's state. "
+            "Set it only to destroy a stack whose Kubernetes cluster no longer exists."
+        )
+    try:
+        yield
+    finally:
+        os.environ.update(hidden)
+
+
 def _fixed_settings() -> dict[str, Any]:
     """Return the provider settings that must not depend on the program or on the environment in which Pulumi runs."""
     settings: dict[str, Any] = {
@@ -114,7 +159,6 @@ def _fixed_settings() -> dict[str, Any]:
         "enable_config_map_mutable": True,
         "enable_secret_mutable": True,
         "enable_server_side_apply": True,
-        "delete_unreachable": False,
         "skip_update_unreachable": False,
     }
     # A create must adopt retained PVCs, and the objects of a killed update or a lost state. `Preflight` has checked
@@ -134,7 +178,8 @@ def _copy_provider(inputs: ProviderInputs, name: str, opts: pulumi.ResourceOptio
     # A provider that only renders YAML has no kubeconfig, so its copy would deploy to the current context.
     never_set = inputs.from_engine("renderYamlToDirectory").apply(partial(_reject_if_set, "renderYamlToDirectory"))
     arguments: dict[str, Any] = {**_fixed_settings(), **strings, **encoded, "render_yaml_to_directory": never_set}
-    return kubernetes.Provider(name, **arguments, opts=opts)
+    with _without_provider_variables():
+        return kubernetes.Provider(name, **arguments, opts=opts)
 
 
 def _connection_from_stack_config() -> Connection:

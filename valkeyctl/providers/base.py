@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import gc
+import os
 from dataclasses import dataclass
+from http import HTTPStatus
 from typing import Any
 
 import pulumi
 from pulumi import dynamic
 
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.kube.api.errors import ApiError, ApiUnreachableError, KubeconfigError, KubeError
 from valkeyctl.operations.props import changed
+from valkeyctl.providers.deferred import client_of
 from valkeyctl.providers.pulumi_compat import (
     PulumiCompatError,
     engine,
@@ -22,6 +26,9 @@ from valkeyctl.providers.replace_guard import KnownConnections, KnownUrns
 
 #: Properties of every dynamic resource that are secret in Pulumi's state. A kubeconfig contains keys and tokens.
 SECRET_OUTPUTS = ["kubeconfig"]
+#: With the value "true", pulumi-kubernetes drops the resources of an unreachable cluster from the state. Its errors
+#: advise that, so the dynamic resources do the same in a destroy.
+DELETE_UNREACHABLE = "PULUMI_K8S_DELETE_UNREACHABLE"
 
 
 @dataclass(frozen=True)
@@ -163,4 +170,34 @@ class Provider(dynamic.ResourceProvider):
             urns.refuse_ambiguous_replacement(kind, urn, props)
             if self.one_per_instance:
                 urns.refuse_deletion(kind, urn, props)
-            self.on_delete(props)
+            if _is_abandoned(props):
+                engine().info(f"removed only from Pulumi's state: the cluster is unreachable ({DELETE_UNREACHABLE})")
+                return
+            try:
+                self.on_delete(props)
+            except KubeError as error:
+                if not _may_be_gone(error):
+                    raise
+                advice = f"If the cluster no longer exists, run `{DELETE_UNREACHABLE}=true pulumi destroy`."
+                raise KubeError(error.what, cause=error.cause, remedy=f"{error.remedy} {advice}".lstrip()) from error
+
+
+def _is_abandoned(props: Props) -> bool:
+    """Return whether this is a destroy with `DELETE_UNREACHABLE`, and the API server is unusable.
+
+    An update never qualifies: after a brief outage, it would delete a shard that its guard has not checked.
+    """
+    if os.environ.get(DELETE_UNREACHABLE) != "true" or urns.has_declarations:
+        return False
+    try:
+        client_of(props).get("/version")
+    except KubeError as error:
+        return _may_be_gone(error)
+    return False
+
+
+def _may_be_gone(error: KubeError) -> bool:
+    """Return whether a deleted cluster can cause `error`. A gateway in front of it responds with 401 or 5xx."""
+    if isinstance(error, ApiError):
+        return error.status == HTTPStatus.UNAUTHORIZED or error.status >= HTTPStatus.INTERNAL_SERVER_ERROR
+    return isinstance(error, ApiUnreachableError | KubeconfigError)

@@ -124,6 +124,11 @@ class KnownUrns:
                 "`pulumi.ROOT_STACK_RESOURCE` if it had no parent.",
             )
 
+    @property
+    def has_declarations(self) -> bool:
+        """Whether the program has declared any resource in this run. A destroy declares none."""
+        return bool(self._declared_names)
+
     def is_in_state(self, urn: str) -> bool:
         """Return whether Pulumi's state had `urn`, in which case a create is a replacement.
 

@@ -2,6 +2,8 @@
 
 import importlib.metadata
 import json
+import os
+import pwd
 from functools import cache
 from typing import Any
 
@@ -340,7 +342,6 @@ def test_component_accepts_custom_parent() -> None:
 
 def test_managed_provider_uses_connection_and_ignores_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("KUBECONFIG", "/somewhere/else")
-    monkeypatch.setenv("PULUMI_K8S_DELETE_UNREACHABLE", "true")
     stack = program(ClusterArgs(connection=Connection(context="prod", kubeconfig="apiVersion: v1\n")))
     managed = stack["Provider sessions-kubernetes"]
     assert managed.inputs["context"] == "prod"
@@ -348,7 +349,6 @@ def test_managed_provider_uses_connection_and_ignores_environment(monkeypatch: p
     assert "kubeconfig" in managed.secret
     assert managed.inputs["enableConfigMapMutable"] == "true"
     assert managed.inputs["enableSecretMutable"] == "true"
-    assert managed.inputs["deleteUnreachable"] == "false"
     assert managed.inputs["clusterIdentifier"]
     assert {stack[label].provider for label in OBJECTS} == {managed.label}
     assert {stack[label].inputs["context"] for label in DYNAMIC_RESOURCES} == {"prod"}
@@ -376,11 +376,33 @@ def test_objects_are_adopted_on_create_whatever_the_program_sets(
     assert inputs.get("upsertExistingObjects") == ("true" if minor >= 29 else None)
 
 
-def test_ambient_kubeconfig_path_is_not_stored_in_inputs(monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize("custom", [False, True])
+def test_environment_is_not_stored_in_inputs(custom: bool, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: FBT001
+    def opts() -> pulumi.ResourceOptions:
+        return pulumi.ResourceOptions(provider=kubernetes.Provider("mine", kubeconfig="a") if custom else None)
+
+    plain = program(None, opts)
     monkeypatch.setenv("KUBECONFIG", "/somewhere/else")
-    stack = program()
-    assert stack["Provider sessions-kubernetes"].inputs["kubeconfig"] == ""
+    monkeypatch.setenv("PULUMI_K8S_DELETE_UNREACHABLE", "true")
+    monkeypatch.setenv("PULUMI_K8S_ENABLE_PATCH_FORCE", "true")
+    stack = program(None, opts)
+    inputs = stack["Provider sessions-kubernetes"].inputs
+    assert inputs == plain["Provider sessions-kubernetes"].inputs
+    assert "deleteUnreachable" not in inputs, "any value would override the variable"
     assert "/somewhere/else" not in str([resource.inputs for resource in stack])
+
+
+@pytest.mark.parametrize(("home", "stored"), [("", "~/team"), ("/github/home", "/github/home/team")])
+def test_home_directory_is_stored_only_if_the_provider_would_read_another_file(
+    home: str, stored: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    warnings: list[str] = []
+    monkeypatch.setattr("pulumi.log.warn", lambda text, *_: warnings.append(text))
+    monkeypatch.setenv("HOME", home or pwd.getpwuid(os.getuid()).pw_dir)
+    stack = program(ClusterArgs(connection=Connection(kubeconfig="~/team")))
+    assert stack["Provider sessions-kubernetes"].inputs["kubeconfig"] == stored
+    assert {stack[label].inputs["kubeconfig"] for label in DYNAMIC_RESOURCES} == {"~/team"}
+    assert ["$KUBECONFIG" in text for text in warnings] == [True] * bool(home)
 
 
 def test_managed_provider_can_be_shared() -> None:

@@ -70,7 +70,7 @@ def test_full_cluster_config_is_parsed() -> None:
         },
         {"context": "dev", "namespace": "data", "kubeconfig": "~/config", "transport": "direct"},
     )
-    assert settings.connection == Connection("dev", str(Path.home() / "config"), "direct")
+    assert settings.connection == Connection("dev", "~/config", "direct")
     assert settings.instances["sessions"] == ClusterArgs(
         version="8.1",
         shards=2,
