@@ -22,23 +22,26 @@ class Authority:
     """A CA that writes the certificates it issues to `folder`.
 
     `ca` is the path of the CA certificate. With `with_key_usage=False`, that certificate has no key usage extension.
+    With `parent`, it is an intermediate CA: `ca` has the whole chain, and `pem` only its own certificate.
     """
 
-    def __init__(self, folder: Path, *, with_key_usage: bool = True) -> None:
+    def __init__(self, folder: Path, *, with_key_usage: bool = True, parent: Authority | None = None) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self._folder = folder
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, f"test authority {folder.name}")])
-        builder = self._builder(self._name, self._key.public_key())
+        issuer = parent or self
+        builder = issuer._builder(self._name, self._key.public_key())
         constraints = x509.BasicConstraints(ca=True, path_length=None)
         builder = builder.add_extension(constraints, critical=True)
         builder = builder.add_extension(
             x509.SubjectKeyIdentifier.from_public_key(self._key.public_key()), critical=False
         )
         builder = builder.add_extension(key_usage(sign_certificates=True), critical=True) if with_key_usage else builder
-        certificate = builder.sign(self._key, hashes.SHA256())
+        certificate = builder.sign(issuer._key, hashes.SHA256())
         self.ca = folder / "ca.pem"
-        self.ca.write_bytes(certificate.public_bytes(serialization.Encoding.PEM))
+        self.pem = certificate.public_bytes(serialization.Encoding.PEM).decode()
+        self.ca.write_text(self.pem + (parent.ca.read_text() if parent else ""))
 
     def pair(
         self, *names: str, hours: float = DEFAULT_VALIDITY_HOURS, age_hours: float = 1, server_only: bool = False

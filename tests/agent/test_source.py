@@ -157,7 +157,7 @@ def test_follows_through_restarts_and_a_rollout_and_resumes_a_killed_cutover(
 
 @pytest.mark.core
 def test_single_member_over_tls_with_an_acl_user(tmp_path: Path) -> None:
-    authority = Authority(tmp_path / "ca")
+    authority = Authority(tmp_path / "ca", parent=Authority(tmp_path / "root"))
     certificate, key = map(str, authority.pair("old.example"))
     tls = {"tls_port": "7390", "tls_cert_file": certificate, "tls_key_file": key, "tls_ca_cert_file": str(authority.ca)}
     with (
@@ -167,7 +167,7 @@ def test_single_member_over_tls_with_an_acl_user(tmp_path: Path) -> None:
         run(source, "ACL", "SETUSER", "mover", "on", f">{SOURCE_PASSWORD}", "+info", "+replconf", "+psync")
         large = os.urandom(8 << 20).hex()
         run(source, "SET", "large", large)
-        pods.store_secret("old-tls", authority.secret("mover"))
+        pods.store_secret("old-tls", authority.secret("mover") | {"ca.crt": authority.pem})
         ca = {"secretName": "old-tls", "key": "ca.crt"}
         spec = source_input(source, port=7390, username="mover", tls=True, ca=ca, certificate_secret="old-tls")  # noqa: S106
         assert "certificate verify failed" in failure(pods, spec)

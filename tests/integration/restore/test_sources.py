@@ -80,7 +80,7 @@ def tls_options(authority: Authority, name: str) -> dict[str, str]:
 
 
 def test_mutual_tls_to_the_source_and_the_instance(pod: JobPod, tmp_path: Path) -> None:
-    old, new = Authority(tmp_path / "old"), Authority(tmp_path / "new")
+    old, new = Authority(tmp_path / "old", parent=Authority(tmp_path / "root")), Authority(tmp_path / "new")
     with (
         running(REDIS, 2, **tls_options(old, "redis.old"), **{"tls-cluster": "yes"}) as redis,
         running(NEWEST, **tls_options(new, "servers.test")) as target,
@@ -91,7 +91,7 @@ def test_mutual_tls_to_the_source_and_the_instance(pod: JobPod, tmp_path: Path) 
         assert "is not trusted" in pod.run("inspect", *arguments).error.what
         shutil.copy(old.ca, pod.source_secrets / "ca.crt")
         assert "`tls`" in pod.run("inspect", *arguments).error.remedy, "the source requires a client certificate"
-        for name, text in old.secret("client").items():
+        for name, text in (old.secret("client") | {"ca.crt": old.pem}).items():
             (pod.source_secrets / name).write_text(text)
         assert "mismatch" in pod.run("inspect", *arguments[:-1], "other.old").error.cause
         (mounted := tmp_path / "tls").mkdir()

@@ -64,12 +64,21 @@ def test_pem_may_contain_non_ascii_comments(authority: Authority) -> None:
     assert verify_certificates(certificates(good, **{"ca.crt": " "})).problem == "the PEM data cannot be parsed"
 
 
+def test_chain_must_reach_the_root(authority: Authority, tmp_path: Path) -> None:
+    issuer = Authority(tmp_path, parent=authority)
+    intermediate, root, secret = issuer.pem, authority.pem, issuer.secret("a") | {"ca.crt": issuer.pem}
+    for leaf in (secret["tls.crt"], secret["tls.crt"] + intermediate, secret["tls.crt"] + intermediate + root):
+        assert "the root CA is missing" in verify_certificates(certificates(secret, **{"tls.crt": leaf})).problem
+    assert "intermediate CA in `tls.crt`" in verify_certificates(certificates(secret, **{"ca.crt": root})).problem
+    assert verify_certificates(certificates(secret, **{"ca.crt": intermediate + root})) == CertificateCheck()
+
+
 def test_invalid_certificate_is_reported_with_reason(authority: Authority, tmp_path: Path) -> None:
     good, another = authority.secret("a"), Authority(tmp_path / "another").secret("a")
     cases = {
         "certificate has expired": certificates(authority.secret("a", hours=-0.5)),
         "certificate purpose": certificates(authority.secret("a", server_only=True)),
-        "unable to get local issuer": certificates(good, **{"ca.crt": another["ca.crt"]}),
+        "its issuer is neither": certificates(good, **{"ca.crt": another["ca.crt"]}),
         "the private key does not match the certificate": certificates(good, **{"tls.key": another["tls.key"]}),
         "the PEM data cannot be parsed": certificates(good, **{"tls.crt": "hello"}),
     }

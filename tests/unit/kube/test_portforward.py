@@ -260,7 +260,9 @@ def test_rejected_handshake_reports_reason(status: str, expected: str) -> None:
 
 
 def test_api_server_is_verified_against_kubeconfig_ca(tmp_path: Path) -> None:
-    ours, theirs = Authority(tmp_path / "ours"), Authority(tmp_path / "theirs")
+    """As for kubectl, an intermediate CA is sufficient."""
+    ours, theirs = Authority(tmp_path / "ours", parent=Authority(tmp_path / "root")), Authority(tmp_path / "theirs")
+    ours.ca.write_text(ours.pem)
     with serving(echo, tls=ours.server("127.0.0.1")) as server:
         tunnel = open_tunnel(api_of(server, ca=str(ours.ca)), "valkey", "p", 6379, 2)
         tunnel.sendall(b"over TLS")

@@ -62,6 +62,7 @@ def tls_context(api: Api, namespace: str, source: SourceConfig) -> ssl.SSLContex
     if not source.tls:
         return None
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # An intermediate CA is sufficient.
     try:
         if ca_bundle := _read_value(api, namespace, source.ca, source.key):
             context.load_verify_locations(cadata=ca_bundle.encode("ascii", "ignore").decode())

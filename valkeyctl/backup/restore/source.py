@@ -128,6 +128,7 @@ def _tls_context(secrets: Path) -> ssl.SSLContext:
     ca_file, certificate = secrets / CA_FILE, secrets / CERT_FILE
     # Unlike `create_default_context`, this accepts the CAs without key usage that many Helm charts generate.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # An intermediate CA is sufficient.
     try:
         if ca_file.exists():
             context.load_verify_locations(ca_file)

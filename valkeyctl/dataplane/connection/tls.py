@@ -24,6 +24,11 @@ from typing import Any, NamedTuple
 #: File names and Secret keys, as in `kubernetes.io/tls` Secrets and cert-manager.
 CA_FILE, CERT_FILE, KEY_FILE = "ca.crt", "tls.crt", "tls.key"
 _OPEN_FILES = Path("/proc/self/fd")
+#: By OpenSSL's X509_V_ERR_UNABLE_TO_GET_ISSUER_CERT and its `_LOCALLY` variant. Valkey accepts no partial chain.
+_CHAIN_PROBLEMS = {
+    2: f"the root CA is missing: `{CA_FILE}` has an intermediate CA, and Valkey needs the chain up to the root",
+    20: f"its issuer is neither a CA in `{CA_FILE}` nor an intermediate CA in `{CERT_FILE}` that leads to one",
+}
 
 
 @dataclass(frozen=True)
@@ -159,7 +164,7 @@ def _handshake(certificates: Certificates, flags: ssl.VerifyFlags) -> dict[str, 
 
 def _describe_error(error: ssl.SSLError) -> str:
     if isinstance(error, ssl.SSLCertVerificationError):
-        return error.verify_message
+        return _CHAIN_PROBLEMS.get(error.verify_code, error.verify_message)
     if getattr(error, "reason", "") == "KEY_VALUES_MISMATCH":
         return "the private key does not match the certificate"
     return "the PEM data cannot be parsed"

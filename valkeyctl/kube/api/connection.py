@@ -144,6 +144,7 @@ class ThreadSafeSslContext(ssl.SSLContext):
 def _tls_context(target: ApiTarget, credential: Credential) -> ssl.SSLContext:
     context = ThreadSafeSslContext(ssl.PROTOCOL_TLS_CLIENT)
     context.set_alpn_protocols(ALPN_PROTOCOLS)
+    context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # As for kubectl, an intermediate CA is sufficient.
     if target.insecure:
         context.check_hostname = False
         context.verify_mode = ssl.CERT_NONE

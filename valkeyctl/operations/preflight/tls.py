@@ -29,7 +29,7 @@ _CERTIFICATE_ANNOTATION = "cert-manager.io/certificate-name"
 _POLL_INTERVAL_S = 0.5
 _CERTIFICATE_REMEDY = (
     "Provide a PEM certificate for server and client authentication (`tls.crt`), its unencrypted key (`tls.key`), and "
-    "the CA that signed it (`ca.crt`)."
+    "the root CA together with any intermediate CAs (`ca.crt`)."
 )
 
 

@@ -14,7 +14,7 @@ def test_new_ca_is_untrusted_until_both_secrets_have_both_cas(tmp_path: Path) ->
     one, other = Authority(tmp_path / "one"), Authority(tmp_path / "other")
     ours, reissued, theirs = (Certificates(*issuer.secret("a").values()) for issuer in (one, one, other))
     assert not trust_problem(ours, reissued, "a")
-    assert "unable to get local issuer certificate" in trust_problem(ours, theirs, "a")
+    assert "its issuer is neither" in trust_problem(ours, theirs, "a")
     both = ours.ca_bundle + theirs.ca_bundle
     assert not trust_problem(
         Certificates(both, ours.certificate, ours.key), Certificates(both, theirs.certificate, theirs.key), "a"
