@@ -58,15 +58,20 @@ Settings = ClusterSettings | ReplicationSettings
 
 def config_data(args: Settings) -> dict[str, str]:
     """Return the data of the instance's ConfigMap, as a map from file name to contents."""
-    limit = args.resources.limits.memory
     return {
         BASE: base_file(args),
         LIVE: live_file(args),
         DEFAULTS: json.dumps(_server_defaults(args), sort_keys=True),
         NEWER: json.dumps(_unsupported_by_older_versions(args), sort_keys=True),
-        MEMORY: str(size_bytes(limit)) if limit else "",
+        MEMORY: str(memory_limit(args) or ""),
         **({VOLUME: "yes"} if args.persistence else {}),
     }
+
+
+def memory_limit(args: Settings) -> int | None:
+    """Return the memory limit of the server container in bytes, or None if it has none."""
+    limit = args.resources.limits.memory
+    return size_bytes(limit) if limit else None
 
 
 def start_script(args: Settings) -> str:
@@ -220,8 +225,7 @@ def grace_period_s(args: Settings) -> int:
     The default also covers waiting for a syncing replica if none is in sync, and writing the data to a volume. Without
     a volume, only that replica can save the data, so the wait grows with the memory limit above 1 GiB.
     """
-    limit = args.resources.limits.memory
-    extra_gib = max(0.0, size_bytes(limit) / (1 << 30) - 1) if limit else 0.0
+    extra_gib = max(0.0, (memory_limit(args) or 0) / (1 << 30) - 1)
     saving_s = FLUSH_S if args.persistence else min(MAX_SYNC_S, math.ceil(SYNC_S_PER_GIB * extra_gib))
     default_s = math.ceil(PRESTOP_WAIT_S) + min_grace_period_s(args) + saving_s
     return args.termination_grace_period_s or default_s
@@ -245,8 +249,8 @@ def volume_warning(args: Settings) -> str:
     """
     if args.persistence is None or not persists_data(args):
         return ""
-    settings, limit = _effective_settings(args), args.resources.limits.memory
-    data = memory_bytes(settings.get(MAXMEMORY, "0")) or (size_bytes(limit) if limit else 0)
+    settings = _effective_settings(args)
+    data = memory_bytes(settings.get(MAXMEMORY, "0")) or memory_limit(args) or 0
     uses_aof, uses_rdb = settings["appendonly"] == "yes", bool(settings["save"].strip())
     # By default, an AOF grows to twice its base before it is rewritten. The new file is written next to the old ones.
     copies = 2 * uses_aof + uses_rdb + 1

@@ -17,6 +17,7 @@ from valkeyctl.cli.members import (
     SourceOverview,
     certificate_conditions,
     cluster_rows,
+    password_conditions,
     replication_rows,
     sentinel_rows,
     source_overview,
@@ -68,7 +69,7 @@ from valkeyctl.kube.pods.diagnosis import (
 from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, running_pods
 from valkeyctl.kube.pods.orphans import mark_orphans
 from valkeyctl.kube.pods.placement import ToleranceCheck, read_nodes, zones_of
-from valkeyctl.kube.pods.state import PodState, mark_lost_nodes, read_pod_states
+from valkeyctl.kube.pods.state import NO_WORKLOAD_REASONS, PodState, mark_lost_nodes, read_pod_states
 from valkeyctl.kube.pods.workloads import list_workloads, requested_members
 from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers, published_release, read_desired_state
 from valkeyctl.kube.records.status import (
@@ -87,6 +88,9 @@ from valkeyctl.operations.pods.code import code_conditions
 from valkeyctl.operations.topology.source.reports import request_report
 
 _MAX_PARALLEL = 4
+_UNFINISHED_FIRST_UP = (
+    "the first `pulumi up` has not created all Pods; if it failed, fix the cause that it reported and run it again"
+)
 _UNFINISHED_FENCE = Condition(
     "SourceLinked",
     Status.FALSE,
@@ -282,11 +286,11 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
     if found.status and found.status.source and found.status.source.is_fencing and not result.busy:
         result = replace(result, conditions=(*result.conditions, _UNFINISHED_FENCE))
     secret = (found.desired.credentials or {}).get("tls")
-    certificate = certificate_conditions(api, found.namespace, secret)
+    secrets = (*certificate_conditions(api, found.namespace, secret), *password_conditions(discovery))
     code = code_conditions(api, found.namespace, found.instance)
     versions = (*result.server_version.split(", "), *(sentinel.version for sentinel in result.sentinels))
     advisories = tuple(advisory_warnings(versions))
-    return replace(result, conditions=(*result.conditions, *certificate, *code), advisories=advisories)
+    return replace(result, conditions=(*result.conditions, *secrets, *code), advisories=advisories)
 
 
 def overviews(api: Api, found: Sequence[FoundInstance], transport: str) -> list[Overview]:
@@ -325,7 +329,7 @@ def _current(
     bootstrap = status.incomplete_bootstrap if status else None
     if bootstrap and phase is Phase.READY:
         phase = Phase.INITIALIZING
-    hints, rollout = suggest_fixes(mark_served_data(pods, observation.outcomes.values())), pending_rollout(pods)
+    hints, rollout = _fixes(status, mark_served_data(pods, observation.outcomes.values())), pending_rollout(pods)
     # Check the phase too, because wrong EndpointSlices or a full disk do not show in the plans.
     failure = _failure(status, pods) if status and (todo or rollout or phase is not Phase.READY) else ""
     # If the user has to fix a Pod, omit the steps that wait for a missing Pod.
@@ -366,9 +370,16 @@ def _unreachable(
         MemberOverview(pod.pod, "unknown", node=pod.node, problem="; ".join(pod_remarks(pod)), shard=pod.member.shard)
         for pod in pods
     ]
-    return replace(
-        recorded, phase=str(Phase.UNREACHABLE), members=members, advice=suggest_fixes(pods), problem=str(error)
-    )
+    advice = _fixes(found.status, pods)
+    return replace(recorded, phase=str(Phase.UNREACHABLE), members=members, advice=advice, problem=str(error))
+
+
+def _fixes(status: InstanceStatus | None, pods: Sequence[PodState]) -> list[str]:
+    """Return the fixes for the Pods. Before the instance was first Ready, a missing workload has not been lost."""
+    created = [pod for pod in pods if pod.reason not in NO_WORKLOAD_REASONS]
+    if status is None or status.formed or len(created) == len(pods):
+        return suggest_fixes(pods)
+    return [_UNFINISHED_FIRST_UP, *suggest_fixes(created)]
 
 
 def _paused(recorded: Overview, discovery: MemberDiscovery) -> Overview:

@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 
+from valkeyctl.agent.config.users import parse_users
+from valkeyctl.agent.files import USERS
 from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.dataplane.connection.tls import verify_certificates
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -17,12 +20,16 @@ from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.view import Absent, Condition, NodeView, Role, Status, View
 from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.labels import config_name
 from valkeyctl.kube.pods.diagnosis import pod_remarks, unreachable_reason
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.kube.replication import ReplicationObservation
-from valkeyctl.kube.secrets import read_certificates
+from valkeyctl.kube.secrets import password_in_use, read_certificates
+from valkeyctl.operations.auth.user_check import newline_warnings
 from valkeyctl.operations.memory.limits import PodLimits
 
 
@@ -237,6 +244,17 @@ def _sentinel_row(
     )
 
 
+def password_conditions(discovery: MemberDiscovery) -> tuple[Condition, ...]:
+    """Return a false PasswordsValid condition if a password ends in a newline, else ()."""
+    api, namespace = discovery.api, discovery.namespace
+    with suppress(ValkeyctlError, ValueError):
+        config = api.find(path_of("v1", "configmaps", namespace, config_name(discovery.instance))) or {}
+        users = parse_users((config.get("data") or {}).get(USERS, "[]"))
+        if warnings := "; ".join(newline_warnings(api, namespace, password_in_use(discovery.pods()), users)):
+            return (Condition("PasswordsValid", Status.FALSE, "TrailingNewline", warnings),)
+    return ()
+
+
 def certificate_conditions(api: Api, namespace: str, secret: str | None) -> tuple[Condition, ...]:
     """Return a false CertificateValid condition if the Secret's certificate is unusable or expires soon, else ().
 
@@ -249,7 +267,7 @@ def certificate_conditions(api: Api, namespace: str, secret: str | None) -> tupl
     except ValkeyctlError:
         return ()  # Reported elsewhere if it prevents querying the servers.
     if check.problem:
-        message = f"the certificate in Secret '{secret}' is not usable: {check.problem}. Renew it"
+        message = f"the certificate in Secret '{secret}' is not usable: {check.problem}. Correct or renew it"
         return (Condition("CertificateValid", Status.FALSE, "Invalid", message),)
     if check.expires_at:
         message = f"the certificate in Secret '{secret}' expires on {check.expires_at}. Renew it"

@@ -168,9 +168,9 @@ def _detail_lines(overview: Overview) -> list[tuple[str, str]]:
         lines.append(("suggested fixes:", "cyan"))
         lines += [(f"  {line}", "cyan") for line in overview.advice]
     if overview.busy:
-        lines.append((f"reconcile in progress by {overview.busy}", "cyan"))
+        lines.append((f"{overview.busy} is working on the instance", "cyan"))
         # The Lease holder cannot resolve a blocked plan, so the user still needs to see it.
-        lines += [(f"that reconcile will {line.text}", "yellow") for line in overview.todo if line.blocked]
+        lines += [(f"it will {line.text}", "yellow") for line in overview.todo if line.blocked]
     elif overview.todo:
         lines.append(("`pulumi up` would:", "cyan"))
         # Never truncate a blocked line: it comes last in the plan and is not shown anywhere else.

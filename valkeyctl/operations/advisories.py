@@ -38,6 +38,6 @@ def advisory_warnings(versions: Iterable[str]) -> Iterator[str]:
     for release in filter(None, map(_RELEASE.fullmatch, sorted(set(versions)))):
         minor, patch = release[1], int(release[2])
         if unfixed := [advisory for advisory in ADVISORIES if patch < advisory.fixed_in.get(minor, 0)]:
-            names = " and ".join(f"{advisory.name} ({advisory.summary})" for advisory in unfixed)
+            names = ", ".join(f"{advisory.name} ({advisory.summary})" for advisory in unfixed)
             fixed = max(advisory.fixed_in[minor] for advisory in unfixed)
             yield f"Valkey {release[0]} lacks the fix for {names}; upgrade to {minor}.{fixed} or later"

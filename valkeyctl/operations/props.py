@@ -198,6 +198,7 @@ class AssignmentInputs(DesiredState):
         allow_data_loss: Permits assigning the slots of a shard that has lost every copy to empty nodes, or choosing a
             primary although a missing member may have newer data.
         settings: `{"live": {name: value}, "restart": {…}}`. Previews show them, so they must contain no secret.
+        memory_limit: The memory limit of a server in bytes, or None. Only previews use it.
         modules: The paths of the modules that every server must have loaded.
         users: All ACL users except the system users. The agents read them from the ConfigMap with the settings.
         rotate: The value of `auth.rotate`. A new one causes an update, which writes the connection Secrets.
@@ -230,6 +231,7 @@ class AssignmentInputs(DesiredState):
     timeout_s: float = 600.0
     allow_data_loss: bool = False
     settings: Mapping[str, Mapping[str, str]] | None = None
+    memory_limit: int | None = None
     modules: Sequence[str] = ()
     users: tuple[UserSpec, ...] = ()
     rotate: str = ""

@@ -101,7 +101,8 @@ def hold_update_lease(api: Api, ref: InstanceRef, engine: Engine) -> AbstractCon
     The engine shows progress while another holder has the Lease. Entering the context raises LeaseHeldError if the
     Lease cannot be acquired, and ReconcileInterruptedError if the Pulumi CLI exits.
     """
-    return hold(api, ref.namespace, ref.instance, owner=ref.owner, purpose=f"up of {ref.owner}", operation=engine)
+    purpose = f"`pulumi up` of {ref.owner}"
+    return hold(api, ref.namespace, ref.instance, owner=ref.owner, purpose=purpose, operation=engine)
 
 
 SpecT = TypeVar("SpecT", Spec, ReplicationSpec)

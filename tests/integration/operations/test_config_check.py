@@ -18,7 +18,9 @@ from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, with_memory_limit, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
+from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
+from valkeyctl.dataplane.errors import ReplyTimeoutError
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.api.client import connect
@@ -155,6 +157,12 @@ def test_directive_unknown_to_server_is_a_mismatch(env: UpdateEnv) -> None:
     desired = replace(env.session.desired, settings={"live": {**DESIRED_CONFIG, "new-thing": "1"}})
     env.session = replace(env.session, desired=desired)
     with pytest.raises(ConfigMismatchError, match="new-thing on s0-0 is not reported"):
+        env.check()
+
+
+def test_unreadable_config_is_reported_once_per_member(env: UpdateEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(ConnectionPool, "each", lambda *_: {FIRST: ReplyTimeoutError("no reply")})
+    with pytest.raises(ConfigMismatchError, match="s: cannot read the config of s0-0: no reply; cannot read the"):
         env.check()
 
 

@@ -1,5 +1,6 @@
 """Tests for `python -m valkeyctl status`, run against an in-process fake API server."""
 
+import base64
 import datetime
 import json
 import subprocess
@@ -15,6 +16,7 @@ from tests.unit.agent.servers import Scripted
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, with_memory_limit, workload
 from tests.unit.kube.test_discovery import out_of_memory
+from valkeyctl.agent.files import USERS
 from valkeyctl.cli.collect import Overview, find_instances, unhealthy_conditions
 from valkeyctl.cli.main import app
 from valkeyctl.cli.tables import _condition_lines, _detail_lines, exit_code_of
@@ -25,6 +27,9 @@ from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.labels import config_name
+from valkeyctl.kube.leases.holder import Holder
+from valkeyctl.kube.leases.reconcile import HOLDER_ANNOTATION
 from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
 from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, write_status
 
@@ -110,6 +115,37 @@ def test_deleted_code_config_map_is_reported(api: Api, fake: FakeApi, tmp_path: 
     assert "CodePresent" not in run(fake, tmp_path, *arguments).output
 
 
+@pytest.mark.parametrize("formed", [False, True])
+def test_missing_workload_is_a_loss_only_after_the_first_up(
+    api: Api, fake: FakeApi, tmp_path: Path, *, formed: bool
+) -> None:
+    write_status(api, "valkey", "sessions", OWNER, InstanceStatus("", formed=formed))
+    output = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
+    assert ("allowDataLoss" in output, "restore the" in output) == (formed, formed)
+    assert ("the first `pulumi up` has not" in output) is not formed
+
+
+@pytest.mark.parametrize(
+    ("user", "value", "warned"),
+    [
+        ("default", b"secret\n", True),
+        ("default", b"secret", False),
+        ("app", b"secret\r\n", True),
+        ("app", b"#" + b"a" * 64 + b"\n", False),
+    ],
+)
+def test_password_with_trailing_newline_is_reported(
+    api: Api, fake: FakeApi, tmp_path: Path, user: str, value: bytes, *, warned: bool
+) -> None:
+    create_failed_instance(api, fake)
+    secret = "sessions-auth" if user == "default" else "app"
+    users = json.dumps([{"name": "app", "secret": "app", "keys": ["missing", "password"]}])
+    fake.put(f"/api/v1/namespaces/valkey/configmaps/{config_name('sessions')}", {"data": {USERS: users}})
+    fake.put(f"/api/v1/namespaces/valkey/secrets/{secret}", {"data": {"password": base64.b64encode(value).decode()}})
+    output = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
+    assert (f"the password of user {user} ends in a newline" in output) is warned
+
+
 def test_outdated_pods_are_listed_as_pending_work(api: Api, fake: FakeApi, tmp_path: Path) -> None:
     write_status(
         api,
@@ -138,10 +174,12 @@ def test_expired_lease_is_not_shown_as_reconcile_in_progress(
     create_failed_instance(api, fake)
     renewed = datetime.datetime.now(tz=datetime.UTC) - datetime.timedelta(seconds=lease_age_s)
     at = renewed.strftime("%Y-%m-%dT%H:%M:%S.%fZ")
-    spec = {"holderIdentity": "ci@runner pid 7, up of x [a]", "leaseDurationSeconds": 10, "renewTime": at}
-    fake.put("/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions", {"spec": spec})
+    holder = Holder("ci", "runner", 7, "`pulumi up`", "a")
+    spec = {"holderIdentity": holder.identity, "leaseDurationSeconds": 10, "renewTime": at}
+    metadata = {"annotations": {HOLDER_ANNOTATION: holder.as_json()}}
+    fake.put("/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions", {"metadata": metadata, "spec": spec})
     output = run(fake, tmp_path, "-n", "valkey", "--transport", "direct").output
-    assert ("reconcile in progress by ci@runner pid 7" in output) is is_held
+    assert ("`pulumi up` (ci@runner, pid 7) is working on the instance" in output) is is_held
     assert ("`pulumi up` would:" in output) is not is_held
 
 
@@ -468,8 +506,8 @@ def test_blocker_is_shown_during_reconcile() -> None:
     todo = (PlanLine("come to a stop"), PlanLine("any text", blocked=Blocked("its data is gone", "")))
     lines = [text for text, _ in _detail_lines(Overview("valkey", "sessions", "Degraded", todo=todo, busy="ann"))]
     assert lines == [
-        "reconcile in progress by ann",
-        "that reconcile will any text",
+        "ann is working on the instance",
+        "it will any text",
     ]
 
 

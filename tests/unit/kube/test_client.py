@@ -4,6 +4,7 @@ import json
 import socket
 import ssl
 import time
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -54,6 +55,13 @@ def test_http_status_maps_to_error_type(api: Api, fake: FakeApi, status: int, ki
     assert "GET /api/v1/namespaces/valkey/configmaps/one" in message
     assert "context 'fake' of the given kubeconfig" in message
     assert "not-so-secret-token" not in message
+
+
+@pytest.mark.parametrize("status", [401, 403])
+def test_agent_is_advised_of_its_service_account(api: Api, fake: FakeApi, status: int) -> None:
+    fake.fault = lambda _method, _path: status
+    with pytest.raises(ApiForbiddenError, match="ServiceAccount"):
+        Api(replace(api.target, in_pod=True)).get(PATH)
 
 
 def test_find_returns_none_only_for_404(api: Api, fake: FakeApi) -> None:

@@ -7,6 +7,7 @@ import pytest
 from pulumi.runtime import rpc
 
 from tests.unit.operations.changes import change
+from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.operations.output.preview import describe_config_changes, describe_sentinel_changes
 from valkeyctl.operations.preflight.preview import describe_changes
 
@@ -97,6 +98,11 @@ def with_settings(live: Any = None, restart: Any = None, **more: Any) -> dict[st
     return {"settings": {"live": live or {}, "restart": restart or {}}, **more}
 
 
+def with_limit(mebibytes: int, config: dict[str, str] | None = None) -> dict[str, Any]:
+    live = MemoryBudget(mebibytes * MIB).directives() | (config or {})
+    return with_settings(live, memory_limit=float(mebibytes * MIB), workload_revision=str(mebibytes))
+
+
 @pytest.mark.parametrize(
     ("olds", "news", "expected"),
     [
@@ -104,10 +110,22 @@ def with_settings(live: Any = None, restart: Any = None, **more: Any) -> dict[st
         (with_settings(), with_settings({"save": "", "hz": "20"}), ["apply live: hz '20', save ''"]),
         (with_settings({"hz": "20"}), with_settings(), ["apply live: hz (reset to the default)"]),
         (
-            with_settings({"maxmemory": "100"}, workload_revision="r1"),
-            with_settings({"maxmemory": "200"}, workload_revision="r2"),
-            ["apply live, or with the new Pods: maxmemory '200'"],
+            with_limit(256),
+            with_limit(512, {"proto-max-bulk-len": "9"}),
+            [
+                "change the memory limit from 256 MiB to 512 MiB; the limits of client buffers follow it",
+                "apply live, or with the new Pods: maxmemory 179 MiB -> 358 MiB, proto-max-bulk-len '9'",
+            ],
         ),
+        (
+            with_limit(256),
+            with_settings(workload_revision="256"),
+            [
+                "change the memory limit from 256 MiB to unlimited; the limits of client buffers follow it",
+                "apply live: maxmemory 179 MiB -> unlimited",
+            ],
+        ),
+        (with_limit(256) | {"memory_limit": None}, with_limit(256), []),  # The state of release 0.2.
         # The value is hidden because it may be a secret seed.
         (
             with_settings(None, {"hash-seed": "a"}),

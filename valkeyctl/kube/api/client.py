@@ -43,6 +43,16 @@ _TLS_REMEDIES = (
     ("mismatch", "Set `server` or `tls-server-name` in the kubeconfig to a name that the certificate covers."),
     ("verify failed", "Update `certificate-authority` in the kubeconfig; it may belong to a previous cluster."),
 )
+#: Remedies by HTTP status, for a kubeconfig's user and for a Pod's ServiceAccount.
+_USER_REMEDIES = {
+    401: "Log in again, or fix the user entry in the kubeconfig.",
+    403: "Grant this permission to the user with RBAC.",
+}
+_POD_REMEDIES = {
+    401: "The token is invalid once the Pod or its ServiceAccount is deleted. `pulumi up` restores the latter.",
+    403: "Grant this permission to the ServiceAccount. `pulumi up` restores the Roles of an instance.",
+}
+_POD_NETWORK_REMEDY = "Check that the API server is running, and that NetworkPolicies let this Pod reach it."
 
 
 def connect(kubeconfig: str | None, context: str | None) -> Api:
@@ -209,7 +219,7 @@ class Api:
         except ValueError as error:
             raise ApiUnreachableError(
                 f"the response of {self.target.server} ({self.target.origin}) to {method} {path} is not JSON",
-                remedy="Check that `server` in the kubeconfig is a Kubernetes API server.",
+                remedy="Check that this address is a Kubernetes API server.",
             ) from error
 
     def _exchange(
@@ -273,10 +283,7 @@ class Api:
             429: ApiBusyError,
         }
         kind = kinds.get(code, ApiBusyError if code >= 500 else ApiError)
-        remedies = {
-            401: "Log in again, or fix the user entry in the kubeconfig.",
-            403: "Grant this permission to the user with RBAC.",
-        }
+        remedies = _POD_REMEDIES if self.target.in_pod else _USER_REMEDIES
         outcome = "was not authenticated" if code == 401 else "failed"
         return kind(f"{request} {outcome}", cause=message, remedy=remedies.get(code, ""), status=code)
 
@@ -293,8 +300,9 @@ def _unreachable(
     # The URL of the proxy may contain a password, so only its address is shown.
     route = f", through the proxy {urlsplit(proxy).netloc.rpartition('@')[2]}" if (proxy := proxy_of(target)) else ""
     server = f"the API server at {target.server} ({target.origin}{route})"
+    in_pod = _POD_NETWORK_REMEDY if target.in_pod else ""
     if isinstance(error, urllib3.exceptions.SSLError):
-        remedy = next((remedy for pattern, remedy in _TLS_REMEDIES if pattern in str(error)), "")
+        remedy = next((remedy for pattern, remedy in _TLS_REMEDIES if pattern in str(error) and not in_pod), "")
         return ApiUnreachableError(f"{server} is not trusted", cause=str(error), remedy=remedy)
     # In urllib3, NewConnectionError (such as a refused connection) is a subclass of TimeoutError.
     refused = isinstance(error, urllib3.exceptions.NewConnectionError)
@@ -304,10 +312,10 @@ def _unreachable(
         timeout_s = timeout.total or (float(stated[1]) if stated else timeout.read_timeout)
         return ApiUnreachableError(
             f"{server} did not respond within {timeout_s:g} s",
-            remedy="Check that the cluster is running and is reachable from this machine (VPN, firewall, proxy).",
+            remedy=in_pod or "Check that the cluster is running and reachable from here (VPN, firewall, proxy).",
         )
     return ApiUnreachableError(
         f"{server} cannot be reached",
         cause=cause_of(error),
-        remedy="Check that the cluster is running and that the kubeconfig context is correct.",
+        remedy=in_pod or "Check that the cluster is running and that the kubeconfig context is correct.",
     )

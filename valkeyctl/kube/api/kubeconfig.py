@@ -48,6 +48,7 @@ class ApiTarget:
         ca_pem: The only CA certificates to trust, or None to use the system's.
         cluster: The kubeconfig's cluster entry.
         user: The kubeconfig's user entry. See `credentials_of`.
+        in_pod: Whether the user is this Pod's ServiceAccount, so that there is no kubeconfig to correct.
     """
 
     server: str
@@ -59,6 +60,7 @@ class ApiTarget:
     default_namespace: str = "default"
     cluster: Mapping[str, Any] = field(default_factory=dict[str, Any], repr=False)
     user: Mapping[str, Any] = field(default_factory=dict[str, Any], repr=False)
+    in_pod: bool = False
 
     @property
     def impersonation_headers(self) -> list[tuple[str, str]]:
@@ -111,6 +113,7 @@ def in_cluster() -> ApiTarget:
         ca_pem=_read(folder / "ca.crt"),
         default_namespace=_read(namespace).strip() if namespace.is_file() else "default",
         user={"tokenFile": str(folder / "token")},
+        in_pod=True,
     )
 
 

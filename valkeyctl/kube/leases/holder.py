@@ -32,7 +32,7 @@ else:
 class Holder:
     """A process that holds or requests a Lease.
 
-    `purpose` is for people, such as "up of acme/valkey/prod". `token` is unique and names the lock file.
+    `purpose` is for people, such as "agent cache-s0-0". `token` is unique and names the lock file.
     """
 
     user: str

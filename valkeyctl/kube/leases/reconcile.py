@@ -303,23 +303,35 @@ def is_held_by_agent(lease: Object) -> bool:
 
 
 def held_by(lease: Object) -> str:
-    """Return the holder's identity, or "" if there is no holder or it appears to be dead. For display only.
+    """Return a description of the holder, or "" if there is no holder or it appears to be dead. For display only.
 
     A killed holder stays in the Lease until another process acquires it, which may take days. This function therefore
     estimates expiry from `renewTime` and the local wall clock.
     """
     spec: dict[str, Any] = lease.get("spec") or {}
-    identity = str(spec.get("holderIdentity") or "")
-    if not identity or _holder_is_dead(lease):
+    if not spec.get("holderIdentity") or _holder_is_dead(lease):
         return ""
     expired = age_s(spec.get("renewTime")) > float(spec.get("leaseDurationSeconds") or 0) + _MAX_CLOCK_SKEW_S
-    return "" if expired else identity
+    return "" if expired else _describe_holder(lease)
+
+
+def _describe_holder(lease: Object) -> str:
+    """Return "agent cache-s0-0", "`pulumi up` of … (ann@laptop, pid 7)", or a foreign `holderIdentity`."""
+    if (holder := _holder_of(lease)) is None:
+        return str(lease["spec"]["holderIdentity"])
+    process = "" if is_held_by_agent(lease) else f" ({holder.user}@{holder.host}, pid {holder.pid})"
+    return f"{holder.purpose}{process}"
+
+
+def _holder_of(lease: Object) -> Holder | None:
+    """Return the holder in the annotation, unless that is left over from an earlier holder."""
+    holder = parse_holder(annotation_of(lease, HOLDER_ANNOTATION))
+    return holder if holder is not None and holder.identity == lease["spec"].get("holderIdentity") else None
 
 
 def _holder_is_dead(lease: Object) -> bool:
     """Return whether the current holder is a process on this machine that has died."""
-    holder = parse_holder(annotation_of(lease, HOLDER_ANNOTATION))
-    return holder is not None and holder.identity == lease["spec"].get("holderIdentity") and holder.is_dead()
+    return (holder := _holder_of(lease)) is not None and holder.is_dead()
 
 
 def _requester_of(lease: Object) -> str:
@@ -363,7 +375,7 @@ class _LeaseObserver:
     def wait(self, lease: Object, instance: str, operation: Operation) -> None:
         """Sleep for one poll interval. Raises LeaseHeldError after the timeout if the holder was seen to renew."""
         spec: dict[str, Any] = lease.get("spec") or {}
-        holder, since = spec.get("holderIdentity"), spec.get("acquireTime")
+        holder, since = _describe_holder(lease), spec.get("acquireTime")
         now = time.monotonic()
         timeout_s = self._timing.agent_wait_s if is_held_by_agent(lease) else self._timing.wait_s
         if self._renewals > 0 and now - self._started_at >= timeout_s:

@@ -1,4 +1,4 @@
-"""Checks of a spec's ACL users against a running server.
+"""Checks of a spec's ACL users: of their passwords, and against a running server.
 
 A server rewrites rules into a form that depends on its version. To get that form, or the server's error, the rules are
 applied to a temporary user (see `dry_run_commands`).
@@ -6,12 +6,19 @@ applied to a temporary user (see `dry_run_commands`).
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 
-from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX, UserSpec, dry_run_commands
+from valkeyctl.dataplane.auth.acl import DEFAULT
+from valkeyctl.dataplane.auth.system_secret import decode_data
+from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX, UserSpec, dry_run_commands, is_hash
 from valkeyctl.dataplane.connection.client import Client, Reply
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import one_line
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.records.desired_state import SecretReference
 
 _AUTHENTICATION_FIELDS = (b"flags", b"passwords")
 
@@ -28,6 +35,26 @@ def rules_rejected(user: UserSpec, cause: str, where: str = "") -> RulesRejected
         cause=cause,
         remedy=f"Correct the entry for {user.name} under `users`.",
     )
+
+
+def newline_warnings(
+    api: Api, namespace: str, default: SecretReference | None, users: Sequence[UserSpec]
+) -> Iterator[str]:
+    """Yield a warning for each password that ends in a newline, as `echo` writes it. Skips unreadable Secrets.
+
+    `default` is the Secret key of the `default` user. The newline is not removed, because clients that read the same
+    Secret as a file may send it.
+    """
+    passwords = [(DEFAULT, str(default["secretName"]), str(default["key"]))] if default else []
+    passwords += [(user.name, user.secret, key) for user in users if user.secret for key in user.keys]
+    for user, secret, key in dict.fromkeys(passwords):
+        with suppress(KubeError):
+            value = decode_data(api.find(path_of("v1", "secrets", namespace, secret))).get(key, b"")
+            if value.endswith((b"\n", b"\r")) and not is_hash(value):
+                yield (
+                    f"the password of user {user} ends in a newline, so a client that omits it gets WRONGPASS. Write "
+                    f"key '{key}' of Secret '{secret}' with `printf %s` instead of `echo`"
+                )
 
 
 def try_rules(client: Client, user: UserSpec) -> dict[object, object]:

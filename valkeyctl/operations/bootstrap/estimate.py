@@ -19,7 +19,6 @@ from valkeyctl.agent.server.datadir import RDB_HEADER_BYTES, parse_rdb_header
 from valkeyctl.agent.source.connection import read_password, tls_context
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.manifest import Creator, find_backup
-from valkeyctl.backup.names import LATEST
 from valkeyctl.backup.restore.origin import SourceOrigin
 from valkeyctl.backup.restore.source import Source
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, Storage, storage_from
@@ -81,8 +80,7 @@ class _Reader:
             with SourceOrigin(self._source(spec.source)).open() as contents:
                 return Estimate(contents.dataset.describe(), contents.dataset)
         if spec.bucket is None:
-            drop = f", and check that `{LATEST}` is not flagged SHRUNK" if spec.backup == LATEST else ""
-            raise NotReadableError(f"only a Pod can read a PVC{drop}")
+            raise NotReadableError("only a Pod can read a PVC")
         storage = open_bucket(spec.bucket, self.forwarder, _RCLONE_SETTINGS)
         if spec.rdb:
             return _estimate_rdb(storage, spec.rdb)

@@ -29,7 +29,7 @@ from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs, BootstrapSpec
 from valkeyctl.operations.session import REPLY_TIMEOUT_S, kube_client
 
-_CHECKED_LATER = "`pulumi up` checks the origin and its size before it writes a key"
+_CHECKED_LATER = "`pulumi up` checks that the data fits before it writes a key"
 
 
 def preview_bootstrap(desired: AssignmentInputs, log: Engine) -> None:
@@ -110,12 +110,12 @@ def _preview_origin(
         raise
     except ValkeyctlError as error:
         log.log_planned(
-            f"{action}. Its size cannot be read from this machine: {error.problem.rstrip('.')}. {_CHECKED_LATER}",
+            f"{action} (size unknown: {error.problem.rstrip('.')}); {_CHECKED_LATER}",
             warn=not isinstance(error, NotReadableError),
         )
         return
     if found.dataset is None:
-        log.log_planned(f"{action} ({found.summary}). Its size in memory is unknown; {_CHECKED_LATER}")
+        log.log_planned(f"{action} ({found.summary}; size in memory unknown); {_CHECKED_LATER}")
     else:
         verdict, is_problem = _describe_fit(found.dataset, capacity)
         log.log_planned(f"{action} ({found.summary}); {verdict}", warn=is_problem)

@@ -95,8 +95,11 @@ def _setting_differences(session: AnySession, pool: ConnectionPool) -> list[Diff
     replies = pool.each(_endpoints(session), config_get)
     mismatches: list[Difference] = []
     for member in session.members:
-        result = replies.get(member, {})
-        actual = {} if isinstance(result, ValkeyctlError) else result
+        actual = replies.get(member)
+        if actual is None or isinstance(actual, ValkeyctlError):
+            cause = "its Pod is not running" if actual is None else actual.problem
+            mismatches.append(Difference(member, f"cannot read the config of {member}: {cause}"))
+            continue
         limit = limits.get(member, PodLimits())
         for name, value in changed_settings(limit.fit(session.desired.live_settings), actual).items():
             found = repr(actual[name]) if name in actual else "not reported"

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, moved
+from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY, MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 from valkeyctl.kube.records.desired_state import layout_of
@@ -38,11 +39,16 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
     changed = sorted(name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
     # A removed directive is classified by the old properties.
     live = {name for name in changed if name in ((after if name in new else before).get("live") or {})}
-    live_changes = [
-        f"{name} {new[name]!r}" if name in new else f"{name} (reset to the default)"
-        for name in changed
-        if name in live and name != _VERSION_DEPENDENT_DIRECTIVE
-    ]
+    hidden, limit = {_VERSION_DEPENDENT_DIRECTIVE}, news.get("memory_limit")
+    # The state of release 0.2 has no limit, so only the directives show whether it changes.
+    limit_changes = olds.get("memory_limit") != limit and not live.isdisjoint(DIRECTIVES)
+    if limit_changes:
+        previous = f" from {_mebibytes(olds['memory_limit'])}" if olds.get("memory_limit") else ""
+        yield f"change the memory limit{previous} to {_mebibytes(limit)}; the limits of client buffers follow it"
+    if limit_changes or MAXMEMORY in live:
+        derived = MemoryBudget(int(limit), int(new.get(MAXMEMORY, 0))).directives() if limit else {}
+        hidden |= {name for name in DIRECTIVES if name != MAXMEMORY and new.get(name) == derived.get(name)}
+    live_changes = [_describe_directive(name, old, new) for name in sorted(live - hidden)]
     if live_changes:
         # A directive of a newer version, or more memory than the running Pod allows, waits for the new Pod (ADR 0019).
         has_rollout = olds.get("workload_revision") != news.get("workload_revision")
@@ -50,6 +56,16 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
         yield f"apply live{later}: {join_names(live_changes)}"
     if restart_names := [name for name in changed if name not in live]:
         yield f"replace Pods to change {join_names(restart_names)}"
+
+
+def _describe_directive(name: str, old: Mapping[str, str], new: Mapping[str, str]) -> str:
+    if name == MAXMEMORY:
+        return f"{name} {_mebibytes(old.get(name))} -> {_mebibytes(new.get(name))}"
+    return f"{name} {new[name]!r}" if name in new else f"{name} (reset to the default)"
+
+
+def _mebibytes(size: str | float | None) -> str:
+    return f"{int(size) // MIB:,} MiB" if size and int(size) else "unlimited"
 
 
 def _describe_module_changes(old: Sequence[str], new: Sequence[str]) -> Iterator[str]:

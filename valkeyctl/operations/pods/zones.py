@@ -64,7 +64,7 @@ def set_server_zones(session: Session[SpecT], zones: Mapping[str, str], operatio
     with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
         for member, result in pool.each(endpoints, set_zone).items():
             if isinstance(result, ValkeyctlError):
-                operation.warn(f"cannot set {ZONE_DIRECTIVE} on {member}: {result.problem}")
+                operation.warn(f"cannot set {ZONE_DIRECTIVE} on {member}, so its agent sets it later: {result.problem}")
 
 
 def _endpoints(session: Session[Any], zones: Mapping[str, str]) -> list[Endpoint]:

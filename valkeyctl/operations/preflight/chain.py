@@ -78,6 +78,7 @@ CHAIN = (
     Step(memory.check_lower_memory, CHECK, needs_servers=True),
     Step(tls.check_own_certificate, CHECK | CREATE | UPDATE),
     Step(checks.check_user_secrets, CHECK | CREATE | UPDATE),
+    Step(checks.warn_of_newlines, CHECK, needs_servers=True),
     Step(secret_distribution.check, CHECK | CREATE | UPDATE),
     Step(storage.warn_of_missing_classes, CHECK),
     Step(pod_templates.check_pod_templates, CHECK),

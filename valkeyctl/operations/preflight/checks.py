@@ -27,6 +27,7 @@ from valkeyctl.kube.secrets import (
     read_credentials,
     read_user_secret,
 )
+from valkeyctl.operations.auth.user_check import newline_warnings
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.preflight.immutable import refuse_fewer_shards, refuse_unsafe
@@ -226,6 +227,12 @@ def check_user_secrets(change: Change) -> None:
             if not change.is_planning:
                 raise
             change.engine.warn(f"{error.problem}; the password must exist before `pulumi up`")
+
+
+def warn_of_newlines(change: Change) -> None:
+    """Warn about each password that ends in a newline."""
+    for warning in newline_warnings(change.new.api, change.new.namespace, change.new.client_secret, change.new.users):
+        change.engine.warn(warning)
 
 
 def check_source(change: Change) -> None:

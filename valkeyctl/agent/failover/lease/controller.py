@@ -456,7 +456,7 @@ class LeaseController(Routing):
         silent = ", ".join(
             str(peer) for peer in sorted(others) if peer not in statuses or statuses[peer].failsafe_granted_s <= 0
         )
-        self._log.warning(SOURCE, f"cannot renew the Lease or enter failsafe mode: no grant from {silent}")
+        self._log.warning(SOURCE, f"cannot renew the Lease, and failsafe mode lacks the consent of {silent}")
 
     def _extend(self, until: float) -> None:
         """Extend the deadline, unless the fence was disarmed in the meantime."""

@@ -90,8 +90,8 @@ def promotion_error(source: SourceConfig, obstacle: str, record: SourceRecord | 
         f"cannot promote the standby of {source.address} safely, so it stays read-only",
         where="standby",
         cause=f"{obstacle}; {describe_contact(record)}",
-        remedy="For a planned switchover, set `standby.promotionToken` to the output `promotionToken` that the other "
-        "stack has once its `standby` is enabled. If that site is lost, stop its clients, and set "
+        remedy="For a planned switchover, enable `standby` in the other stack, and copy its output `promotionToken` "
+        "to `standby.promotionToken` here. If that site is lost, stop its clients, and set "
         "`allowDataLoss: true` on the instance for one `pulumi up`. See docs/how-to/run-a-standby.md.",
     )
 
@@ -99,9 +99,9 @@ def promotion_error(source: SourceConfig, obstacle: str, record: SourceRecord | 
 def describe_contact(record: SourceRecord | None) -> str:
     """Return when the standby last heard from its source, and how old its data is, as a clause."""
     if record is None or not record.heard_at:
-        return "it has no record of a contact with the source"
+        return "the standby has no record of a contact with the source"
     now, heard = time.time(), datetime.fromtimestamp(record.heard_at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     current = (
-        f", and has all of its writes up to {format_age(now - record.current_at)} ago" if record.current_at else ""
+        f", and has the source's writes up to {format_age(now - record.current_at)} ago" if record.current_at else ""
     )
-    return f"it last heard from the source {format_age(now - record.heard_at)} ago ({heard}){current}"
+    return f"the standby last heard from the source {format_age(now - record.heard_at)} ago ({heard}){current}"
