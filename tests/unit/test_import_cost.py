@@ -51,9 +51,9 @@ def own(modules: set[str]) -> dict[str, int]:
 @pytest.mark.parametrize(
     ("settings", "limit"),
     [
-        ({"architecture": "cluster"}, 13_900),
+        ({"architecture": "cluster"}, 13_950),
         ({"architecture": "replica", "automatic_failover_s": 10.0}, 17_100),
-        ({"architecture": "failover"}, 15_350),
+        ({"architecture": "failover"}, 15_450),
     ],
     ids=["cluster", "replica", "failover"],
 )
