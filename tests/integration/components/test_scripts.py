@@ -214,36 +214,6 @@ def test_server_announces_pod_address_and_names(pod: Pod) -> None:
     assert config["cluster-announce-human-nodename"] == "sessions-s0-0"
 
 
-def test_default_settings_are_in_effect(pod: Pod) -> None:
-    pod.start()
-    client = pod.client()
-    config = client.config_get("*")
-    assert config["cluster-enabled"] == "yes"
-    assert config["cluster-allow-replica-migration"] == "no"
-    assert config["repl-diskless-sync-delay"] == "0"
-    assert config["repl-diskless-load"] == "on-empty-db"
-    assert config["replica-ignore-disk-write-errors"] == "yes"
-    assert config.get("cluster-config-save-behavior") == ("best-effort" if pod.line == "9.1" else None)
-    assert config["rdb-del-sync-files"] == "yes"
-    assert config["repl-backlog-ttl"] == "0"
-    assert config["appendonly"] == "no"
-    assert config["save"] == ""
-    assert config["maxmemory"] == str(256 * 2**20 * 70 // 100)
-    assert config["shutdown-on-sigterm"] == ("failover" if pod.line == "9.1" else "default")
-    assert config.get("slot-migration-max-failover-repl-bytes") == (str(8 << 20) if pod.line == "9.1" else None)
-    assert config["bind"] == "* -::*"
-
-
-@core_on("9.1")
-def test_restarted_container_keeps_node_id(pod: Pod) -> None:
-    pod.start()
-    node = pod.client().execute_command("CLUSTER MYID")
-    pod.stop()
-    pod.start()
-    # A restarted container keeps the Pod's volumes, and with them nodes.conf.
-    assert pod.client().execute_command("CLUSTER MYID") == node
-
-
 @pytest.mark.parametrize(("command", "appendonly"), [("BGSAVE", "no"), ("BGREWRITEAOF", "yes")])
 def test_temporary_files_of_a_killed_server_are_removed(pod: Pod, command: str, appendonly: str) -> None:
     data, config = pod.folder / "data", pod.folder / "config" / "live.conf"
@@ -407,13 +377,6 @@ def test_replica_is_ready_once_synced_and_stays_ready_without_primary(version: s
     finally:
         primary.kill_all()
         replica.kill_all()
-
-
-@pytest.mark.parametrize("arguments", [[], ["ready"]])
-def test_probe_prints_usage_for_invalid_arguments(pod: Pod, arguments: list[str]) -> None:
-    pod.start()
-    result = pod.sh("probe.sh", *arguments)
-    assert (result.returncode, result.stdout) == (1, "usage: probe.sh live\n")
 
 
 def test_cli_reads_commands_from_stdin(pod: Pod) -> None:

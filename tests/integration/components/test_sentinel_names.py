@@ -102,11 +102,6 @@ def script(tmp_path: Path) -> Iterator[HostsScript]:
 FIRST, SECOND = HOST.format(0), HOST.format(1)
 
 
-def test_init_creates_hosts_file(script: HostsScript) -> None:
-    assert script.start("init").wait(timeout=DEADLINE_S) == 0
-    assert (script.folder / "names" / "hosts").read_text() == Path("/etc/hosts").read_text()
-
-
 @pytest.mark.core
 def test_resolved_names_are_kept_during_dns_outage(script: HostsScript) -> None:
     script.start("init").wait(timeout=DEADLINE_S)

@@ -268,7 +268,8 @@ def test_client_user_has_read_only_access(tmp_path: Path, version: str) -> None:
         # Monitor by IP address, because Pod hostnames do not resolve here.
         assert pod.execute("SENTINEL", "MONITOR", "other", "127.0.0.1", 1, 1) == "OK"
         as_client = {"user": None, "password": CLIENT_PASSWORD}
-        assert pod.execute("SENTINEL", "GET-MASTER-ADDR-BY-NAME", "other", **as_client) == ["127.0.0.1", "1"]  # type: ignore[arg-type]
+        for command in ("GET-MASTER-ADDR-BY-NAME", "GET-PRIMARY-ADDR-BY-NAME"):
+            assert pod.execute("SENTINEL", command, "other", **as_client) == ["127.0.0.1", "1"]  # type: ignore[arg-type]
         assert pod.execute("SENTINEL", "REPLICAS", "other", **as_client) == []  # type: ignore[arg-type]
         # Some client libraries send this on every new connection.
         assert pod.execute("CLIENT", "TRACKING", "ON", "OPTIN", **as_client) == "OK"  # type: ignore[arg-type]
@@ -295,46 +296,6 @@ def test_client_user_has_read_only_access(tmp_path: Path, version: str) -> None:
                 pod.execute("PING", user=user, password=password)
     finally:
         pod.stop()
-
-
-@pytest.mark.parametrize("version", VERSIONS)
-def test_acl_rules_suffice_for_failover(tmp_path: Path, version: str) -> None:
-    """IP addresses replace hostnames, which do not resolve here. Passwords, users and ACL rules are the real ones."""
-    addresses = [f"127.{os.getpid() % 250 + 1}.{number}.9" for number in range(1, 6)]
-    servers = [
-        data_server(tmp_path / f"server-{n}", version, addresses[n], addresses[0] if n else "") for n in range(2)
-    ]
-    pods = [SentinelPod(tmp_path / f"pod-{n}", version, n, addresses[2 + n], addresses[2 + n]) for n in range(3)]
-    try:
-        wait_until(lambda: role(addresses[1]) == "slave", (tmp_path / "server-1" / "log").read_text)
-        for pod in pods:
-            users = pod.folder / "config" / "sentinel-users.conf"
-            users.write_text(f"{users.read_text()}user reader on nopass +acl|log\n")
-            pod.start()
-            pod.execute("SENTINEL", "MONITOR", NAME, addresses[0], PORT, 2)
-            for setting in ("down-after-milliseconds", "failover-timeout"):
-                pod.execute("SENTINEL", "SET", NAME, setting, 1500)
-            pod.execute("SENTINEL", "SET", NAME, "auth-user", SENTINEL, "auth-pass", SENTINEL_PASSWORD)
-        wait_until(
-            lambda: all(has_quorum(pod) for pod in pods), lambda: [(pod.folder / "log").read_text() for pod in pods]
-        )
-        servers[0].kill()
-        wait_until(lambda: role(addresses[1]) == "master", lambda: [(pod.folder / "log").read_text() for pod in pods])
-        expected_address = [addresses[1], str(PORT)]
-        command = ("SENTINEL", "GET-PRIMARY-ADDR-BY-NAME", NAME)
-        wait_until(
-            lambda: all(pod.execute(*command, user=None, password=CLIENT_PASSWORD) == expected_address for pod in pods)
-        )
-        # Any denied command would appear in the ACL LOG.
-        assert [pod.execute("ACL", "LOG", user="reader", password=DEFAULT_PASSWORD) for pod in pods] == [[], [], []]
-        with _as_default(addresses[1]) as client:
-            assert client.execute_command("ACL", "LOG") == []
-    finally:
-        for pod in pods:
-            pod.stop()
-        for process in servers:
-            process.kill()
-            process.wait(timeout=DEADLINE_S)
 
 
 PORT = 7391

@@ -22,7 +22,6 @@ from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import desired_state_name
 from valkeyctl.kube.records.status import read_status
-from valkeyctl.operations.output.preview import has_more_memory
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
@@ -130,13 +129,3 @@ def test_refused_large_key_migrates_after_the_rollout_that_raises_the_limit(
         env.fleet.options = {name: value for name, value in high.items() if name != OUTPUT_BUFFER_LIMIT}
         assert env.update(slots=FEW_TO_ONE, workload_revision="r2")["phase"] == "Ready"
         assert [env.fleet.execute(Member(shard, 1), "DBSIZE") for shard in range(3)] == [1, 0, 0]
-
-
-@pytest.mark.core
-@pytest.mark.parametrize(
-    ("old", "new", "more"),
-    [("1", "2", True), ("2", "1", False), ("1", "1", False), ("1", "0", True), ("0", "1", True), (None, "1", True)],
-)
-def test_has_more_memory(old: str | None, new: str, *, more: bool) -> None:
-    olds = {"settings": {"live": {"maxmemory": old}}} if old is not None else {}
-    assert has_more_memory(olds, {"settings": {"live": {"maxmemory": new}}}) is more

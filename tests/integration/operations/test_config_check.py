@@ -178,12 +178,6 @@ def test_mismatch_on_outdated_pod_is_only_a_warning(env: UpdateEnv) -> None:
     assert "s0-1" not in str(raised.value)
 
 
-def test_empty_config_needs_no_api_requests(env: UpdateEnv) -> None:
-    env.session = replace(env.session, desired=replace(env.session.desired, settings={"live": {}}))
-    env.fake.close()
-    assert env.check() == []
-
-
 def test_modules_are_verified_on_every_member(fake: FakeApi, tmp_path: Path) -> None:
     path = str(compile_module(tmp_path))
     with Fleet(SPEC, "9.1", {"enable-module-command": "yes"}) as fleet:

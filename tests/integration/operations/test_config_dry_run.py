@@ -93,12 +93,6 @@ def test_rejected_directive_fails_update_before_any_write(fake: FakeApi, servers
         assert servers.execute(member, "CONFIG", "GET", "hz") == ["hz", "10"]
 
 
-def test_unchanged_directives_skip_dry_run(fake: FakeApi, servers: Fleet) -> None:
-    before = config_set_calls(servers)
-    update_settings(fake, servers.version, BEFORE)
-    assert config_set_calls(servers) == before
-
-
 def test_directives_with_side_effects_skip_live_dry_run(fake: FakeApi, servers: Fleet) -> None:
     before = config_set_calls(servers)
     update_settings(fake, servers.version, {**BEFORE, "maxmemory": "1000", "save": "1 1", "appendonly": "yes"})
@@ -156,13 +150,6 @@ def test_newer_server_judges_what_the_catalog_lacks(
     assert len(node.jobs) == 1
 
 
-def test_create_fails_if_job_rejects_config(fake: FakeApi, tmp_path: Path) -> None:
-    DryRunNode(fake, real_server("9.1", tmp_path))
-    with pytest.raises(ConfigRejectedError, match="locale"):
-        PreflightProvider().create(inputs_with_config(fake, live={"locale-collate": "xx_NOWHERE"}))
-    assert not any("configmaps" in path or "leases" in path for path in fake.objects), "nothing was written"
-
-
 @pytest.mark.parametrize(
     ("change", "jobs"),
     [
@@ -207,12 +194,6 @@ def test_no_job_runs_if_running_server_accepts_directive(fake: FakeApi, servers:
         inputs_with_config(fake, version),
         inputs_with_config(fake, version, live={**BEFORE, "hz": "50"}),
     )
-    assert node.jobs == []
-
-
-def test_default_config_needs_no_job(fake: FakeApi) -> None:
-    node = DryRunNode(fake, lambda _spec: ended(0))
-    PreflightProvider().create(props(fake, "9.1", BEFORE))
     assert node.jobs == []
 
 

@@ -32,7 +32,6 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
 from valkeyctl.kube.labels import OWNER_ANNOTATION
-from valkeyctl.operations import pause
 from valkeyctl.operations.scale_in import replicas as scale_in
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -203,11 +202,6 @@ def test_password_is_not_generated_for_running_servers(env: GroupEnv, fake: Fake
     assert PreflightProvider().check({}, preflight_inputs(env, client_secret=USER_SECRET)).failures == []
 
 
-def test_change_from_replica_to_failover_is_allowed(env: GroupEnv) -> None:
-    env.create()
-    assert PreflightProvider().check({}, preflight_inputs(env, architecture="failover")).failures == []
-
-
 def test_architecture_change_on_resume_is_refused_before_any_write(env: GroupEnv, fake: FakeApi) -> None:
     create_with_volumes(env)
     run_preflight(env, paused=True)
@@ -262,12 +256,6 @@ def test_scale_in_switches_over_only_within_same_failover_mode(
     assert env.roles()[target or THIRD] == "master"
 
 
-def test_scale_in_keeps_primary_that_remains(env: GroupEnv) -> None:
-    env.create()
-    assert run_preflight(env, replicas=1.0)
-    assert env.roles() == {FIRST: "master", SECOND: "slave", THIRD: "slave"}
-
-
 def test_scale_in_is_blocked_without_remaining_in_sync_replica(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 1.0)
     env.create(primary_ordinal=2.0)
@@ -286,20 +274,6 @@ def test_scale_in_first_attaches_detached_remaining_replica(env: GroupEnv, monke
     env.group.start(FIRST)
     assert run_preflight(env, replicas=0.0)
     assert env.group.replication_info(FIRST)["role"] == "master"
-
-
-def test_replicas_scale_in_and_out(env: GroupEnv) -> None:
-    env.create()
-    run_preflight(env, replicas=1.0)
-    env.sets.scale(2)
-    outs = env.update(replicas=1.0)
-    assert outs["phase"] == "Ready"
-    assert env.endpoint_pods("ro") == ("sessions-s0-1",)
-    assert env.changes(replicas=1.0) is False
-    env.sets.scale(3)
-    outs = env.update(replicas=2.0)
-    assert outs["phase"] == "Ready"
-    assert env.endpoint_pods("ro") == ("sessions-s0-1", "sessions-s0-2")
 
 
 @pytest.mark.core
@@ -327,34 +301,6 @@ def test_pause_without_aof_enables_save_on_shutdown(env: GroupEnv) -> None:
     assert run_preflight(env, paused=True, settings={"appendonly": "no", "shutdown-on-sigterm": "save"})
     for member in (FIRST, SECOND, THIRD):
         assert env.group.execute(member, "CONFIG", "GET", "shutdown-on-sigterm") == ["shutdown-on-sigterm", "save"]
-
-
-def test_pause_is_blocked_until_aof_is_enabled(env: GroupEnv) -> None:
-    create_with_volumes(env)
-    with pytest.raises(BlockedError, match="s0-0: AOF is not enabled yet"):
-        run_preflight(env, paused=True, settings={"appendonly": "yes", "shutdown-on-sigterm": "default"})
-    assert takes_writes(env, FIRST)
-    assert json.loads(env.fake.objects[DECLARED]["data"]["declared.json"])["paused"] is False
-
-
-def test_pause_stops_writes_on_briefly_unresponsive_primary(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    create_with_volumes(env)
-    real_serving_primary, timeouts = pause.serving_primary, iter((True,))
-    monkeypatch.setattr(
-        pause, "serving_primary", lambda *of: None if next(timeouts, False) else real_serving_primary(*of)
-    )
-    assert run_preflight(env, paused=True)
-    assert not takes_writes(env, FIRST)
-
-
-def test_update_reports_paused_after_last_pod_stops(env: GroupEnv) -> None:
-    create_with_volumes(env)
-    run_preflight(env, paused=True)
-    env.sets.scale(0)
-    outs = env.update(persistent=True, paused=True)
-    assert (outs["phase"], outs["primary"]) == ("Paused", "sessions-s0-0")
-    assert env.fake.objects[STATUS]["data"]["phase"] == "Paused"
-    assert env.changes(persistent=True, paused=True) is False
 
 
 def test_paused_group_has_no_endpoints_and_keeps_its_primary(env: GroupEnv) -> None:

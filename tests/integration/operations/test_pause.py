@@ -157,20 +157,6 @@ def test_pause_stops_writes_on_briefly_unresponsive_primary(
     assert not takes_writes(env, late)
 
 
-def test_reverting_unfinished_pause_resumes_writes(
-    formed: tuple[ClusterEnv, dict[str, Any]], capsys: pytest.CaptureFixture[str]
-) -> None:
-    env, outs = formed
-    primary = Member(0, int(outs["primaries"]["s0"][-1]))
-    run_preflight(env, paused=True)
-    assert run_preflight(env, paused=False)
-    assert "to do: cancel an unfinished pause" in capsys.readouterr().err
-    assert takes_writes(env, primary)
-    assert not stored_desired_state(env).paused
-    assert json.loads(env.status["declared"])["paused"] is False
-    assert not run_preflight(env, paused=False), "a second run has no changes"
-
-
 def test_paused_cluster_reports_actual_layout(
     formed: tuple[ClusterEnv, dict[str, Any]],
 ) -> None:

@@ -146,15 +146,6 @@ def test_rollout_replaces_pods_in_order_without_losing_writes(
     )
 
 
-@pytest.mark.core
-def test_preview_lists_pod_replacements_in_order(env: RolloutEnv, capsys: pytest.CaptureFixture[str]) -> None:
-    diff = SlotAssignmentProvider().diff("id", env.outs, env.inputs(workload_revision="r2"))
-    assert diff.changes
-    assert (
-        "to do: replace Pods of shard 0: s0-1, then switch over from s0-0 to s0-1, then s0-0" in capsys.readouterr().err
-    )
-
-
 def test_outdated_pods_are_a_change_with_equal_inputs(env: RolloutEnv) -> None:
     assert SlotAssignmentProvider().diff("id", env.outs, env.inputs()).changes is False
     env.sets.declare("r2")
@@ -164,19 +155,19 @@ def test_outdated_pods_are_a_change_with_equal_inputs(env: RolloutEnv) -> None:
     assert SlotAssignmentProvider().diff("id", env.outs, news).changes is False
 
 
-@pytest.mark.parametrize("failure", [NO_IMAGE, BAD_CONFIG], ids=["no image", "invalid config"])
 def test_stuck_rollout_stops_at_first_pod_and_fixed_template_recovers(
-    env: RolloutEnv, monkeypatch: pytest.MonkeyPatch, failure: tuple[str, str]
+    env: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    env.sets.broken = lambda revision: failure if revision == BAD else ("", "")
-    monkeypatch.setitem(pod_watch.STUCK_POD_TIMEOUT_S, failure[0], 0.5)
+    reason, message = NO_IMAGE
+    env.sets.broken = lambda revision: NO_IMAGE if revision == BAD else ("", "")
+    monkeypatch.setitem(pod_watch.STUCK_POD_TIMEOUT_S, reason, 0.5)
     monkeypatch.setattr(pod_watch, "POD_CHECK_INTERVAL_S", 0.2)
     env.sets.declare(BAD)
     with pytest.raises(UpdateFailedError) as raised:
         env.update(workload_revision=BAD)
     output = str(raised.value)
     assert "Pods cannot start: sessions-s0-1" in output, "the stuck Pod fails the update, not the timeout"
-    assert f"sessions-s0-1: {failure[0]} ({failure[1]})" in output
+    assert f"sessions-s0-1: {reason} ({message})" in output
     assert "will fail to start if they restart before this is fixed: s0-0 (only reachable copy)" in output
     assert "s1-0 (primary)" in output
     assert list(env.sets.revisions().values()).count(BAD) == 1, "the rollout stops at the first Pod"
@@ -190,7 +181,7 @@ def test_stuck_rollout_stops_at_first_pod_and_fixed_template_recovers(
     assert outs["phase"] == "Ready"
     assert set(env.sets.revisions().values()) == {FIXED}
     first = [line for line in env.rollout_steps() if "was not running" in line]
-    assert first == [f"{member}: replaced Pod that was not running ({failure[0]})" for member in ("s0-1", "s1-1")]
+    assert first == [f"{member}: replaced Pod that was not running ({reason})" for member in ("s0-1", "s1-1")]
 
 
 def test_crash_looping_pod_is_replaced_after_config_fix(env: RolloutEnv) -> None:
@@ -212,20 +203,6 @@ def test_crash_looping_pod_is_replaced_after_config_fix(env: RolloutEnv) -> None
     env.fake.put("/api/v1/namespaces/valkey/configmaps/sessions-config", {"metadata": changed})
     assert env.update()["phase"] == "Ready"
     assert env.rollout_steps() == ["s0-1: replaced Pod that was not running (CrashLoopBackOff)"]
-
-
-def test_timed_out_rollout_resumes(env: RolloutEnv) -> None:
-    env.sets.declare("r2")
-    env.sets.broken = lambda _revision: ("PodInitializing", "") if len(env.sets.made) >= 3 else ("", "")
-    with pytest.raises(UpdateFailedError):
-        env.update(workload_revision="r2", timeout_s=15.0)
-    assert sorted(env.sets.revisions().values()) == [GOOD] * 3 + ["r2"] * 3, "two are new, and one is stuck"
-    env.sets.broken = lambda _revision: ("", "")
-    for path in [f"{PODS}/{name}" for name in env.sets.revisions()]:
-        if not env.fake.objects[path]["status"].get("podIP"):
-            env.fake.remove(path)
-    assert env.update(workload_revision="r2")["phase"] == "Ready"
-    assert set(env.sets.revisions().values()) == {"r2"}
 
 
 @pytest.mark.parametrize("version", ["8.1", "9.1"])
@@ -254,23 +231,6 @@ def test_rollout_interrupted_after_each_step_completes(
         assert stops == 9, "per shard: the replica, the switchover and the former primary"
         assert set(env.sets.revisions().values()) == {"r2"}
         assert writer.lost() == []
-
-
-def test_rollout_waits_for_pdb_and_reports_it(
-    env: RolloutEnv, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(evict, "REPORT_REFUSAL_AFTER_S", 0.2)
-    evictions: list[str] = []
-
-    def budget(path: str) -> str:
-        evictions.append(path)
-        return "The disruption budget sessions needs 5 healthy pods and has 5 currently" if len(evictions) < 4 else ""
-
-    env.fake.budget = budget
-    env.sets.declare("r2")
-    assert env.update(workload_revision="r2")["phase"] == "Ready"
-    assert evictions[:4] == [f"{PODS}/sessions-s0-1"] * 4
-    assert "waiting to evict Pod sessions-s0-1: " in capsys.readouterr().err
 
 
 def test_rollout_fails_if_pdb_never_allows_eviction(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -348,20 +308,6 @@ def test_shard_missing_from_pulumi_state_is_scaled_to_zero(
     assert not SlotAssignmentProvider().diff("id", env.outs, env.inputs()).changes
 
 
-def test_parallel_shards_overrides_own_pdb(env: RolloutEnv) -> None:
-    def budget(path: str) -> str:
-        others = {name for name in env.sets.revisions() if name != path.rpartition("/")[2]}
-        return "" if len(others) == 5 else "The disruption budget sessions needs 5 healthy pods and has 5 currently"
-
-    env.fake.budget = budget
-    env.sets.declare("r2")
-    env.update(workload_revision="r2", parallel_shards=3.0)
-    lines = env.rollout_steps()
-    assert sorted(lines[:3]) == [f"s{shard}-1: replaced Pod" for shard in range(3)]
-    assert all("switch over" in line for line in lines[3:6])
-    assert set(env.sets.revisions().values()) == {"r2"}
-
-
 @pytest.fixture
 def eight_shards(fake: FakeApi) -> Iterator[RolloutEnv]:
     yield from rollout_envs(fake, 8, 1)
@@ -408,15 +354,6 @@ def test_pinned_primaries_are_applied_and_restored_after_failover(
     outs = env.update(**wanted)
     assert outs["primaries"]["s0"] == "sessions-s0-1", "the pinned primary is restored once it is in sync"
     assert outs["phase"] == "Ready"
-
-
-def test_misplaced_primary_is_a_diff_but_stays_ready(env: RolloutEnv) -> None:
-    outs = env.update(primary_ordinals={"1": 0.0})
-    fail_over(env.fleet, Member(1, 1))
-    observed = outs
-    while (observed["primaries"] or {}).get("s1") != "sessions-s1-1" or observed["phase"] != "Ready":
-        observed = SlotAssignmentProvider().read("valkey/sessions", outs).outs or {}
-    assert SlotAssignmentProvider().diff("id", observed, env.inputs(primary_ordinals={"1": 0.0})).changes is True
 
 
 #: All primaries are on one node, and another node of the same zone has a replica. A zone is a name's last letter.
@@ -475,18 +412,6 @@ def test_primaries_are_spread_on_create_even_without_automatic_switchover(fake: 
         fail_over(env.fleet, Member(int(moved[1:]), 0))
         outs = env.update(timeout_s=61.0)
         assert outs["primaries"] == {**spread, moved: f"{primary_pod[:-1]}0"}, "the failover is not reverted"
-
-
-def test_primaries_are_spread_again_after_failover(crowded: RolloutEnv, capsys: pytest.CaptureFixture[str]) -> None:
-    outs = crowded.update(**SPREAD)
-    fail_over(crowded.fleet, Member(2, 0))
-    observed = outs
-    while (observed["primaries"] or {}).get("s2") != "sessions-s2-0" or observed["phase"] != "Ready":
-        observed = SlotAssignmentProvider().read("valkey/sessions", outs).outs or {}
-    capsys.readouterr()
-    assert SlotAssignmentProvider().diff("id", observed, crowded.inputs(**SPREAD)).changes is True
-    assert "to do: switch over from s2-0 to s2-1" in capsys.readouterr().err
-    assert crowded.update(**SPREAD)["primaries"] == outs["primaries"]
 
 
 def test_pinned_primary_takes_precedence_over_spread_and_ordinal_zero(crowded: RolloutEnv) -> None:

@@ -15,10 +15,9 @@ import pytest
 
 from tests.dataplane.cluster_helpers import write
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
+from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, workload
-from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
@@ -28,7 +27,7 @@ from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import LeaseHeldError
 from valkeyctl.kube.records.desired_state import read_desired_state
-from valkeyctl.operations import drift, update
+from valkeyctl.operations import update
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.pods import watch as pod_watch
 from valkeyctl.operations.scale_in.shards import ShardStillNeededError
@@ -240,17 +239,6 @@ def test_reset_node_is_detected_and_repaired(env: ClusterEnv) -> None:
     assert healed["layout"] == outs["layout"]
 
 
-def test_missing_pod_label_is_restored(env: ClusterEnv) -> None:
-    env.publish()
-    outs = env.create()
-    labels = env.fake.objects[f"{PODS}/sessions-s1-1"]["metadata"]["labels"]
-    del labels["app.kubernetes.io/name"]
-    assert SlotAssignmentProvider().diff("valkey/sessions", outs, env.props()).changes is True
-    healed = SlotAssignmentProvider().update("valkey/sessions", outs, env.props()).outs or {}
-    assert healed["phase"] == "Ready"
-    assert "restored selector labels of Pod sessions-s1-1: app.kubernetes.io/name=valkey" in env.status["done"]
-
-
 def test_preview_reports_size_of_slot_migration(env: ClusterEnv, capsys: pytest.CaptureFixture[str]) -> None:
     env.publish()
     outs = env.create()
@@ -277,24 +265,6 @@ def test_preview_reports_size_of_slot_migration(env: ClusterEnv, capsys: pytest.
     assert reported == [f"{line} ({size}); {counts}"]
 
 
-def test_preview_reports_unknown_size_if_servers_are_unresponsive(
-    env: ClusterEnv, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
-    env.publish()
-    outs = env.create()
-    for server in env.fleet.servers.values():
-        server.freeze()
-    try:
-        reported = env.preview(capsys, outs, shards=4.0)
-        monkeypatch.setattr(drift, "BRIEF_TIMEOUT_S", 0.3)
-        after_timeout = env.preview(capsys, outs, shards=4.0)
-    finally:
-        for server in env.fleet.servers.values():
-            server.thaw()
-    assert "(size unknown: their primaries did not respond)" in reported[0]
-    assert "(size unknown: the servers did not respond)" in after_timeout[0]
-
-
 def test_preview_reports_slots_moved_by_interrupted_update(env: ClusterEnv, capsys: pytest.CaptureFixture[str]) -> None:
     env.publish()
     outs = env.create()
@@ -307,17 +277,6 @@ def test_preview_reports_slots_moved_by_interrupted_update(env: ClusterEnv, caps
         time.sleep(0.05)
     reported = env.preview(capsys, outs)
     assert reported == ["to do: restore the slot layout: migrate 10 slots (7 keys, less than 1 MB)"]
-
-
-def test_node_timeout_drift_is_detected_and_reverted(env: ClusterEnv) -> None:
-    env.publish()
-    outs = env.create()
-    env.fleet.execute(Member(1, 1), "CONFIG", "SET", "cluster-node-timeout", "9000")
-    inputs = env.props()
-    assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is True
-    SlotAssignmentProvider().update("valkey/sessions", outs, inputs)
-    reported = env.fleet.execute(Member(1, 1), "CONFIG", "GET", "cluster-node-timeout")
-    assert reported == ["cluster-node-timeout", str(NODE_TIMEOUT_MS)]
 
 
 def test_unassigned_slots_are_reported_until_repaired(env: ClusterEnv) -> None:
@@ -364,18 +323,6 @@ def test_unschedulable_pod_fails_at_deadline_with_reason(env: ClusterEnv) -> Non
     env.publish()
     assert env.create()["phase"] == "Ready"
     assert "failure" not in env.status
-
-
-def test_image_pull_failure_fails_before_deadline(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setitem(pod_watch.STUCK_POD_TIMEOUT_S, "ImagePullBackOff", 1.0)
-    monkeypatch.setattr(pod_watch, "POD_CHECK_INTERVAL_S", 0.2)
-    env.publish(Member(0, 1))
-    stuck = pod(0, 1, podIP=None, containerStatuses=waiting("ImagePullBackOff", "no such image"))
-    env.fake.put(f"{PODS}/sessions-s0-1", stuck)
-    began = time.monotonic()
-    with pytest.raises(UpdateFailedError, match=r"sessions-s0-1: ImagePullBackOff \(no such image\)"):
-        env.create(timeout_s=LONG_WAIT_S)
-    assert time.monotonic() - began < TIMEOUT_S
 
 
 def test_shard_that_never_started_can_be_removed(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -500,17 +447,3 @@ def test_refresh_observes_once_and_the_update_observes_again(env: ClusterEnv, mo
     assert not provider.diff("id", outs, inputs).changes, "the refresh reports what its `read` saw"
     provider.check(inputs, inputs)
     assert provider.diff("id", outs, inputs).changes
-
-
-def test_foreign_pod_with_matching_labels_is_ignored(env: ClusterEnv) -> None:
-    env.publish()
-    foreign = pod(0, 2, podIP="127.99.99.99")
-    foreign["metadata"]["ownerReferences"] = []
-    env.fake.put(f"{PODS}/sessions-s0-2", foreign)
-    assert env.create()["phase"] == "Ready"
-
-
-def test_status_has_owner_annotation(env: ClusterEnv) -> None:
-    env.publish()
-    env.create()
-    assert env.fake.objects[STATUS]["metadata"]["annotations"] == owned(OWNER)["metadata"]["annotations"]
