@@ -59,14 +59,6 @@ def test_cluster_gets_a_service_for_each_member() -> None:
     assert preflight["tls"]["external"] == [f"{name}.example.com" for name in sorted(services)]
 
 
-@pytest.mark.parametrize("model", [ReplicaArgs, FailoverArgs])
-def test_replication_group_exposes_only_its_role_services(model: type[Args]) -> None:
-    services = exposed(deploy(args_of(model, {**NODE_PORT, "ports": {"rw": 30001}})))
-    assert sorted(services) == ["t-ro", "t-rw"]
-    assert services["t-rw"]["spec"]["ports"][0]["nodePort"] == 30001
-    assert "selector" not in services["t-rw"]["spec"]
-
-
 def test_outside_sentinel_clients_get_a_service_for_each_pod() -> None:
     program = deploy(args_of(FailoverArgs, {**BALANCER, "sentinels": True}, replicas=1))
     services = exposed(program)

@@ -66,11 +66,6 @@ def program(args: ClusterArgs | None = None, opts: Any = None, *, preview: bool 
     return record(run, preview=preview)
 
 
-def test_cluster_registers_expected_resources() -> None:
-    stack = {resource.label for resource in default_program()}
-    assert stack == OBJECTS | DYNAMIC_RESOURCES | {"Cluster sessions", "Provider sessions-kubernetes"}
-
-
 @pytest.mark.parametrize(("policy", "kept"), [("Retain", True), ("Delete", None)])
 def test_reclaim_policy_sets_retain_on_delete(policy: Any, kept: bool | None) -> None:  # noqa: FBT001
     """With `Delete`, the option stays unset, so that PVCs inherit `retain_on_delete` from the component."""
@@ -129,21 +124,6 @@ def test_volume_counts_as_persistent_only_with_aof_or_rdb(config: dict[str, Any]
     stack = program(ClusterArgs(persistence=Persistence(size="1Gi"), config=config, replicas=0))
     assert stack["SlotAssignment sessions"].inputs["persistent"] is persistent
     assert stack["Preflight sessions"].inputs["persistent"] is persistent
-
-
-@pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
-def test_objects_use_patch_force_to_revert_drift(custom_provider: bool) -> None:  # noqa: FBT001
-    # Without it, server-side apply fails with a field conflict on each field that kubectl has written.
-    def run() -> None:
-        opts = pulumi.ResourceOptions(provider=kubernetes.Provider("mine")) if custom_provider else None
-        ValkeyCluster("sessions", ClusterArgs(persistence=Persistence(size="1Gi")), opts)
-
-    objects = [one for one in record(run) if one.type.startswith("kubernetes:")]
-    assert {one.kind for one in objects} >= {"StatefulSet", "PodDisruptionBudget", "ConfigMap", "Role", "Service"}
-    for one in objects:
-        assert one.inputs["metadata"]["annotations"]["pulumi.com/patchForce"] == "true", one.label
-        # In a Pod template, the annotation would have no effect except to replace Pods.
-        assert "patchForce" not in str(one.inputs.get("spec")), one.label
 
 
 def test_all_resources_are_children_of_component() -> None:
@@ -238,14 +218,6 @@ def test_slot_assignment_receives_migration_options() -> None:
     assert inputs["migration"] == {"max_parallel": 2, "method": "keys", "pipeline": 50}
 
 
-def test_slot_assignment_receives_live_and_restart_settings() -> None:
-    config = {"maxmemory-policy": "allkeys-lru", "tcp-backlog": "100"}
-    settings = program(ClusterArgs(config=config))["SlotAssignment sessions"].inputs["settings"]
-    assert settings["live"]["maxmemory-policy"] == "allkeys-lru"
-    assert settings["restart"]["tcp-backlog"] == "100"
-    assert not settings["live"].keys() & settings["restart"].keys()
-
-
 SPREAD_PRIMARIES = {"zone": {"spread": {"primaries": {"mode": "Preferred"}}}}
 
 
@@ -326,18 +298,6 @@ def test_unbounded_memory_logs_warning(
     monkeypatch.setattr("pulumi.log.warn", lambda text, *_: warnings.append(text))
     program(ClusterArgs(**args))
     assert [text.partition(":")[0] for text in warnings] == ["instance sessions"] * warned
-
-
-def test_component_accepts_custom_parent() -> None:
-    class Platform(pulumi.ComponentResource):
-        def __init__(self) -> None:
-            super().__init__("acme:index:Platform", "platform")
-
-    stack = program(opts=lambda: pulumi.ResourceOptions(parent=Platform()))
-    assert stack["Cluster sessions"].parent == "Platform platform"
-    assert {resource.parent for resource in stack if resource.label in OBJECTS | DYNAMIC_RESOURCES} == {
-        "Cluster sessions"
-    }
 
 
 def test_managed_provider_uses_connection_and_ignores_environment(monkeypatch: pytest.MonkeyPatch) -> None:

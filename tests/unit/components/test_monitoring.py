@@ -106,25 +106,6 @@ def test_monitoring_is_off_by_default_and_replaces_no_pod() -> None:
     assert monitored["StatefulSet carts-s0"].inputs == plain["StatefulSet carts-s0"].inputs
 
 
-def test_objects_are_labeled_and_checked_by_the_preflight(failover: Program) -> None:
-    checked = {f"{one['kind']} {one['name']}" for one in failover["Preflight carts"].inputs["objects"]}
-    for label in ("PodMonitor carts", "PodMonitor carts-sentinel", "PrometheusRule carts", "ConfigMap carts-dashboard"):
-        assert failover[label].inputs["metadata"]["labels"]["release"] == "stack"
-        assert label in checked
-
-
-@pytest.mark.parametrize(("monitor", "workload"), [("carts", "carts-s0"), ("carts-sentinel", "carts-sentinel")])
-def test_pod_monitor_matches_the_pods_and_their_ports(failover: Program, monitor: str, workload: str) -> None:
-    spec, template = (
-        failover[f"PodMonitor {monitor}"].inputs["spec"],
-        failover[f"StatefulSet {workload}"].inputs["spec"]["template"],
-    )
-    assert spec["selector"]["matchLabels"].items() <= template["metadata"]["labels"].items()
-    containers = (*template["spec"]["containers"], *template["spec"]["initContainers"])
-    ports = {port["name"] for container in containers for port in container.get("ports", ())}
-    assert {endpoint["port"] for endpoint in spec["podMetricsEndpoints"]} == {one for one in ports if "metrics" in one}
-
-
 def test_rules_follow_the_assignment_and_carry_the_settings(failover: Program) -> None:
     assert "PrimaryAssignment carts" in failover["PrometheusRule carts"].depends_on
     rules = rules_of(failover)

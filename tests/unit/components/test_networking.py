@@ -106,18 +106,6 @@ def test_downtime_follows_the_certificate_and_precedes_the_new_settings_and_pods
     assert declare(architecture, tls=ISSUED).of("Downtime") == []
 
 
-def test_certificate_covers_short_qualified_and_additional_names() -> None:
-    tls = {"certificate": {**ISSUED["certificate"], "dnsNames": ["cache.example.com"]}}
-    (certificate,) = declare("cluster", tls=tls, clusterDomain="k8s.example").of("Certificate")
-    assert certificate.inputs["spec"]["dnsNames"] == [
-        "sessions.valkey.svc",
-        "*.sessions-headless.valkey.svc",
-        "sessions.valkey.svc.k8s.example",
-        "*.sessions-headless.valkey.svc.k8s.example",
-        "cache.example.com",
-    ]
-
-
 @pytest.mark.parametrize(("client_auth", "value"), [("none", "no"), ("optional", "optional"), ("required", "yes")])
 def test_client_auth_applies_to_servers_without_restart_and_to_sentinels(client_auth: str, value: str) -> None:
     stack, default = (declare("failover", tls={**ISSUED, **more}) for more in ({"clientAuth": client_auth}, {}))

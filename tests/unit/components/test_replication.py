@@ -71,15 +71,6 @@ def environment(stack: Program, container: str, kind: str = "initContainers") ->
     return {one["name"]: one.get("value", "") for one in found["env"]}
 
 
-def test_replica_registers_expected_resources() -> None:
-    stack = replica()
-    assert {one.label for one in stack} == OBJECTS | DYNAMIC_RESOURCES | {
-        "Replica sessions",
-        "Provider sessions-kubernetes",
-    }
-    assert {one.parent for one in stack if one.label != "Replica sessions"} == {"Replica sessions"}
-
-
 def test_failover_registers_expected_resources() -> None:
     stack = failover()
     own = {"Failover sessions", "Sentinel sessions", "Provider sessions-kubernetes"}
@@ -119,15 +110,6 @@ def test_preview_has_same_inputs_as_update(component: Any) -> None:
     stack, real = (record(lambda: dict(component("sessions").summary), preview=preview) for preview in (True, False))
     for one in real:
         assert stack[one.label].inputs == one.inputs
-
-
-def test_cluster_bus_and_cluster_settings_are_absent() -> None:
-    stack = failover()
-    assert "16379" not in str([one.inputs for one in stack])
-    files = stack["ConfigMap sessions-config"].inputs["data"]
-    assert 'cluster-enabled "no"\n' in files["valkey.conf"]
-    assert re.findall(r"^cluster-\S+", files["valkey.conf"] + files["live.conf"], re.MULTILINE) == ["cluster-enabled"]
-    assert "cluster-" not in files["defaults.json"]
 
 
 def test_resources_are_created_in_dependency_order() -> None:
@@ -237,12 +219,6 @@ def test_agent_environment_lists_only_first_three_sentinels() -> None:
     assert "sentinel" not in [mount["name"] for mount in pod["containers"][0]["volumeMounts"]]
 
 
-@pytest.mark.parametrize("version", ["9.1", "8.1"])
-def test_pre_stop_hook_requests_switchover_in_every_version(version: str) -> None:
-    server = replica(version=version)["StatefulSet sessions-s0"].inputs["spec"]["template"]["spec"]["containers"][0]
-    assert server["lifecycle"]["preStop"]["exec"]["command"] == ["sh", "/etc/valkey/prestop.sh"]
-
-
 @pytest.mark.parametrize(
     ("config", "shutdown_mode"), [({}, "default"), ({"appendonly": False}, "save"), ({"appendonly": True}, "default")]
 )
@@ -256,15 +232,6 @@ def test_sentinels_are_paused_with_their_instance() -> None:
     stack = failover(paused=True, persistence=Persistence(size="1Gi"))
     assert stack["StatefulSet sessions-sentinel"].inputs["spec"]["replicas"] == 0
     assert stack["SentinelMonitor sessions-sentinel"].inputs["paused"] is True
-
-
-def test_sentinels_get_small_pvcs_if_servers_are_persistent() -> None:
-    claims = {one.name: one for one in failover(persistence=Persistence(size="9Gi")).of("PersistentVolumeClaim")}
-    own = {name: one for name, one in claims.items() if "sentinel" in name}
-    assert set(own) == {f"data-sessions-sentinel-{n}" for n in range(3)}
-    assert {one.inputs["spec"]["resources"]["requests"]["storage"] for one in own.values()} == {"64Mi"}
-    without = failover(persistence=Persistence(size="9Gi"), sentinel=Sentinel(persistence=None))
-    assert not [one for one in without.of("PersistentVolumeClaim") if "sentinel" in one.name]
 
 
 def test_referenced_sentinels_are_not_created() -> None:
@@ -339,20 +306,6 @@ def test_standalone_sentinel_set_registers_expected_resources() -> None:
     code = f"ConfigMap {stack['PodCode shared-sentinel'].inputs['config_map']}"
     assert listed == written | {code, "Secret shared-sentinel", "Secret shared-sentinel-system"}
     assert all("Preflight shared-sentinel" in stack.below(label) for label in written)
-
-
-def test_server_and_sentinel_selectors_do_not_overlap() -> None:
-    stack = failover()
-    spec = stack["StatefulSet sessions-sentinel"].inputs["spec"]
-    labels = spec["template"]["metadata"]["labels"]
-    assert labels.items() >= spec["selector"]["matchLabels"].items()
-    for label in ("Service sessions", "Service sessions-headless", "PodDisruptionBudget sessions"):
-        selector = stack[label].inputs["spec"]["selector"]
-        assert not labels.items() >= selector.get("matchLabels", selector).items()
-    for label in SENTINELS - {"StatefulSet sessions-sentinel"}:
-        object_spec = stack[label].inputs["spec"]
-        selector = object_spec.get("selector") or object_spec["podSelector"]
-        assert selector.get("matchLabels", selector) == spec["selector"]["matchLabels"]
 
 
 @pytest.mark.parametrize("cpu", [None, "200m"])

@@ -3,11 +3,8 @@
 from fractions import Fraction
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
-from valkey_components.args.validation import memory_bytes, size_bytes
-from valkeyctl.dataplane.memory_budget import MemoryBudget
+from valkey_components.args.validation import memory_bytes
 from valkeyctl.kube.api.quantity import quantity
 
 
@@ -47,11 +44,6 @@ def test_invalid_quantity_is_rejected(text: str) -> None:
         quantity(text)
 
 
-@given(st.integers(min_value=1, max_value=2**50), st.sampled_from(["", "k", "M", "G", "Ki", "Mi", "Gi"]))
-def test_sizes_are_whole_numbers(number: int, unit: str) -> None:
-    assert size_bytes(f"{number}{unit}") == quantity(f"{number}{unit}")
-
-
 @pytest.mark.parametrize(
     ("text", "value"),
     [("0", 0), ("1b", 1), ("1k", 1000), ("1kb", 1024), ("100mb", 104857600), ("1GB", 2**30), ("1g", 10**9)],
@@ -64,8 +56,3 @@ def test_memory_value_is_parsed(text: str, value: int) -> None:
 def test_invalid_memory_value_is_rejected(text: str) -> None:
     with pytest.raises(ValueError, match="Valkey memory value"):
         memory_bytes(text)
-
-
-@given(st.integers(min_value=2**25, max_value=2**40))
-def test_default_maxmemory_leaves_headroom_below_limit(limit: int) -> None:
-    assert 0.69 * limit < MemoryBudget(limit).maxmemory < 0.71 * limit

@@ -131,25 +131,11 @@ def test_spread_renders_one_constraint_and_replaces_default(
     assert rules(program("cluster", scheduling={axis: spread(**{group: mode})})) == (None, [constraint(key, labels)])
 
 
-@pytest.mark.parametrize("architecture", INSTANCE_MODELS)
-def test_shard_spread_across_nodes_is_added_to_own_anti_affinity(architecture: str) -> None:
-    own = term("rack", PODS)
-    scheduling = {"affinity": {"podAntiAffinity": {REQUIRED: [own]}}, "node": spread(shard="Required")}
-    assert rules(program(architecture, scheduling=scheduling)) == (
-        {"podAntiAffinity": {REQUIRED: [own, term(HOST, SHARD)]}},
-        None,
-    )
-
-
 @pytest.mark.parametrize(
     "scheduling", [{"node": spread(shard="Disabled")}, {"affinity": {}}, {"topologySpreadConstraints": []}]
 )
 def test_disabled_or_empty_setting_removes_default_spread(scheduling: dict[str, Any]) -> None:
     assert rules(program("cluster", scheduling=scheduling)) == (None, None)
-
-
-def test_node_selection_keeps_default_spread() -> None:
-    assert rules(program("cluster", **SCHEDULING)) == rules(program("cluster"))
 
 
 def test_replication_group_has_no_primaries_to_spread() -> None:

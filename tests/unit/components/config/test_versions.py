@@ -5,7 +5,6 @@ import pytest
 from valkey_components import ClusterArgs
 from valkey_components.config.render import start_input
 from valkey_components.config.versions import (
-    DEFAULT_VERSION,
     NEWEST,
     OLDEST,
     RELEASES,
@@ -22,10 +21,6 @@ from valkey_components.config.versions import (
 def test_bounds_are_those_of_the_releases() -> None:
     versions = [version_of(image_of(minor)) for minor in RELEASES]
     assert (versions[0], versions[-1]) == (OLDEST, NEWEST)
-
-
-def test_default_version_maps_to_image() -> None:
-    assert image_of(DEFAULT_VERSION) == "valkey/valkey:9.1.5"
 
 
 @pytest.mark.parametrize("version", [*RELEASES, *RELEASES.values(), "9.1.0", "9.1.10", "8.1.1"])

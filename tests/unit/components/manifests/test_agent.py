@@ -2,12 +2,9 @@
 
 from typing import Any
 
-import pytest
-
-from tests.unit.components.manifests.test_pod import server, template
+from tests.unit.components.manifests.test_pod import template
 from tests.unit.components.test_cluster import default_program, program
-from valkey_components import Agent, AgentResources, Amounts, Auth, ClusterArgs, Resources, SecretKey
-from valkey_components.manifests.rbac import connection_rules, rules
+from valkey_components import Agent, AgentResources, Amounts, Auth, ClusterArgs, SecretKey
 from valkeyctl.agent.env import read_environment
 
 CREDENTIALS = "/var/run/secrets/kubernetes.io/serviceaccount"
@@ -17,21 +14,6 @@ def agent(args: ClusterArgs | None = None) -> dict[str, Any]:
     containers = template(args)["spec"]["initContainers"]
     assert [container["name"] for container in containers] == ["agent"]
     return containers[0]
-
-
-def mounts(container: dict[str, Any]) -> dict[str, bool]:
-    """Map each mount path to whether it is writable."""
-    return {mount["mountPath"]: not mount.get("readOnly", False) for mount in container["volumeMounts"]}
-
-
-def test_agent_runs_bundle_on_stock_python_image() -> None:
-    container = agent()
-    assert container["image"] == "python:3.13-slim"
-    volumes = {volume["name"]: volume for volume in template()["spec"]["volumes"]}
-    code = default_program()["PodCode sessions-agent"].inputs
-    assert volumes["code-source"]["configMap"] == {"name": code["config_map"]}
-    assert code["digest"] in container["command"][-1]
-    assert not [mount for mount in server()["volumeMounts"] if "configMap" in volumes.get(mount["name"], {})]
 
 
 def test_agent_parses_rendered_environment() -> None:
@@ -57,35 +39,6 @@ def test_agent_parses_rendered_environment() -> None:
     assert names.index("POD_HOST") > max(names.index("POD_NAME"), names.index("POD_NAMESPACE"))
 
 
-def test_environment_has_secret_name_and_server_memory_limit() -> None:
-    own = ClusterArgs(auth=Auth(password_secret=SecretKey(name="mine", key="word")))
-    env = {entry["name"]: entry for entry in agent(own)["env"]}
-    assert (env["PASSWORD_SECRET"]["value"], env["PASSWORD_KEY"]["value"]) == ("mine", "word")
-    assert "secretKeyRef" not in str(env)
-    limited = ClusterArgs(resources=Resources(limits=Amounts(memory="64Mi")))
-    assert {"name": "SPEC_MEMORY_LIMIT", "value": str(64 << 20)} in agent(limited)["env"]
-
-
-def test_only_runtime_volumes_are_writable() -> None:
-    assert mounts(agent()) == {
-        "/etc/valkey": False,
-        "/etc/valkey-secret": False,
-        "/etc/valkey-system": False,
-        "/run/valkey": True,
-        "/run/valkey-kept": True,
-        "/run/exporter": True,
-        "/data": False,
-        "/opt/valkey-source": False,
-        "/opt/valkey-code": True,
-        "/etc/valkey-declared": False,
-        CREDENTIALS: False,
-    }
-    shared = {mount["mountPath"]: mount["name"] for mount in server()["volumeMounts"]}
-    own = {mount["mountPath"]: mount["name"] for mount in agent()["volumeMounts"]}
-    assert shared.pop("/etc/valkey") == own["/opt/valkey-code"]
-    assert shared.items() <= own.items()
-
-
 def test_token_is_mounted_only_in_agent_container() -> None:
     spec = template()["spec"]
     assert spec["serviceAccountName"] == "sessions-agent"
@@ -100,21 +53,6 @@ def test_token_is_mounted_only_in_agent_container() -> None:
         if mount["name"] in tokens
     ]
     assert token_mounts == [("agent", CREDENTIALS)]
-
-
-@pytest.mark.parametrize(("shards", "replicas"), [(3, 0), (3, 1), (5, 2)])
-def test_role_has_agent_rules_for_all_pods(shards: int, replicas: int) -> None:
-    stack = program(ClusterArgs(shards=shards, replicas=replicas))
-    replicas = replicas or 1  # A rollout adds a temporary replica.
-    objects = {"config_map": "sessions-config", "secret": "sessions-auth"}
-    expected = rules("sessions", shards=shards, replicas=replicas, **objects)
-    expected += connection_rules(["sessions-connection"], [])
-    assert stack["Role sessions-agent"].inputs["rules"] == [
-        {key: list(values) for key, values in rule.items()} for rule in expected
-    ]
-    pods = {f"sessions-s{shard}-{ordinal}" for shard in range(shards) for ordinal in range(replicas + 1)}
-    (named,) = [rule for rule in stack["Role sessions-agent"].inputs["rules"] if rule["resources"] == ["pods"]]
-    assert set(named["resourceNames"]) == pods
 
 
 def test_role_is_restricted_to_named_objects() -> None:

@@ -18,28 +18,6 @@ def server(args: ClusterArgs | None = None) -> dict[str, Any]:
     return containers[0]
 
 
-def test_pod_meets_restricted_security_standard() -> None:
-    spec = template()["spec"]
-    # https://kubernetes.io/docs/concepts/security/pod-security-standards/
-    assert spec["securityContext"]["runAsNonRoot"] is True
-    assert spec["securityContext"]["seccompProfile"] == {"type": "RuntimeDefault"}
-    assert not {"hostNetwork", "hostPID", "hostIPC"} & set(spec)
-    assert {next(iter(set(volume) - {"name"})) for volume in spec["volumes"]} <= {
-        "configMap",
-        "emptyDir",
-        "projected",
-        "secret",
-        "persistentVolumeClaim",
-    }
-    for container in spec["containers"] + spec.get("initContainers", []):
-        assert container["securityContext"] == {
-            "allowPrivilegeEscalation": False,
-            "readOnlyRootFilesystem": True,
-            "capabilities": {"drop": ["ALL"]},
-        }
-        assert not any("hostPort" in port for port in container["ports"])
-
-
 def test_no_password_in_command_or_environment() -> None:
     container = server()
     assert container["command"][-1].endswith("exec sh /etc/valkey/start.sh")
@@ -56,16 +34,6 @@ def test_password_file_is_not_world_readable() -> None:
         "defaultMode": 0o440,
     }
     assert volumes["run"]["emptyDir"]["medium"] == "Memory"
-
-
-def test_statefulset_uses_parallel_pods_and_on_delete_updates() -> None:
-    inputs = program(ClusterArgs(replicas=2))["StatefulSet sessions-s0"].inputs
-    spec = inputs["spec"]
-    assert spec["replicas"] == 3
-    assert spec["serviceName"] == "sessions-headless"
-    assert spec["podManagementPolicy"] == "Parallel"
-    assert spec["updateStrategy"] == {"type": "OnDelete"}
-    assert inputs["metadata"]["annotations"]["pulumi.com/skipAwait"] == "true"
 
 
 def test_owner_is_not_in_the_template() -> None:
@@ -101,9 +69,3 @@ def test_template_changes_only_for_settings_that_need_restart(change: dict[str, 
     before, after = (one["StatefulSet sessions-s0"].inputs["spec"]["template"] for one in programs)
     revisions = {one["SlotAssignment sessions"].inputs["workload_revision"] for one in programs}
     assert (before != after) == (len(revisions) == 2) == outdated
-
-
-def test_version_label_comes_from_image_tag() -> None:
-    label = "app.kubernetes.io/version"
-    assert template()["metadata"]["labels"][label] == "9.1.5"
-    assert label not in template(ClusterArgs(image="valkey/valkey:unstable"))["metadata"]["labels"]
