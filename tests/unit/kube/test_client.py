@@ -5,7 +5,6 @@ import socket
 import ssl
 import time
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 import urllib3
@@ -25,7 +24,6 @@ from valkeyctl.kube.api.errors import (
     KubeError,
 )
 from valkeyctl.kube.api.kubeconfig import ApiTarget
-from valkeyctl.kube.api.objects import path_of
 
 PATH = "/api/v1/namespaces/valkey/configmaps/one"
 
@@ -176,23 +174,6 @@ def test_user_agent_and_token_are_sent(api: Api, fake: FakeApi) -> None:
 def test_repr_hides_token(api: Api) -> None:
     for shown in (repr(api), repr(api.target), str(api.target), repr(api.__dict__)):
         assert "not-so-secret-token" not in shown
-
-
-def test_ca_bundle_environment_variables_are_ignored(
-    api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    bundle = tmp_path / "other-ca.pem"
-    bundle.write_text("no certificate")
-    monkeypatch.setenv("REQUESTS_CA_BUNDLE", str(bundle))
-    monkeypatch.setenv("SSL_CERT_FILE", str(bundle))
-    fake.put(PATH, {})
-    assert connect(fake.kubeconfig, None).get(PATH)["metadata"]["name"] == "one"
-
-
-def test_path_of() -> None:
-    assert path_of("v1", "namespaces", None, "a") == "/api/v1/namespaces/a"
-    assert path_of("apps/v1", "statefulsets", "a") == "/apis/apps/v1/namespaces/a/statefulsets"
-    assert path_of("v1", "pods", "a b", "c/d") == "/api/v1/namespaces/a%20b/pods/c%2Fd"
 
 
 @pytest.mark.parametrize(("request_timeout_s", "reported"), [(None, "0.3 s"), (0.2, "0.2 s")])

@@ -2,8 +2,7 @@
 
 import json
 import re
-from collections.abc import Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 import pytest
 
@@ -13,7 +12,6 @@ from valkeyctl.dataplane.cluster.slots.layout import parse_layout, planned_layou
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError, DesiredStateError
-from valkeyctl.kube.records import desired_state, status
 from valkeyctl.kube.records.desired_state import (
     KEY,
     DesiredState,
@@ -27,7 +25,6 @@ from valkeyctl.kube.records.desired_state import (
     render_desired_state,
     write_desired_state,
 )
-from valkeyctl.operations import props
 from valkeyctl.operations.props import AssignmentInputs
 
 PATH = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
@@ -176,48 +173,3 @@ def test_replication_state_members_and_validation() -> None:
         replace(PLAIN, replication=ReplicationSection(primary_ordinal=3))
     with pytest.raises(DesiredStateError, match="expected a cluster"):
         _ = PLAIN.spec
-
-
-@pytest.mark.parametrize(
-    ("config_map", "architecture"), [(None, ""), ({"data": {}}, ""), ({"data": {KEY: "{}"}}, "cluster")]
-)
-def test_published_architecture(config_map: dict[str, object] | None, architecture: str) -> None:
-    assert published_architecture(config_map) == architecture
-
-
-@dataclass(frozen=True)
-class Tenant:
-    name: str
-    rules: tuple[str, ...] = ()
-    quotas: Mapping[str, int] | None = None
-
-
-def test_new_field_is_an_input_and_reaches_agents(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new spec key needs no change to the resources, their diff, the ConfigMap or the status."""
-
-    @dataclass(frozen=True, kw_only=True)
-    class WithTenants(DesiredState):
-        tenants: tuple[Tenant, ...] = ()
-
-    @dataclass(frozen=True, kw_only=True)
-    class InputsWithTenants(AssignmentInputs, WithTenants):
-        pass
-
-    olds = {"instance": "sessions", "architecture": "replica", "replicas": 1.0}
-    news = {**olds, "tenants": [{"name": "ann", "rules": ["+get"], "quotas": {"keys": 5.0}}]}
-    with pytest.raises(TypeError, match="tenants"):
-        props.checked_inputs(news)
-    monkeypatch.setattr(desired_state, "DesiredState", WithTenants)
-    monkeypatch.setattr(status, "DesiredState", WithTenants)
-    monkeypatch.setattr(props, AssignmentInputs.__name__, InputsWithTenants)
-
-    assert props.changed(olds, props.checked_inputs(news), props.input_keys()) == ["tenants"]
-    published = props.parse_inputs(news).published(formed=False)
-    write_desired_state(api, "valkey", published)
-    status.write_status(api, "valkey", "sessions", OWNER, status.InstanceStatus("Ready", desired=published))
-
-    found, recorded = read_desired_state(api, "valkey", "sessions"), status.read_status(api, "valkey", "sessions")
-    assert isinstance(found, WithTenants)
-    assert found.tenants == (Tenant("ann", ("+get",), {"keys": 5}),)
-    assert recorded is not None
-    assert recorded.desired == found

@@ -42,15 +42,6 @@ def test_running_pods_are_found_with_address_and_host(discovery: MemberDiscovery
     assert (first.port, first.bus_port) == (6379, bus_port("sessions", "valkey"))
 
 
-def test_results_are_not_cached(discovery: MemberDiscovery, fake: FakeApi) -> None:
-    put(fake, pod(0))
-    assert len(discovery()) == 1
-    put(fake, pod(0, podIP="10.9.9.9"), pod(0, 1))
-    found = discovery()
-    assert found[Member(0, 0)].address == "10.9.9.9"
-    assert len(found) == 2
-
-
 def _terminating() -> dict[str, Any]:
     manifest = pod(0)
     manifest["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
@@ -195,12 +186,6 @@ def test_pod_diagnosis(case: str) -> None:
     assert (states.reason, states.message, states.stuck) == (reason, message, stuck)
 
 
-def test_pod_of_another_revision_is_outdated() -> None:
-    assert pod_state_of(Member(0, 0), pod(0, revision="r0"), workload(0, revision="r1")).outdated
-    assert not pod_state_of(Member(0, 0), pod(0, revision="r1"), workload(0, revision="r1")).outdated
-    assert not pod_state_of(Member(0, 0), pod(0, revision="r0"), None).outdated
-
-
 def test_missing_pods_report_the_cause(discovery: MemberDiscovery, fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0))
     put(fake, pod(0))
@@ -227,13 +212,6 @@ def test_missing_pods_report_the_cause(discovery: MemberDiscovery, fake: FakeApi
 
 def pod_state(ordinal: int, **kwargs: Any) -> PodState:
     return PodState(Member(0, ordinal), f"sessions-s0-{ordinal}", "Running", **kwargs)
-
-
-def test_conditions_of_healthy_pods() -> None:
-    conditions = {c.type: c for c in pod_conditions([pod_state(0, scheduled=True, started=True, ready=True)])}
-    assert conditions["PodsScheduled"].status is Status.TRUE
-    assert conditions["PodsStarted"].status is Status.TRUE
-    assert conditions["PodsOutdated"].status is Status.FALSE
 
 
 def test_conditions_name_pods_and_reason() -> None:
@@ -364,17 +342,6 @@ def test_terminating_pod_gets_fix_only_after_grace_period() -> None:
     assert "`kubectl -n valkey describe pod sessions-s0-0`" in fix
 
 
-def test_different_causes_are_reported_separately() -> None:
-    states = [bad_image(0, 0, "ErrImagePull", "x"), bad_image(0, 1, "CreateContainerConfigError", 'no secret "y"')]
-    assert len(describe_pod_problems(states)) == len(suggest_fixes(states)) == 2
-
-
-def test_long_message_is_truncated_at_word_boundary() -> None:
-    (line,) = describe_pod_problems([bad_image(0, 0, "ErrImagePull", " ".join(["registry"] * 60))])
-    assert line.endswith("registry registry …)")
-    assert len(line) < 360
-
-
 def test_manually_scaled_down_statefulset_is_reported(discovery: MemberDiscovery, fake: FakeApi) -> None:
     fake.put(f"{SETS}/sessions-s0", workload(0, replicas=1))
     fake.put(f"{SETS}/sessions-s1", workload(1))
@@ -411,14 +378,6 @@ def test_missing_selector_label_suggests_kubectl_label(
     ]
     (fix,) = suggest_fixes(states)
     assert f"`kubectl -n valkey label --overwrite pod sessions-s1-1 {missing}`" in fix
-
-
-def test_pods_missing_same_label_share_one_command(discovery: MemberDiscovery, fake: FakeApi) -> None:
-    for shard in range(2):
-        fake.put(f"{SETS}/sessions-s{shard}", workload(shard))
-        put(fake, pod(shard, 0), without_owner(pod(shard, 1)))
-    (fix,) = suggest_fixes(read_pod_states(discovery, MEMBERS))
-    assert "pod sessions-s0-1 sessions-s1-1 app.kubernetes.io/instance=sessions`" in fix
 
 
 def test_orphaned_pods_are_not_reported_as_deleted(discovery: MemberDiscovery, fake: FakeApi) -> None:

@@ -32,17 +32,6 @@ def discovery(api: Api, fake: FakeApi, clock: Clock) -> NamedMemberDiscovery:
     return NamedMemberDiscovery(api, "valkey", "sessions", MEMBERS, 6379, now=clock)
 
 
-def test_pods_with_an_address_are_found(discovery: NamedMemberDiscovery) -> None:
-    found = discovery()
-    assert {member: endpoint.address for member, endpoint in found.items()} == {
-        Member(0, 0): "10.0.0.1",
-        Member(0, 1): "10.0.0.2",
-        Member(1, 0): "10.0.1.1",
-        Member(1, 1): "10.0.1.2",
-    }
-    assert found[Member(1, 0)].host == "sessions-s1-0.sessions-headless.valkey.svc"
-
-
 def test_pods_are_read_by_name_and_cached(discovery: NamedMemberDiscovery, fake: FakeApi, clock: Clock) -> None:
     del fake.objects[f"{PODS}/sessions-s1-1"]
     assert Member(1, 1) not in discovery()

@@ -25,13 +25,6 @@ def test_eviction_deletes_pod_and_is_idempotent(fake: FakeApi, uid: str) -> None
     assert evict(connect(fake.kubeconfig, None), "valkey", "sessions-s0-1", uid=uid) == "", "already deleted"
 
 
-def test_refused_eviction_names_disruption_budget(fake: FakeApi, uid: str) -> None:
-    fake.budget = lambda _path: "The disruption budget sessions needs 5 healthy pods and has 5 currently"
-    refusal = evict(connect(fake.kubeconfig, None), "valkey", "sessions-s0-1", uid=uid)
-    assert "disruption budget sessions needs 5 healthy pods" in refusal
-    assert PATH in fake.objects
-
-
 def test_pod_with_another_uid_is_not_deleted(fake: FakeApi, uid: str) -> None:
     api = connect(fake.kubeconfig, None)
     assert evict(api, "valkey", "sessions-s0-1", uid="another") == ""

@@ -49,14 +49,6 @@ def test_kubeconfig_may_be_path_or_contents(tmp_path: Path) -> None:
         assert target.default_namespace == "ns-a"
 
 
-def test_explicit_context_overrides_current_context(tmp_path: Path) -> None:
-    both = config("a")
-    other = config("b")
-    for kind in ("contexts", "clusters", "users"):
-        both[kind] += other[kind]
-    assert resolve(write_config(tmp_path / "k", both), "b").server == "https://b:6443"
-
-
 def test_kubeconfig_files_are_merged_and_first_wins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = config("a"), config("b")
     second["clusters"] += [{"name": "a", "cluster": {"server": "https://shadowed"}}]

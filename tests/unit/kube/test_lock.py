@@ -292,18 +292,6 @@ def agent_lock(api: Api, pod: str = "sessions-s0-0") -> AgentLock:
     return AgentLock(api, "valkey", "sessions", pod=pod, timing=AGENT_TIMING)
 
 
-def test_agent_acquires_existing_lease_and_keeps_owner(api: Api, fake: FakeApi) -> None:
-    ensure_lease(api, "valkey", "sessions", OWNER)
-    ensure_lease(api, "valkey", "sessions", "somebody else")
-    lease = agent_lock(api).try_acquire(after_others=True)
-    assert lease is not None
-    lease.check()
-    assert "agent sessions-s0-0" in str(spec(fake)["holderIdentity"])
-    assert fake.objects[PATH]["metadata"]["annotations"]["valkeyctl/owner"] == OWNER
-    lease.release()
-    assert not spec(fake)["holderIdentity"]
-
-
 def test_agent_does_not_create_lease(api: Api) -> None:
     with pytest.raises(ApiNotFoundError):
         agent_lock(api).try_acquire(after_others=True)

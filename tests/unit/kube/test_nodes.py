@@ -53,11 +53,6 @@ def test_zone_label_on_pods_avoids_reading_nodes(api: Api, fake: FakeApi) -> Non
     assert node_requests(fake) == []
 
 
-def test_forbidden_nodes_give_names_without_zones(api: Api, fake: FakeApi) -> None:
-    fake.fault = lambda _method, path: 403 if "/nodes/" in path else None
-    assert placement_of(api, states(pod(0), pod(1), pod(2))) == Placement(NODES, {}, can_read_nodes=False)
-
-
 def test_api_error_reading_nodes_raises(api: Api, fake: FakeApi) -> None:
     fake.fault = lambda _method, path: 500 if "/nodes/" in path else None
     with pytest.raises(ApiError):

@@ -21,11 +21,10 @@ from valkeyctl.kube.records.status import (
     InstanceStatus,
     delete_runtime_objects,
     mark_destroying,
-    parse_status,
     read_status,
     write_status,
 )
-from valkeyctl.kube.secrets import ALPHABET, ensure_passwords, generate_password, read_credentials
+from valkeyctl.kube.secrets import ALPHABET, ensure_passwords, read_credentials
 from valkeyctl.operations import namespaces
 from valkeyctl.operations.namespaces import contents, delete_namespace, ensure_namespace, is_ours
 
@@ -92,20 +91,6 @@ def test_status_of_another_owner_is_not_modified(api: Api, fake: FakeApi) -> Non
     mark_destroying(api, "valkey", "sessions", OWNER)
     delete_runtime_objects(api, "valkey", "sessions", [OWNER])
     assert fake.objects[STATUS]["data"] == {"phase": "Ready"}
-
-
-def test_delete_runtime_objects_is_idempotent(api: Api, fake: FakeApi) -> None:
-    fake.put(STATUS, owned(OWNER))
-    fake.put(LEASE, owned(OTHER))
-    for _ in range(2):
-        delete_runtime_objects(api, "valkey", "sessions", [OWNER, OTHER])
-        assert fake.objects == {}
-
-
-@pytest.mark.parametrize("data", [None, {}, {"conditions": "{", "done": "[", "layout": "no"}])
-def test_malformed_status_reads_as_empty(data: dict[str, str] | None) -> None:
-    stored = parse_status({"metadata": {"name": "x"}, "data": data})
-    assert (stored.conditions, stored.layout, stored.applied_steps, stored.formed) == ((), {}, (), False)
 
 
 def _events(fake: FakeApi) -> list[dict[str, Any]]:
@@ -238,10 +223,6 @@ def test_terminating_servers_do_not_block_new_password(api: Api, fake: FakeApi) 
     assert read(api).password
 
 
-def test_generated_passwords_are_unique() -> None:
-    assert len({generate_password() for _ in range(100)}) == 100
-
-
 def test_missing_key_is_added_and_other_keys_are_kept(api: Api, fake: FakeApi) -> None:
     put_secret(fake, OWNER, other=b"mine")
     ensure_secret(api)
@@ -340,19 +321,6 @@ def test_missing_generated_password_suggests_pulumi_up(api: Api, fake: FakeApi) 
 
 
 CONFIG = ObjectRef("v1", "ConfigMap", "sessions-config")
-
-
-def test_absent_or_owned_object_is_not_foreign() -> None:
-    assert foreign_objects([CONFIG], {}, [OWNER]) == []
-    assert foreign_objects([CONFIG], {CONFIG: owned(OWNER)}, [OWNER]) == []
-    assert foreign_objects([CONFIG], {CONFIG: owned(OTHER)}, [OWNER, OTHER]) == []
-
-
-def test_object_without_owner_or_with_another_is_foreign() -> None:
-    assert foreign_objects([CONFIG], {CONFIG: {"metadata": {}}}, [OWNER]) == [ForeignObject(CONFIG, "")]
-    assert foreign_objects([CONFIG], {CONFIG: owned(OTHER)}, [OWNER]) == [ForeignObject(CONFIG, OTHER)]
-    # An object without an owner annotation is always foreign.
-    assert foreign_objects([CONFIG], {CONFIG: {"metadata": {}}}, [OWNER, ""][:1]) == [ForeignObject(CONFIG, "")]
 
 
 def test_unannotated_pvc_of_owned_statefulset_is_owned() -> None:

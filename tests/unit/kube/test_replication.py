@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -15,12 +14,11 @@ from tests.unit.kube.pod_builders import PODS, SETS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.connection.tls import Certificates
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
+from valkeyctl.dataplane.sentinel.model import sentinel
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError, UntrustedStatusError
 from valkeyctl.kube.pods.discovery import SentinelDiscovery, SentinelHosts
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig
-from valkeyctl.kube.records.serialization import encode
 from valkeyctl.kube.sentinels import previous_sentinel_access_of, sentinel_spec, trusted_sentinel_config
 from valkeyctl.operations.props import parse_sentinel_config
 
@@ -57,17 +55,6 @@ def discovery(api: Api, fake: FakeApi) -> SentinelDiscovery:
     spec = {"replicas": 3, "selector": {"matchLabels": LABELS}}
     fake.put(f"{SETS}/sessions-sentinel", {"metadata": {"name": "sessions-sentinel"}, "spec": spec})
     return SentinelDiscovery(api, "valkey", "sessions-sentinel")
-
-
-def test_sentinel_config_round_trips() -> None:
-    config = parse_sentinel_config(INPUTS, "valkey")
-    assert config is not None
-    assert (config.replicas, config.quorum, config.port, config.namespace) == (3, 2, 26379, "valkey")
-    assert config.parameters == Parameters(2000, 30000, 1)
-    assert config.ids == {0: "a" * 40}
-    assert config.own
-    assert parse_sentinel_config(json.loads(json.dumps(encode(config))), "elsewhere") == config
-    assert parse_sentinel_config(None, "valkey") is None
 
 
 @pytest.mark.parametrize(

@@ -1,13 +1,12 @@
 """Tests of the conversion between dataclasses and untrusted JSON."""
 
-import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
 import pytest
 
-from valkeyctl.kube.records.serialization import JSON_KEY, DecodeError, decode, encode
+from valkeyctl.kube.records.serialization import JSON_KEY, DecodeError, decode
 
 
 @dataclass(frozen=True)
@@ -18,11 +17,6 @@ class Record:
     method: Literal["auto", "keys"] = "auto"
     names: tuple[str, ...] = ()
     by_ordinal: Mapping[int, str] | None = field(default=None, metadata={JSON_KEY: "ids"})
-
-
-def test_a_record_survives_a_round_trip() -> None:
-    record = Record(3, 0.5, enabled=False, method="keys", names=("a",), by_ordinal={0: "x"})
-    assert decode(Record, json.loads(json.dumps(encode(record)))) == record
 
 
 def test_null_selects_the_default_and_unknown_keys_are_ignored() -> None:

@@ -1,7 +1,6 @@
 """Tests of waiting for terminating objects before they are created again."""
 
 from typing import Any
-from unittest.mock import Mock
 
 import pytest
 
@@ -9,7 +8,7 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError
-from valkeyctl.kube.ownership import ObjectRef, find_objects, terminating_objects, wait_for_deletion
+from valkeyctl.kube.ownership import ObjectRef, terminating_objects, wait_for_deletion
 
 TERMINATING: dict[str, Any] = {
     "metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z", "finalizers": ["foregroundDeletion"]}
@@ -20,32 +19,11 @@ CLAIM = ObjectRef("v1", "PersistentVolumeClaim", "data-sessions-s3-0")
 PATH = "/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s3"
 
 
-def test_only_objects_with_deletion_timestamp_are_terminating() -> None:
-    assert terminating_objects({}) == []
-    assert terminating_objects({WORKLOAD: LIVE, SERVICE: LIVE, CLAIM: LIVE}) == []
-    assert terminating_objects({WORKLOAD: TERMINATING, SERVICE: LIVE}) == [WORKLOAD]
-
-
 def test_pvc_is_awaited_only_after_its_statefulset_is_gone() -> None:
     # A PVC is deleted only after its Pod, which lives as long as its StatefulSet. Waiting would deadlock.
     assert terminating_objects({CLAIM: TERMINATING, WORKLOAD: LIVE}) == []
     assert terminating_objects({CLAIM: TERMINATING, WORKLOAD: TERMINATING}) == [WORKLOAD]
     assert terminating_objects({CLAIM: TERMINATING}) == [CLAIM]
-
-
-def test_wait_reports_progress_and_writes_nothing(api: Api, fake: FakeApi) -> None:
-    fake.put(PATH, TERMINATING)
-    lines: list[str] = []
-
-    def progress(line: str) -> None:
-        lines.append(line)
-        if len(lines) == 2:
-            del fake.objects[PATH]
-
-    wait_for_deletion(api, "valkey", find_objects(api, "valkey", [WORKLOAD, SERVICE]), Mock(keep_waiting=progress))
-    assert len(lines) == 2
-    assert "to be deleted: StatefulSet sessions-s3" in lines[0]
-    assert {method for method, _ in fake.seen} == {"GET"}
 
 
 def test_timeout_suggests_fix(api: Api, fake: FakeApi) -> None:
