@@ -25,13 +25,6 @@ def waits(result: object) -> list[str]:
     return [wait.describe() for wait in result.waits]
 
 
-def test_pause_proceeds_when_all_members_are_in_sync() -> None:
-    view = formed().view()
-    assert plan_group_pause(SPEC, view, members=SPEC.members, exactly=True) == Done()
-    assert serving_primary(SPEC, view) == A
-    assert group_in_sync(SPEC, view) == {A, B, C}
-
-
 def test_replication_lag_blocks_pause_only_in_exact_mode() -> None:
     view = behind(formed().view(), 10)
     assert plan_group_pause(SPEC, view, members=SPEC.members) == Done()

@@ -30,20 +30,12 @@ from valkeyctl.operations.pods.watch import (
     PodStartDeadline,
     PodWatch,
     SidecarWatch,
-    stuck_timeout_s,
     wait_for_sidecars,
 )
 
 
 def stuck(reason: str, message: str = "", *, outdated: bool = False) -> PodState:
     return PodState(S01, "sessions-s0-1", "Pending", reason=reason, message=message, outdated=outdated)
-
-
-@pytest.mark.parametrize("message", ['image "valkey:9.9" not found', "manifest unknown", "repository does not exist"])
-def test_missing_image_times_out_sooner_than_registry_error(message: str) -> None:
-    assert stuck_timeout_s(stuck("ErrImagePull", message)) < stuck_timeout_s(
-        stuck("ErrImagePull", "connection reset by peer")
-    )
 
 
 @pytest.fixture

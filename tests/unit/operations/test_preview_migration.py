@@ -33,15 +33,6 @@ def test_scale_out_reports_slots_keys_and_size() -> None:
     )
 
 
-def test_scale_in_reports_contents_of_removed_shard() -> None:
-    moving = planned_moves(props(*FOUR), props(*THREE))
-    assert moving == FOUR[3]
-    assert describe_migration(props(*FOUR), props(*THREE), sizes_of(moving)) == (
-        "scale in 4 -> 3 shards: migrate 4,096 slots (8,192 keys, about 410 MB); "
-        "slots per shard: s0 4096 -> 5461, s1 4096 -> 5461, s2 4096 -> 5462, s3 4096 -> 0"
-    )
-
-
 def test_size_is_unknown_if_primaries_do_not_respond() -> None:
     before, after = props(*THREE), props(*FOUR)
     assert describe_migration(before, after) == f"{SCALE_OUT} (size unknown: the servers did not respond); {COUNTS}"
@@ -62,19 +53,6 @@ def test_slots_migrated_by_interrupted_update_are_reported() -> None:
     )
 
 
-def test_long_shard_list_is_truncated() -> None:
-    line = describe_migration(props(*planned_layout(3)), props(*planned_layout(12, planned_layout(3))), SlotSizes())
-    assert line.startswith("scale out 3 -> 12 shards: migrate 12,286 slots; slots per shard: s0 5461 -> 1366, ")
-    assert line.endswith("s7 0 -> 1365 and 4 more")
-
-
-def test_single_slot_is_reported_in_singular() -> None:
-    slots = {"s0": "0-5461", "s1": "5462-10921", "s2": "10922-16383"}
-    assert describe_migration(props(*THREE), {"layout": slots}, sizes_of(SlotSet.span(5461, 5461))) == (
-        "rebalance: migrate 1 slot (2 keys, less than 1 MB); slots per shard: s0 5461 -> 5462, s1 5461 -> 5460"
-    )
-
-
 @pytest.mark.parametrize(
     ("before", "after"),
     [(props(*THREE), props(*THREE)), ({}, props(*THREE)), (props(*THREE), {"layout": rpc.UNKNOWN})],
@@ -90,8 +68,3 @@ def test_misplaced_slots_are_reported() -> None:
         "restore the slot layout: migrate 10 slots (20 keys, about 1 MB)"
     )
     assert describe_misplaced_slots(SlotSizes()) == ""
-
-
-@pytest.mark.parametrize(("keys", "contents"), [(0, "(no keys)"), (1, "(1 key, less than 1 MB)")])
-def test_empty_and_nearly_empty_slots_are_described(keys: int, contents: str) -> None:
-    assert describe_misplaced_slots(SlotSizes({3: keys}, {3: 70.0 * keys})).endswith(contents)

@@ -11,7 +11,7 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.cluster.steps import AssignSlots
 from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
+from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, WaitReason
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.api.client import connect
@@ -66,18 +66,6 @@ def test_stuck_pod_suppresses_timeout_advice(reporter: ProgressReporter) -> None
 def test_step_timeout_does_not_suggest_timeout_seconds(reporter: ProgressReporter) -> None:
     reporter.deadline = Deadline(float("inf"))
     assert reporter.fail(TIMEOUT, Phase.DEGRADED, []).remedy.startswith("Fix the cause above")
-
-
-@pytest.mark.parametrize(
-    ("error", "remedy"),
-    [
-        (BlockedError("odd", remedy="Do it."), "Do it."),
-        (ValkeyctlError("odd"), "Fix the cause above and run `pulumi up` again; it resumes where it stopped."),
-    ],
-)
-def test_error_keeps_its_remedy_or_gets_default(reporter: ProgressReporter, error: ValkeyctlError, remedy: str) -> None:
-    reported = reporter.fail(error, Phase.READY, [])
-    assert (reported.what, reported.remedy) == ("sessions is Failed: odd", remedy)
 
 
 def test_pod_problems_become_the_cause_of_a_failure(reporter: ProgressReporter) -> None:

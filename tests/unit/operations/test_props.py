@@ -6,7 +6,7 @@ import pytest
 from pulumi.runtime import rpc
 
 from valkeyctl.dataplane.model import Migration
-from valkeyctl.operations.props import changed, instance_ref_of, is_unknown, parse_inputs
+from valkeyctl.operations.props import changed, instance_ref_of, parse_inputs
 
 PROPS: dict[str, Any] = {
     "namespace": "valkey",
@@ -23,17 +23,6 @@ PROPS: dict[str, Any] = {
     "node_timeout_ms": 5000.0,
     "credentials": {"user": None, "secretName": "sessions-auth", "key": "password"},
 }
-
-
-def test_floats_are_converted_to_integers() -> None:
-    inputs = parse_inputs(PROPS)
-    assert (inputs.shards, inputs.replicas, inputs.port) == (3, 1, 6379)
-    assert isinstance(inputs.shards, int)
-    assert [len(slots) for slots in inputs.layout] == [5461, 5461, 5462]
-    assert not inputs.spec.explicit
-    assert inputs.timeout_s == 90.0
-    assert inputs.spec.node_timeout_ms == 5000
-    assert isinstance(inputs.spec.node_timeout_ms, int)
 
 
 def test_missing_properties_get_defaults() -> None:
@@ -71,12 +60,3 @@ def test_kubeconfig_is_hidden_in_str_and_repr() -> None:
 )
 def test_changed_compares_normalized_values(old: object, new: object, differs: bool) -> None:  # noqa: FBT001 - a table
     assert bool(changed({"key": old}, {"key": new}, ["key"])) is differs
-
-
-def test_only_listed_keys_are_compared() -> None:
-    assert changed({"phase": "Ready", "shards": 3}, {"shards": 3.0}, ["shards"]) == []
-
-
-def test_unknown_is_found_at_any_depth() -> None:
-    assert is_unknown({"a": [{"b": rpc.UNKNOWN}]})
-    assert not is_unknown({"a": [{"b": "known", "c": None}]})

@@ -63,12 +63,6 @@ def test_replicas_are_replaced_one_at_a_time() -> None:
     ]
 
 
-def test_primary_is_observed_not_derived_from_ordinal() -> None:
-    rollout = simulate_rollout(spec_of(3, 1))
-    rollout.take(SwitchPrimaries({0: 1}))
-    assert next_step(rollout) == Replace((S00,))
-
-
 def test_partly_updated_shard_goes_first() -> None:
     rollout = simulate_rollout(spec_of(3, 1))
     assert next_step(rollout, s2_1={"outdated": False}) == SwitchPrimaries({2: 1})

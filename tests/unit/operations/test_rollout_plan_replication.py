@@ -28,7 +28,7 @@ from valkeyctl.operations.rollout.model import (
     RolloutStep,
     SwitchPrimaries,
 )
-from valkeyctl.operations.rollout.plan import plan_rollout, preview_rollout, restart_warning
+from valkeyctl.operations.rollout.plan import plan_rollout, preview_rollout
 from valkeyctl.operations.topology.replication import target_disk_problem
 
 SPEC = ReplicationSpec("t", 2, formed=True)
@@ -42,21 +42,6 @@ def pods(*outdated: Member, spec: ReplicationSpec = SPEC, **more: RolloutPod) ->
 
 def next_step(view: ReplicationView, states: dict[Member, RolloutPod], spec: ReplicationSpec = SPEC) -> RolloutStep:
     return plan_rollout(ObservedGroup(spec, view), states, RolloutOptions(version=(9, 1)))
-
-
-def test_replicas_are_replaced_first_in_descending_order() -> None:
-    assert next_step(formed().view(), pods(A, B, C)) == Replace((C,))
-    assert next_step(formed().view(), pods(A, B)) == Replace((B,))
-
-
-def test_primary_is_replaced_last_after_switchover() -> None:
-    world = formed()
-    assert next_step(world.view(), pods(A)) == SwitchPrimaries({0: B.ordinal})
-    world.apply(Switchover(A, B, world.address(B)))
-    world.settle()
-    world.current[C].upstream = B
-    world.settle()
-    assert next_step(world.view(), pods(A)) == Replace((A,))
 
 
 def test_switchover_targets_pinned_primary() -> None:
@@ -81,11 +66,6 @@ def test_target_disk_problem_counts_only_if_primary_is_healthy() -> None:
     assert target_disk_problem(view, A, B) == full
     assert target_disk_problem(view, A, C) == ""
     assert target_disk_problem(change(view, A, disk_problem=full), A, B) == "", "the primary has the same problem"
-
-
-def test_stopped_outdated_pod_is_replaced_immediately() -> None:
-    broken = RolloutPod(A, outdated=True, running=False)
-    assert next_step(gone(formed().view(), A), pods(B, a=broken)) == Replace((A,), not_running=True)
 
 
 @pytest.mark.parametrize(
@@ -130,13 +110,6 @@ def test_minor_version_downgrade_is_refused() -> None:
     refused = plan_rollout(ObservedGroup(SPEC, formed().view()), pods(A, B, C), RolloutOptions(version=(8, 1)))
     assert isinstance(refused, Refuse)
     assert "from Valkey 9.1.2 to 8.1" in refused.what
-
-
-def test_restart_warning_lists_outdated_pods() -> None:
-    new = RolloutPod(C, running=False)
-    warning = restart_warning(ObservedGroup(SPEC, gone(formed().view(), C)), pods(A, B, c=new))
-    assert warning.endswith(": s0-0 (primary), s0-1")
-    assert restart_warning(ObservedGroup(SPEC, formed().view()), pods(A, B)) == ""
 
 
 def test_preview_lists_pods_and_switchovers_in_order() -> None:

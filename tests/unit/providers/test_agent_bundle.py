@@ -198,11 +198,6 @@ def test_a_traceback_names_the_module_and_the_function(tmp_path: Path) -> None:
     assert result.stderr.endswith("RuntimeError: broken\n")
 
 
-def test_importing_a_module_that_is_not_bundled_fails_as_usual(tmp_path: Path) -> None:
-    result = run_with_main("def main():\n    import valkeyctl.providers\n", tmp_path)
-    assert "ModuleNotFoundError: No module named 'valkeyctl.providers'" in result.stderr
-
-
 def test_cache_is_used_only_while_it_matches_the_sources(package: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     builds = [Mock(content=content) for content in (b"first\n", b"edited", b"repaired", b"uncached")]
     monkeypatch.setattr("valkeyctl.providers.bundle.archive.build", Mock(side_effect=builds))

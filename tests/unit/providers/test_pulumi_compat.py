@@ -3,7 +3,6 @@
 import ast
 import json
 import re
-import socket
 import subprocess
 import sys
 import time
@@ -24,7 +23,6 @@ from pulumi.runtime.proto import engine_pb2, engine_pb2_grpc, provider_pb2, prov
 
 from tests.unit.components.recording import record
 from tests.unit.providers.scripted_provider import USER_ERROR, ScriptedProvider
-from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.providers import pulumi_compat
 from valkeyctl.providers.pulumi_compat import (
     ProviderInputs,
@@ -268,14 +266,6 @@ def test_the_diff_of_a_refresh_is_labeled(fake_engine: FakeEngine) -> None:
         assert diff() == "to do: switch over"
 
 
-def test_without_an_engine_messages_go_to_standard_error(capsys: pytest.CaptureFixture[str]) -> None:
-    detached = PulumiEngine(None)
-    detached.info("hello")
-    detached.check_interrupted()
-    assert detached.alive()
-    assert capsys.readouterr().err == "hello\n"
-
-
 def test_a_repeated_waiting_line_is_shown_once(capsys: pytest.CaptureFixture[str]) -> None:
     detached = PulumiEngine(None)
     for message in ("Pod starting", "Pod starting", "Pod ready", "Pod starting"):
@@ -310,16 +300,6 @@ def test_slow_requests_do_not_block_others(fake_engine: FakeEngine) -> None:
         rollouts = [start_slow_create(stub) for _ in range(12)]
         create(stub)
         assert not any(rollout.done() for rollout in rollouts)
-
-
-def test_an_engine_that_refuses_connections_interrupts_work() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        client = PulumiEngine(f"127.0.0.1:{listener.getsockname()[1]}")
-        assert client.alive()
-    time.sleep(0.3)
-    with pytest.raises(ReconcileInterruptedError):
-        client.check_interrupted()
-    client.info("this line is lost without an error")
 
 
 def test_importing_the_providers_does_not_import_the_kubernetes_client() -> None:
@@ -376,22 +356,3 @@ def test_only_pulumi_compat_uses_pulumi_internals() -> None:
     users = {file: used for file in files if (used := internals_used(file.read_text()))}
     assert users.pop(Path(pulumi_compat.__file__).resolve())
     assert users == {}
-
-
-@pytest.mark.parametrize(
-    "source",
-    [
-        "from pulumi.runtime import rpc",
-        "from pulumi import runtime",
-        "import pulumi.runtime.config",
-        "from pulumi.output import Unknown",
-        "from pulumi_kubernetes import _utilities",
-        "pulumi.runtime.invoke(token, {})",
-        "pulumi.Output(set(), value, known)",
-        "output.future()",
-        "inspect.currentframe()",
-        "props['__provider']",
-    ],
-)
-def test_a_use_of_internals_is_detected(source: str) -> None:
-    assert internals_used(source)

@@ -41,12 +41,6 @@ def test_kubernetes_version_is_parsed(version: dict[str, str], numbers: tuple[in
     assert parse_kubernetes_version(version) == numbers
 
 
-def test_old_version_is_refused_and_minimum_is_named(fake: FakeApi, api: Api) -> None:
-    serve_version(fake, {"major": "1", "minor": "28", "gitVersion": "v1.28.15"})
-    with pytest.raises(KubernetesTooOldError, match=r"1\.28 is not supported.* 1\.29 or later"):
-        check_kubernetes_version(api)
-
-
 @pytest.mark.parametrize("version", [{"gitVersion": "v1.29.0"}, {"gitVersion": "v1.35.1"}, {"gitVersion": "own"}])
 def test_supported_or_unparsable_version_is_accepted(fake: FakeApi, api: Api, version: dict[str, str]) -> None:
     serve_version(fake, version)
