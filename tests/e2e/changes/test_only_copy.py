@@ -8,6 +8,7 @@ from tests.e2e.changes.steps import deploy, lossless, volumes
 from tests.e2e.harness import replication
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.quota import allow_cpu_requests
 from tests.e2e.harness.replication import FAILOVER, REPLICA
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys import steps
@@ -38,6 +39,17 @@ def test_upgrade_resumes_while_a_temporary_replica_is_the_primary(deployment: De
         deployment.apply()
     assert steps.minor_versions(deployment) == {"9.1"}
     assert deployment.pod_uids().keys() == PODS
+
+
+def test_resize_needs_quota_for_two_new_pods(deployment: Deployment[Any], kube: Kube) -> None:
+    stack, pods, resources = deployment.stack, deployment.pod_uids(), SPECS["cache"]["resources"]
+    # The other Pods request far less than 500m together.
+    allow_cpu_requests(kube, stack.namespace, "1500m")
+    stack.merge("cache", resources={**resources, "requests": {**resources["requests"], "cpu": "750m"}})
+    steps.assert_refused(stack.up(expect=None), "has no room for the rollout", "requests.cpu")
+    assert deployment.pod_uids() == pods
+    # The next step rolls out a size that fits.
+    stack.merge("cache", resources={**resources, "requests": {**resources["requests"], "cpu": "20m"}})
 
 
 def test_adding_volumes(deployment: Deployment[Any]) -> None:

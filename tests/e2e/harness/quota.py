@@ -10,6 +10,11 @@ def allow_pods(kube: Kube, namespace: str, pods: int) -> None:
     _allow(kube, namespace, {"pods": str(pods)})
 
 
+def allow_cpu_requests(kube: Kube, namespace: str, amount: str) -> None:
+    """Limit the CPU requests of all Pods in the namespace, and wait until the quota is enforced."""
+    _allow(kube, namespace, {"requests.cpu": amount})
+
+
 def allow_no_jobs(kube: Kube, namespace: str) -> None:
     """Forbid new Jobs in the namespace, and wait until the quota is enforced."""
     _allow(kube, namespace, {"count/jobs.batch": "0"})

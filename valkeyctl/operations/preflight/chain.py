@@ -20,6 +20,7 @@ from valkeyctl.operations.preflight import (
     immutable,
     memory,
     pod_templates,
+    quota,
     steps,
     storage,
     tls,
@@ -82,6 +83,7 @@ CHAIN = (
     Step(secret_distribution.check, CHECK | CREATE | UPDATE),
     Step(storage.warn_of_missing_classes, CHECK),
     Step(pod_templates.check_pod_templates, CHECK),
+    Step(quota.refuse_growth_beyond_quota, CHECK, needs_servers=True),
     # The preparation of the first write.
     Step(steps.wait_for_terminating, CREATE | UPDATE),
     Step(steps.release_field_managers, CREATE),

@@ -1,0 +1,46 @@
+"""Tests of the check that larger Pods fit into the ResourceQuotas."""
+
+import json
+from contextlib import nullcontext
+from typing import Any
+
+import pytest
+
+from tests.unit.kube import pod_builders
+from tests.unit.kube.fake_api import FakeApi, Object
+from tests.unit.kube.test_objects import owned
+from tests.unit.operations.changes import change
+from tests.unit.providers.test_providers import NAMESPACE, OWNER, STATUS, props
+from valkeyctl.dataplane.errors import ChangeRefusedError
+from valkeyctl.operations.preflight import chain
+
+
+def containers(memory_mib: int) -> Object:
+    return {"containers": [{"name": "server", "resources": {"limits": {"memory": f"{memory_mib}Mi"}}}]}
+
+
+@pytest.mark.parametrize(
+    ("size", "hard", "more", "refusal"),
+    [
+        (200, 350, {"may_add_replica": True}, "needs 450Mi of memory"),
+        (200, 450, {"may_add_replica": True}, ""),
+        (200, 249, {"persistent": True}, "needs 250Mi of memory"),
+        (200, 250, {"persistent": True}, ""),
+        (100, 120, {"persistent": True}, ""),
+    ],
+)
+def test_rollout_needs_room_for_its_last_pod(
+    fake: FakeApi, size: int, hard: int, more: dict[str, Any], refusal: str
+) -> None:
+    """The only member has 100Mi, and other Pods have 50Mi."""
+    pod, workload = pod_builders.pod(0), pod_builders.workload(0, replicas=1)
+    pod["spec"] |= containers(100)
+    pod_builders.store(fake, pod)
+    fake.put("/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s0", workload)
+    fake.put(STATUS, owned(OWNER, data={"formed": "true"}))
+    status = {"hard": {"memory": f"{hard}Mi", "pods": "1"}, "used": {"memory": "150Mi", "pods": "1"}}
+    fake.put(f"{NAMESPACE}/resourcequotas/team", {"spec": {}, "status": status})
+    templates = json.dumps([["sessions-s0", "", {"metadata": {}, "spec": containers(size)}]])
+    news = props(fake, objects=[], workload_revision="r2", pod_templates=templates, **more)
+    with pytest.raises(ChangeRefusedError, match=refusal) if refusal else nullcontext():
+        chain.run(chain.CHECK, change({**news, "workload_revision": "r1"}, news))
