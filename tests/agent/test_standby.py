@@ -25,6 +25,8 @@ from valkeyctl.cli.connect import select_pod
 from valkeyctl.cli.members import SourceOverview
 from valkeyctl.dataplane.auth.acl import ADMIN
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.kube.records.source import SourceRecord
+from valkeyctl.kube.records.status import write_source
 from valkeyctl.operations.topology.source import fence, reports
 from valkeyctl.operations.topology.source.update import SourceUpdate
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
@@ -218,6 +220,24 @@ def test_forced_promotion_and_failback(capsys: pytest.CaptureFixture[str]) -> No
         assert west.pods.primaries() == []
 
 
+def test_canceled_switchover_promotes_no_standby_that_cannot_query_its_source() -> None:
+    with site("9.1", 0) as east, site("9.1", 0) as west:
+        east.promote()
+        east.write("first")
+        west.follow(east)
+        token = east.follow(west)
+        west.pods.store_secret("other", {"password": "outdated"})
+        eventually(lambda: "rejected the credentials" in west.status().problem, west.pods)
+        east.promote(token)
+        east.write("after the cancellation")
+        with refused("may be active", "rejected the credentials"):
+            west.promote(token)
+        write_source(west.pods.api, NAMESPACE, INSTANCE, SourceRecord(was_primary=True))  # As any of its Pods can.
+        with refused("promotionToken"):
+            west.promote()
+        assert west.pods.primaries() == []
+
+
 def test_killed_switchover_resumes_and_can_be_canceled() -> None:
     with site("9.1", 1) as east, site("9.1", 0) as west:
         east.promote()
@@ -235,6 +255,9 @@ def test_killed_switchover_resumes_and_can_be_canceled() -> None:
             token = east.follow(west)
         assert (east.pods.primaries(), west.has(*writer.keys)) == ([], True)
         with killed_in(SourceUpdate, "_pending_disconnect"):
+            west.promote(token)
+        with patch("valkeyctl.operations.topology.source.update.observe") as observe, refused("was interrupted"):
+            observe.return_value.configure_mock(nodes={}, primaries=[], missing=[FIRST])
             west.promote(token)
 
         with refused("To cancel the switchover", token):

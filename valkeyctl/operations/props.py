@@ -220,6 +220,7 @@ class AssignmentInputs(DesiredState):
         previous_origin: The origin in the `bootstrap` key of the last successful update, or "".
         previous_sentinel_config: The previous Sentinels according to Pulumi's state.
         previous_source: The source that the instance replicated according to Pulumi's state.
+        previous_switchover: The token of the switchover that is done according to Pulumi's state, or "".
         layout_changed: Whether the layout has changed since the cluster was last Ready.
         maxmemory_raised: Whether `maxmemory` has been raised since the cluster was last Ready.
     """
@@ -253,6 +254,7 @@ class AssignmentInputs(DesiredState):
     previous_origin: str = field(default="", metadata=COMPUTED)
     previous_sentinel_config: SentinelConfig | None = field(default=None, metadata=COMPUTED)
     previous_source: SourceConfig | None = field(default=None, metadata=COMPUTED)
+    previous_switchover: str = field(default="", metadata=COMPUTED)
     layout_changed: bool = field(default=False, metadata=COMPUTED)
     maxmemory_raised: bool = field(default=False, metadata=COMPUTED)
 
@@ -308,12 +310,14 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
         section = {"replication": {**inputs, "sentinel": sentinel}}
     decoded = decode(AssignmentInputs, {**inputs, **section})
     previous_bootstrap: Props = olds.get("bootstrap") or {}
+    previous_switchover = None if olds.get("paused") else _parse_switchover(olds)
     return replace(
         decoded,
         bootstrap=decoded.bootstrap and decoded.bootstrap.in_namespace(namespace),
         backup_location=decoded.backup_location.replace(NAMESPACE_REFERENCE, namespace),
         previous_origin=previous_bootstrap.get("origin", "").replace(NAMESPACE_REFERENCE, namespace),
         switchover=_parse_switchover(props),
+        previous_switchover=previous_switchover.token if previous_switchover else "",
         bootstrapped=str(olds.get("bootstrapped") or ""),
         restore_tokens=tuple(olds.get("restore_tokens") or ()),
         previous_sentinel_config=parse_sentinel_config(olds.get("sentinel"), instance_ref_of(olds).namespace),

@@ -76,8 +76,8 @@ class Observation:
         published: Whether the agents have the current desired state.
         problem: Why the instance could not be observed, or "".
         rollout: Descriptions of the Pod replacements and switchovers that an update would perform, in order.
-        data_loss: The data loss that blocks an update unless `allowDataLoss` is set. This excludes members that an
-            update would wait for without that option and abandon with it.
+        data_loss: The data loss that blocks an update unless `allowDataLoss` is set.
+        promotion: The preview line for a promotion that `todo` does not show, or that may lose data.
         outputs: The resource's outputs.
         tolerance: The condition `FaultTolerant`, if it applies. It is no output, because it changes without drift.
     """
@@ -88,6 +88,7 @@ class Observation:
     problem: str = ""
     rollout: tuple[str, ...] = ()
     data_loss: Blocked | None = None
+    promotion: str = ""
     migration: MigrationEstimate = field(default_factory=MigrationEstimate)
     outputs: Mapping[str, Any] = field(default_factory=dict[str, Any])
     tolerance: tuple[Condition, ...] = ()

@@ -95,7 +95,7 @@ def source_at(address: str) -> dict[str, Any]:
     return {
         "host": address,
         "username": "standby",
-        "passwordSecret": {"name": f"{INSTANCE}-users", "key": "standby"},
+        "passwordSecret": {"name": f"{INSTANCE}-users", "key": "source"},
         "tls": {"caSecret": {"name": "other-site"}, "serverName": f"{INSTANCE}-rw"},
     }
 
@@ -117,7 +117,8 @@ def sites(module_sandbox: Sandbox, kube: Kube) -> Iterator[Sites]:
         for site in (east, west):
             TlsSecret(site, kube, site.folder / "ca")
             s3.grant(site.namespace)
-            users = {"metadata": {"name": f"{INSTANCE}-users"}, "stringData": {"standby": PASSWORD}}
+            passwords = dict.fromkeys(("standby", "source"), PASSWORD)
+            users = {"metadata": {"name": f"{INSTANCE}-users"}, "stringData": passwords}
             kube.create("secrets", site.namespace, users)
         for site, other in ((east, west), (west, east)):
             ca = base64.b64decode((kube.get("secrets", other.namespace, SECRET) or {})["data"]["ca.crt"]).decode()
@@ -194,6 +195,27 @@ def test_standby_loses_a_pod_and_rolls_without_a_full_sync_from_the_source(sites
     sites.written += record.acknowledged
     sites.west.await_writes(sites.written)
     assert sites.west.full_syncs_begun() == 0
+
+
+def test_token_of_a_canceled_switchover_is_refused(sites: Sites) -> None:
+    east, west = sites.east, sites.west
+
+    def store_password(password: str) -> None:
+        secret = {"stringData": {"source": password}}
+        west.group.kube.patch("secrets", west.group.namespace, f"{INSTANCE}-users", secret)
+
+    east.declare(west, enabled=True)
+    east.up()
+    token = east.group.stack.outputs()[INSTANCE]["promotionToken"]
+    store_password("outdated")
+    eventually("west cannot log in", lambda: "credentials" in west.source()["problem"], timeout_s=RECOVERY_TIMEOUT_S)
+    east.declare(west, enabled=False, token=token)
+    east.up()
+    sites.written += east.group.client.write(RW, 10, first=4_000_000)
+    west.declare(east, enabled=False, token=token)
+    assert_refused(west.group.stack.run("preview", expect=None), "may be active", "rejected the credentials")
+    store_password(PASSWORD)
+    west.await_writes(sites.written)
 
 
 def test_switchover_to_the_replica_instance(sites: Sites) -> None:

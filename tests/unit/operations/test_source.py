@@ -29,6 +29,7 @@ from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.operations.preflight.checks import check_source
 from valkeyctl.operations.props import parse_inputs
 from valkeyctl.operations.rollout.model import Replace
+from valkeyctl.operations.topology.replication import describe_promotion
 from valkeyctl.operations.topology.source.preview import LiveSource, describe_changes
 from valkeyctl.operations.topology.source.rules import IDLE_S, cutover_obstacle, promotion_obstacle
 
@@ -134,7 +135,9 @@ READ_ONLY = SourceReport(history=History("id", 100))
     ("token", "record", "source", "expected"),
     [
         ("id:100", None, READ_ONLY, ""),
-        ("id:100", None, None, ""),
+        ("id:100", None, SourceReport(history=History("restarted", 0)), ""),
+        ("id:100", None, None, "may be active"),
+        ("id:100", None, SourceReport(history=History("promoted", 130, "id", 100)), "has accepted writes"),
         ("id:100", None, replace(READ_ONLY, is_primary=True), "not fenced"),
         ("id:130", None, READ_ONLY, "last 30 bytes"),
         ("earlier:50", None, None, "not from the last fence"),
@@ -143,7 +146,6 @@ READ_ONLY = SourceReport(history=History("id", 100))
         ("", None, READ_ONLY, "is not set"),
         ("id:100", FENCED, READ_ONLY, ""),
         ("id:100", FENCED, SourceReport(), "may be active"),
-        ("", SourceRecord(was_primary=True), None, ""),
     ],
 )
 def test_promotion_needs_the_position_of_a_fenced_source(
@@ -177,6 +179,18 @@ def test_preview_of_a_forced_promotion_shows_the_last_contact(fake: FakeApi) -> 
     loss, risk = preview(fake, live, allow_data_loss=True)
     assert all(fact in loss for fact in ("!accept DATA LOSS", "2m ago", "up to 7m ago"))
     assert "NOT fenced" in risk
+
+
+def test_preview_shows_the_member_that_a_promotion_abandons() -> None:
+    restarted = ReplicaLink(up=False, syncing=False, was_up=False)
+    view = change(change(gone(formed().view(), A, for_s=0), B, link=restarted), C, link=restarted)
+
+    def line(*, allowed: bool) -> str:
+        spec = ReplicationSpec("t", 2, formed=True, persistent=True, accept_data_loss=allowed)
+        return describe_promotion(spec, view, is_shown=True)
+
+    assert line(allowed=False) == ""
+    assert all(fact in line(allowed=True) for fact in ("DATA LOSS", "promote s0-1", "s0-0 may have newer data"))
 
 
 def test_preview_shows_data_that_a_standby_would_discard(fake: FakeApi) -> None:

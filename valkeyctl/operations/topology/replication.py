@@ -10,7 +10,7 @@ from typing import Any
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.dataplane.info import candidate_disk_problem, minor_version_tuple
-from valkeyctl.dataplane.model import Member, pluralize, pod_name
+from valkeyctl.dataplane.model import Member, join_names, pluralize, pod_name
 from valkeyctl.dataplane.operation import Operation, Progress
 from valkeyctl.dataplane.reconcile.plan import Plan, PlanLine, Steps, lines_of
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
@@ -118,6 +118,7 @@ class ReplicationTopology(Topology):
             todo = (*todo, PlanLine("update the EndpointSlices to match the current roles"))
         elif are_zone_hints_outdated(session, status.zones if status else {}):
             todo = (*todo, PlanLine("update the zone hints of the replicas' EndpointSlice"))
+        is_shown = _promotes(observed.plan) and not query.spec_changed
         tolerance = ToleranceCheck(session.api, session.ref.namespace, self.desired)
         return Observation(
             up_to_date=not (todo or rollout) and not any(pod.outdated for pod in pods.values()),
@@ -126,6 +127,9 @@ class ReplicationTopology(Topology):
             data_loss=data_loss_blocker(
                 lambda allowed: plan(replace(observed.spec, accept_data_loss=allowed), observed.view)
             ),
+            promotion=""
+            if self.desired.previous_source
+            else describe_promotion(observed.spec, observed.view, is_shown=is_shown),
             outputs=group_outputs(self.desired, observed.report, pod_states, status.promotion_token if status else ""),
             tolerance=tolerance.conditions(observed.report.phase, observed.report.primaries, pod_states),
         )
@@ -210,9 +214,9 @@ def group_outputs(desired: AssignmentInputs, health: GroupReport, pods: list[Pod
 
 
 def pending_switchover(desired: AssignmentInputs, status: InstanceStatus | None) -> SwitchoverSpec | None:
-    """Return the requested switchover, unless the status shows that it is already done."""
-    request = desired.switchover
-    return None if request is None or (status is not None and status.switchover_id == request.token) else request
+    """Return the requested switchover, unless Pulumi's state or the status shows that it is already done."""
+    request, done = desired.switchover, (desired.previous_switchover, status and status.switchover_id)
+    return None if request is None or request.token in done else request
 
 
 def observe_group(
@@ -228,6 +232,23 @@ def observe_group(
         uses_lease=session.desired.automatic_failover_s is not None,
         recorded=recorded_primary(status),
     )
+
+
+def describe_promotion(spec: ReplicationSpec, view: ReplicationView, *, is_shown: bool) -> str:
+    """Return `Observation.promotion`, assuming that no missing member returns. `is_shown`: `todo` has it. Pure."""
+    spec = replace(spec, member_timeout_s=0)
+    choice = decide_primary(ReplicationState(spec, view))
+    if not spec.formed or choice.candidate is None or choice.waits or choice.problem:
+        return ""
+    line = f"promote {choice.candidate.member}, because no member is the primary"
+    awaited = decide_primary(ReplicationState(replace(spec, accept_data_loss=False), view)).waits
+    if names := join_names([str(member) for member, _ in awaited]):
+        return f"accept DATA LOSS because `allowDataLoss` is set: {line}, although {names} may have newer data"
+    return "" if is_shown else line
+
+
+def _promotes(planned: Plan[Action]) -> bool:
+    return isinstance(planned, Steps) and any(isinstance(step, Promote) for step in planned.actions)
 
 
 def best_replica(spec: ReplicationSpec, view: ReplicationView) -> Member | None:
@@ -288,7 +309,7 @@ class _UpdateLoop(GroupLoop):
         # Update the endpoints now, because the rest of the plan may wait a long time for a missing member.
         self._endpoints.update(current, view)
         planned = self.mode.adapt_plan(decide(current, view))
-        if isinstance(planned, Steps) and any(isinstance(step, Promote) for step in planned.actions):
+        if _promotes(planned):
             vacate_unused_lease(self.group.api, self._desired)
         return planned
 

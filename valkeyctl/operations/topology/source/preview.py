@@ -11,6 +11,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.observe import observe
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.operations.bootstrap.preview import preview_first_sync
@@ -18,17 +19,19 @@ from valkeyctl.operations.live_instance import find_group
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs
 from valkeyctl.operations.session import REPLY_TIMEOUT_S
-from valkeyctl.operations.topology.source.reports import current_source, request_report
+from valkeyctl.operations.topology.source import reports
 from valkeyctl.operations.topology.source.rules import (
     cutover_obstacle,
     describe_contact,
     failback_error,
     promotion_error,
     promotion_obstacle,
+    reverts_fence,
 )
 
 Lines = Iterator[tuple[str, bool]]
 """Lines of the preview, each with whether it is a warning."""
+_POLL_S = 0.3
 _CONSENT = "accept DATA LOSS because `allowDataLoss` is set"
 
 
@@ -54,6 +57,8 @@ def preview_source(desired: AssignmentInputs, log: Engine) -> None:
         preview_first_sync(desired, source, log)
         end = "it is promoted" if source.standby else "`bootstrap` is removed, which is the cutover"
         log.log_planned(f"stay read-only until {end}")
+        if source.standby and desired.allow_data_loss and desired.persistent:
+            log.log_planned(f"{_CONSENT}: replace any data on retained volumes with that of the source", warn=True)
     for line, warn in describe_changes(desired, live) if live else ():
         log.log_planned(line, warn=warn)
 
@@ -62,9 +67,13 @@ def _observe(desired: AssignmentInputs) -> LiveSource | None:
     with suppress(ValkeyctlError):  # `Preflight` reports an unreachable API server.
         group = find_group(desired.ref)
         if group is not None and group.status is not None and group.status.formed:
-            current = current_source(group.api, desired.ref, desired.previous_source)
+            current = reports.current_source(group.api, desired.ref, desired.previous_source)
+            # The address of a fenced source leads to no server for a moment after the fence, or after a lost Pod.
+            report, needs_source = None, desired.promotion_token and not desired.allow_data_loss
+            for _ in Poll("the source", reports.PROBLEM_TIMEOUT_S if needs_source else 0, _POLL_S) if current else ():
+                if (report := reports.request_report(group.discovery, desired.ref.transport)) and report.history:
+                    break
             view = observe(group.spec, group.discovery(), group.dialer, timeout_s=REPLY_TIMEOUT_S)
-            report = request_report(group.discovery, desired.ref.transport) if current else None
             return LiveSource(current, group.status.source, view, report)
     return None
 
@@ -110,6 +119,8 @@ def _describe_fence(desired: AssignmentInputs, source: SourceConfig, live: LiveS
 def _describe_promotion(desired: AssignmentInputs, source: SourceConfig, live: LiveSource) -> Lines:
     if live.view.primaries:
         yield f"stay writable, and do not become a standby of {source.address}", False
+    elif reverts_fence(desired, live.record):
+        yield "cancel the unfinished fence: promote a member of this instance again", False
     elif not (obstacle := promotion_obstacle(desired.promotion_token, live.record, live.view, live.report)):
         if live.record is not None and live.record.was_primary:
             yield (

@@ -11,6 +11,7 @@ from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.source import SourceRecord
+from valkeyctl.operations.props import AssignmentInputs
 
 IDLE_S = 3.0
 """Seconds without a write after which the source's clients count as stopped."""
@@ -45,24 +46,36 @@ def promotion_obstacle(
 ) -> str:
     """Return why promoting a standby could lose writes or leave two instances writable, or "" if it cannot.
 
-    The token proves that the other instance has been fenced, and gives its last position. A fenced instance can use
-    its own token to cancel the switchover, but only while it can see that the other one has not used it.
+    The token gives the position at which an instance was fenced. That instance can use it too, to cancel the
+    switchover. Either one must therefore observe, in `report`, that the other has not used it.
     """
-    if record is not None and record.is_fencing:
-        return ""  # No token has been issued.
     if report is not None and report.is_primary:
         return "the source is not fenced: it still accepts writes"
     if not token:
         return "`standby.promotionToken` is not set"
-    if record is not None and token == record.promotion_token:
-        is_seen = report is not None and report.history is not None
-        return "" if is_seen else "this instance issued the token, and the source does not respond, so it may be active"
-    stream, _, offset = token.partition(":")
+    stream, _, digits = token.partition(":")
+    offset, is_own = int(digits) if digits.isdecimal() else -1, record is not None and token == record.promotion_token
     offsets = [node.history.offset for node in view.nodes.values() if node.history.replication_id == stream]
-    if not (offsets and offset.isdecimal()) or int(offset) < max(offsets):
+    if not is_own and (not offsets or offset < max(offsets)):
         return "`standby.promotionToken` is not from the last fence of the instance that this standby replicates"
-    missing = int(offset) - max(offsets)
-    return f"the standby lacks the last {missing:,} bytes of the source's writes" if missing else ""
+    if not is_own and offset > max(offsets):
+        return f"the standby lacks the last {offset - max(offsets):,} bytes of the source's writes"
+    return _source_obstacle(report, stream, offset)
+
+
+def _source_obstacle(report: SourceReport | None, stream: str, offset: int) -> str:
+    if report is None or report.history is None:
+        cause = f" ({report.problem.as_error().problem})" if report and report.problem else ""
+        return f"the source cannot be queried, so it may be active{cause}"
+    # A member that has restarted has no offset.
+    if report.history.offset > (offset if report.history.replication_id == stream else 0):
+        return "the source has accepted writes since the token was issued"
+    return ""
+
+
+def reverts_fence(desired: AssignmentInputs, record: SourceRecord | None) -> bool:
+    """Return whether the spec reverts a fence that has issued no token. Pods can write `record`, but not the state."""
+    return record is not None and record.is_fencing and desired.previous_source is None
 
 
 def failback_error(source: SourceConfig, cause: str) -> BlockedError:
@@ -91,8 +104,8 @@ def promotion_error(source: SourceConfig, obstacle: str, record: SourceRecord | 
         where="standby",
         cause=f"{obstacle}; {describe_contact(record)}",
         remedy="For a planned switchover, enable `standby` in the other stack, and copy its output `promotionToken` "
-        "to `standby.promotionToken` here. If that site is lost, stop its clients, and set "
-        "`allowDataLoss: true` on the instance for one `pulumi up`. See docs/how-to/run-a-standby.md.",
+        "to `standby.promotionToken` here. This site must be able to query that one. If it is lost, stop its clients, "
+        "and set `allowDataLoss: true` on the instance for one `pulumi up`. See docs/how-to/run-a-standby.md.",
     )
 
 

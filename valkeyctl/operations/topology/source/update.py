@@ -33,6 +33,7 @@ from valkeyctl.operations.topology.source.rules import (
     not_new_error,
     promotion_error,
     promotion_obstacle,
+    reverts_fence,
 )
 from valkeyctl.operations.updater import UpdateContext
 
@@ -141,10 +142,11 @@ class SourceUpdate:
     def _withdraw_unfinished_promotion(self) -> SourceConfig | None:
         """Publish the source again if an update has removed it, but has promoted no member. Return it, or None.
 
-        The other instance may have canceled the switchover since, so the promotion must be checked again.
+        The other instance may have canceled the switchover since, so the promotion must be checked again. Raises
+        BlockedError if the members do not show whether one was promoted.
         """
-        session, source, record = self._session, self._desired.previous_source, self.record
-        if source is None or not source.standby or record is None:
+        session, desired, source = self._session, self._desired, self._desired.previous_source
+        if source is None or not source.standby:
             return None
         view, ref = observe(session.spec, session.discovery(), session.dialer), session.ref
         # A promotion changes the replication ID of every member that is linked.
@@ -153,8 +155,13 @@ class SourceUpdate:
             read_primary_lease(session.api, ref.namespace, ref.instance),
             read_published_state(session.api, ref),
         )
-        may_be_promoted = view.missing or view.primaries or (lease is not None and lease.holder is not None)
-        if may_be_promoted or streams != {record.replication_id} or published is None:
+        before = {desired.promotion_token.partition(":")[0], self.record and self.record.replication_id}
+        if view.primaries or (lease is not None and lease.holder is not None) or streams - before or published is None:
+            return None
+        if view.missing or not streams:
+            if self._source is None and not desired.allow_data_loss:
+                obstacle = "an earlier promotion was interrupted, and a member is down or has restarted since"
+                raise promotion_error(source, obstacle, self.record)
             return None
         write_desired_state(session.api, ref.namespace, published.with_source(source))
         Poll("the state of the source", reports.PROBLEM_TIMEOUT_S, _POLL_S, self._context).until(self._reports.poll)
@@ -187,20 +194,19 @@ class SourceUpdate:
 
     def _plan_promotion(self, source: SourceConfig, view: ReplicationView) -> Plan[Action]:
         """Return Done once the standby may disconnect from the source. Raises BlockedError."""
-        if view.primaries or not self._may_have_data(view):
-            return Done()  # A member was promoted by hand, or the first sync never succeeded.
-        # An earlier report suffices: a source that does not respond delays each new one by seconds.
-        report = reports.request_report(self._session.discovery, self._session.ref.transport)
-        if not (obstacle := promotion_obstacle(self._desired.promotion_token, self.record, view, report)):
-            self._context.log(f"verified that the standby has every write, and that {source.address} is read-only")
+        if view.primaries or not self._may_have_data(view) or reverts_fence(self._desired, self.record):
+            return Done()  # A member was promoted by hand, or the instance has never been a complete standby.
+        token, has_timed_out = self._desired.promotion_token, self._reports.waited_s >= reports.PROBLEM_TIMEOUT_S
+        if not (obstacle := promotion_obstacle(token, self.record, view, self._reports.poll())):
+            self._context.log(f"verified that {source.address} is read-only, and has no write after the token")
             return Done()
-        if self._desired.allow_data_loss:
+        if self._desired.allow_data_loss and (has_timed_out or not token):
             self._context.warn(
                 f"DATA LOSS: forcing the promotion although {obstacle}; {describe_contact(self.record)}. "
                 f"{source.address} is NOT fenced"
             )
             return Done()
-        if self._reports.waited_s >= reports.PROBLEM_TIMEOUT_S:
+        if has_timed_out:
             raise promotion_error(source, obstacle, self.record)
         return _waiting(self._session.members[0], f"it can be promoted ({obstacle})")
 
