@@ -12,11 +12,12 @@ from typing import cast
 
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.job import Job
+from valkeyctl.backup.names import LATEST
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.command import add_origin_arguments, instance_of, origin_of
 from valkeyctl.backup.restore.copy import Existing, check, restore
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, read_lockout
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, LockoutState, read_lockout
 from valkeyctl.kube.records.status import read_status, write_bootstrap
 
 _RUN_UP = "Run `pulumi up`, which starts this Job."
@@ -76,7 +77,8 @@ def _bootstrap(job: Job, args: Namespace) -> dict[str, object]:
         return {}
     if record is None or not record.is_active or record.origin != args.origin:
         raise PermanentError(f"no bootstrap from {args.origin} is pending", remedy=_RUN_UP)
-    args.backup = record.backup or args.backup  # `latest` may be another backup by now.
+    if args.backup == LATEST:
+        args.backup = record.backup or LATEST  # There may be a newer backup by now.
     if not args.check:
         return _restore(job, args, record)
     if record.state is BootstrapState.PENDING:
@@ -90,14 +92,12 @@ def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, ob
     def record_start(dataset: Dataset) -> None:
         nonlocal record
         # A Pod that was force-deleted from a frozen Kubernetes node can continue after its successor has finished.
-        if not read_lockout(job.api(), job.namespace, job.instance):
-            raise PermanentError("the restore cannot start", cause="clients are not locked out", remedy=_RUN_UP)
+        if read_lockout(job.api(), job.namespace, job.instance) is not LockoutState.DISCARDABLE:
+            raise PermanentError("the restore cannot start", cause="the data may not be discarded", remedy=_RUN_UP)
         record = replace(record, state=BootstrapState.STARTED, backup=dataset.backup or "")
         write_bootstrap(job.api(), job.namespace, job.instance, record)
 
-    # `Checked` implies consent. After `Started`, all keys are those of an earlier attempt.
-    existing = Existing.REFUSE if record.state is BootstrapState.PENDING else Existing.DISCARD
-    result = restore(origin_of(job, args), instance_of(job), existing, job.report, record_start)
+    result = restore(origin_of(job, args), instance_of(job), Existing.DISCARD, job.report, record_start)
     keys, warnings = cast("int", result["copiedKeys"]), tuple(cast("list[str]", result["warnings"]))
     record = replace(record, state=BootstrapState.VERIFIED, keys=keys, warnings=warnings)
     write_bootstrap(job.api(), job.namespace, job.instance, record)

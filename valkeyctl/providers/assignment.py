@@ -46,6 +46,8 @@ _PLANNED_LAYOUT = "planned_layout"
 _LAYOUT_FROM_BACKUP = "layout_from_backup"
 #: Outputs that keep their previous value if an update does not report one.
 _RETAINED_OUTPUTS = ("server_version", "primary", "bootstrapped", "restore_tokens")
+#: Inputs whose change may start a bootstrap. `check` then previews it, and otherwise `diff` does.
+_BOOTSTRAP_KEYS = ("bootstrap", "paused")
 #: The result of `read` by URN. A refresh calls `diff` right afterward, which need not query every server again.
 _last_read: dict[str, Observation] = {}
 
@@ -80,34 +82,32 @@ class AssignmentProvider(Provider):
         if not engine().in_refresh:
             _refuse_newer_state(olds)
         replaces = changed(olds, news, ("namespace", "instance"))
-        if replaces or is_unknown([news.get(key) for key in input_keys()]) or has_downtime.get(news["owner"]):
+        if replaces or is_unknown([news.get(key) for key in input_keys()]):
             return dynamic.DiffResult(changes=True, replaces=replaces)
-        for describe in (
-            preview.describe_config_changes,
-            preview.describe_sentinel_changes,
-            preview.describe_access_changes,
+        if news.get("bootstrap") and not (engine().in_refresh or changed(olds, news, _BOOTSTRAP_KEYS)):
+            # Unlike `check`, this call has the outputs, which record the finished requests.
+            desired = self.topology(olds, news).desired
+            operations().bootstrap.preview.preview_bootstrap(desired, engine(), is_changed=False)
+        if has_downtime.get(news["owner"]):
+            return dynamic.DiffResult(changes=True, replaces=replaces)
+        for line in (
+            *preview.describe_config_changes(olds, news),
+            *preview.describe_sentinel_changes(olds, news),
+            *preview.describe_access_changes(olds, news),
         ):
-            for line in describe(olds, news):
-                engine().log_planned(line)
+            engine().log_planned(line)
         spec_changed = bool(changed(olds, news, input_keys()))
         allow_data_loss = bool(news.get("allow_data_loss"))
         moving = self.moving_slots(olds, news) if spec_changed else EMPTY
-        drift = operations().drift
-        query = operations().updater.DriftQuery(_is_formed(olds), _revision(news), moving, spec_changed=spec_changed)
-        if engine().in_refresh and not spec_changed and requested_urn() in _last_read:
-            observed = _last_read.pop(requested_urn())
-        elif not spec_changed or allow_data_loss or changed(olds, news, self.rollout_keys):
-            was_ready = _is_ready(olds) and not spec_changed
-            observed = drift.read_drift(self.topology(olds, news), query, was_ready=was_ready)
-        elif moving:
-            observed = drift.read_drift_with_timeout(self.topology(olds, news), replace(query, revision=""))
-        else:
+        if (observed := self._observe(olds, news, moving, spec_changed=spec_changed)) is None:
             return dynamic.DiffResult(changes=True, replaces=replaces)
         if observed.problem:
             engine().progress(observed.problem)  # Only as progress: Preflight reports it where it matters.
         if loss := observed.describe_data_loss(allowed=allow_data_loss, has_backups=bool(news.get("backup_location"))):
             engine().log_planned(loss, warn=True)
-        # The observed repair steps are irrelevant if the spec is about to change.
+        if observed.promotion:
+            engine().log_planned(observed.promotion, warn=True)
+        # The other repair steps are irrelevant if the spec is about to change.
         self.log_plan(olds, news, observed, (*(() if spec_changed else observed.steps), *observed.rollout))
         # A rollout or a migration is about to change the placement.
         if not (engine().in_refresh or observed.rollout or moving) and (risk := tolerance_warning(observed.tolerance)):
@@ -115,6 +115,20 @@ class AssignmentProvider(Provider):
         if not (observed.published or observed.problem or spec_changed):
             engine().log_planned("publish the desired state to the agents")
         return dynamic.DiffResult(changes=spec_changed or observed.needs_update(olds), replaces=replaces)
+
+    def _observe(self, olds: Props, news: Props, moving: SlotSet, *, spec_changed: bool) -> Observation | None:
+        """Compare the instance with `news`. Return None if an update follows, and its inputs show all its steps."""
+        drift, in_refresh = operations().drift, engine().in_refresh
+        query = operations().updater.DriftQuery(_is_formed(olds), _revision(news), moving, spec_changed=spec_changed)
+        refreshed = _last_read.get(requested_urn()) if in_refresh else _last_read.pop(requested_urn(), None)
+        if in_refresh and refreshed and not spec_changed:
+            return refreshed
+        if not spec_changed or news.get("allow_data_loss") or changed(olds, news, self.rollout_keys):
+            return drift.read_drift(self.topology(olds, news), query, was_ready=_is_ready(olds) and not spec_changed)
+        # Any update also repairs drift, which may evict or promote a member.
+        if moving or not (olds.get("paused") or news.get("paused") or (refreshed and refreshed.up_to_date)):
+            return drift.read_drift_with_timeout(self.topology(olds, news), replace(query, revision=""))
+        return None
 
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Return the observed state. If no server responds, keep the resource with the phase Unreachable."""
@@ -169,14 +183,14 @@ def _preview_bootstrap(olds: Props, news: Props) -> None:
     Raises a ValkeyctlError if it would replace data without consent.
     """
     # Pulumi stores the inputs only after a successful update, which completes the bootstrap unless it pauses.
-    if not news.get("bootstrap") or not changed(olds, news, ("bootstrap", "paused")):
+    if not news.get("bootstrap") or not changed(olds, news, _BOOTSTRAP_KEYS):
         return
     if is_unknown(news):
         # An unknown `bootstrap` always counts as changed, although the instance may have completed it.
         pending = ", unless it is complete" if olds else ""
         engine().log_planned(f"run the bootstrap{pending}. Its origin can be checked only when all inputs are known")
         return
-    operations().bootstrap.preview.preview_bootstrap(parse_inputs(news), engine())
+    operations().bootstrap.preview.preview_bootstrap(parse_inputs(news), engine(), is_changed=True)
 
 
 def _preview_source(olds: Props, news: Props) -> None:

@@ -169,6 +169,14 @@ def test_flushall_is_undone_and_so_is_that_restore(incident: Incident, sandbox: 
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     assert (client.lost(host, discarded), client.count(host)) == ([], pytest.approx(len(discarded), abs=1))
 
+    # Any Pod of the instance can write this record. The spec still has the request, and the consent.
+    client.write(host, 1, first=10**6)
+    forged = json.dumps(incident.status("bootstrap") | {"state": "Started"})
+    incident.kube.patch("configmaps", stack.namespace, f"{INSTANCE}-status", {"data": {"bootstrap": forged}})
+    stack.merge(INSTANCE, config={"hz": 20})
+    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    assert (client.lost(host, [10**6]), incident.status("bootstrap")["state"]) == ([], "Complete")
+
     stack.merge(INSTANCE, bootstrap=None, allowDataLoss=None)
     assert keys_seen_first_in_a_second_instance(incident, good) == count
     assert (client.lost(host, discarded), incident.password) == ([], password)

@@ -168,8 +168,20 @@ def test_switchover_token_is_applied_once(env: GroupEnv, capsys: pytest.CaptureF
     assert env.outs["primary"] == "sessions-s0-0"
     assert env.preview(capsys, switchover={"to": "any", "token": "today"}) == ["to do: switch over from s0-0 to s0-1"]
     assert env.update(switchover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
+    del env.fake.objects[STATUS]["data"]["handedOver"]  # As any Pod of the instance can.
     assert env.update(switchover={"to": "any", "token": "today"})["primary"] == "sessions-s0-1"
     assert env.update(switchover={"to": "2", "token": "tomorrow"})["primary"] == "sessions-s0-2"
+
+
+def test_preview_of_another_change_shows_the_repairs_that_evict_or_promote(
+    env: GroupEnv, capsys: pytest.CaptureFixture[str]
+) -> None:
+    env.create(persistent=True)
+    env.group.write(FIRST, "before")
+    env.sets.publish(THIRD, "r0")
+    assert env.preview(capsys, persistent=True, timeout_s=61.0) == ["to do: replace Pods: s0-2"]
+    env.group.kill(FIRST)
+    assert "to do: promote s0-1, because" in env.preview(capsys, persistent=True, timeout_s=61.0)[0]
 
 
 def test_rollout_switchover_satisfies_token(env: GroupEnv) -> None:

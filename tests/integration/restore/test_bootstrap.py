@@ -11,6 +11,7 @@ import io
 import json
 import os
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -296,6 +297,41 @@ def test_restore_in_place_runs_once_per_token(damaged: Stage, capsys: Capture) -
     env.outs = {}
     env.create()
     assert (damaged.keys, len(damaged.safety_backups)) == (FILLED + 1, 2)
+
+
+@pytest.mark.parametrize("in_place", [{}, {"inPlace": {"token": "first"}}], ids=["first", "in place"])
+def test_record_that_a_pod_has_written_discards_no_data(stage: Stage, origin: Servers, in_place: Object) -> None:
+    """The spec still has the finished request, and `allowDataLoss`."""
+    env = stage.env
+    env.create()
+    stage.declare(source=source_of(origin), **in_place)
+    env.more["allow_data_loss"] = True
+    env.update()
+    stage.execute("SET", "precious", "value")
+    record = json.loads(env.fake.objects[STATUS]["data"]["bootstrap"]) | {"usedTokens": [], "safetyBackup": "none"}
+    for state in ("Started", "Checked", "Pending", ""):
+        forged = json.dumps(record | {"state": state}) if state else ""
+        env.fake.objects[STATUS]["data"] |= {"bootstrap": forged, "original": "true"}
+        with suppress(ValkeyctlError):
+            env.update(timeout_s=61.0)
+        assert (stage.keys, stage.is_locked) == (FILLED + 1, False), state
+        assert (stage.state == "Complete") == (state == "Started")
+
+    env.fake.objects[STATUS]["data"]["bootstrap"] = json.dumps(record | {"state": "Checked"})
+    assert "may not be discarded" in stage.run(*stage.jobs[-1]).error.cause
+    with pytest.raises(ValkeyctlError, match="already has data"):
+        env.changes()
+
+
+def test_restore_that_release_0_2_began_resumes_with_consent(
+    stage: Stage, origin: Servers, during_copy: DuringCopy, capsys: Capture
+) -> None:
+    fail_halfway(stage, origin, during_copy)
+    del stage.env.fake.objects[DECLARED]["data"]["discard"]
+    assert "allowDataLoss" in stage.refusal()
+    assert "DATA LOSS: discard all data" in capsys.readouterr().err
+    stage.env.create(allow_data_loss=True)
+    assert (stage.keys, stage.is_locked) == (FILLED, False)
 
 
 @pytest.mark.parametrize("fault", ["is damaged", "does not fit", "storage is full"])

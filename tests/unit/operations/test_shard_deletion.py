@@ -23,6 +23,7 @@ from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import NodeView, Role, View
 from valkeyctl.kube.api.errors import ApiUnreachableError
+from valkeyctl.kube.records.desired_state import KEY, desired_state_path
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.scale_in.shards import (
@@ -258,6 +259,15 @@ def test_shard_of_paused_instance_is_kept(fake: FakeApi) -> None:
         run_guard(instance_ref(fake))
     put_formed_status(fake, declared='{"shards": 3, "replicas": 1, "paused": true}', destroying="true")
     run_guard(instance_ref(fake))
+
+
+@pytest.mark.parametrize("forged", [{"destroying": "true"}, {"finished": ""}])
+def test_status_alone_does_not_release_a_shard_that_has_clients(fake: FakeApi, forged: dict[str, str]) -> None:
+    put_formed_status(fake, **forged)
+    fake.put(desired_state_path("valkey", "sessions"), {"data": {KEY: '{"formed": true}'}})
+    fake.put(f"{SETS}/sessions-s2", workload(2))
+    with pytest.raises(ShardStillNeededError, match="delete configmap sessions-declared"):
+        run_guard(instance_ref(fake))
 
 
 def test_deletion_is_allowed_while_instance_is_destroyed(fake: FakeApi) -> None:

@@ -383,7 +383,8 @@ def test_preview_lists_settings_that_are_applied_live(
 
     olds, news = (provider().check({}, with_policy(policy)).inputs for policy in ("noeviction", "allkeys-lru"))
     assert provider().diff("valkey/sessions", olds, news).changes is True
-    assert capsys.readouterr().err.splitlines() == ["to do: apply live: maxmemory-policy 'allkeys-lru'"]
+    planned = [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do:")]
+    assert planned == ["to do: apply live: maxmemory-policy 'allkeys-lru'"]
 
 
 def test_namespace_and_password_are_created_and_deleted(fake: FakeApi) -> None:

@@ -129,7 +129,7 @@ class _Restore:
         with self.instance.connect(primaries) as target:
             before = target.info()
         if self.existing is Existing.REFUSE and not self._has_written:
-            _require_empty(before)
+            require_empty(before)
         tally = Tally(int(time.time() * 1000))
         with self.origin.open() as contents:
             dataset = contents.dataset
@@ -167,7 +167,8 @@ class _Restore:
                 target.discard()
 
 
-def _require_empty(primaries: Sequence[Info]) -> None:
+def require_empty(primaries: Sequence[Info]) -> None:
+    """Raise PermanentError if the `INFO` fields of a server show a key or a function."""
     keys, libraries = sum(map(key_count, primaries)), max(map(library_count, primaries))
     if keys or libraries:
         raise not_empty(f"it has {format_keys(keys)}" if keys else "it has functions")

@@ -219,14 +219,15 @@ def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | Non
     """Read the instance's status. Returns None if there is none, and raises KubeError if a request fails.
 
     `formed` is also taken from the desired-state ConfigMap, so it survives the deletion of the status. Safety decisions
-    depend on it, such as whether data may be lost without consent.
+    depend on it, such as whether data may be lost without consent. Any Pod can set `destroying`, so that counts only
+    once that ConfigMap is gone.
     """
     config_map = api.find(_path(namespace, instance))
     status = None if config_map is None else parse_status(config_map)
-    if status is not None and (status.formed or status.destroying):
+    if status is not None and status.formed and not status.destroying:
         return status
-    desired = api.find(desired_state_path(namespace, instance))
-    return replace(status or InstanceStatus(phase=""), formed=True) if published_formed(desired) else status
+    formed = published_formed(api.find(desired_state_path(namespace, instance)))
+    return replace(status or InstanceStatus(phase=""), formed=True, destroying=False) if formed else status
 
 
 def write_status(api: Api, namespace: str, instance: str, owner: str, status: InstanceStatus) -> None:

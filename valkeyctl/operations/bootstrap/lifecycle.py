@@ -4,7 +4,8 @@ The record in the status ConfigMap lets the next update resume after any step (A
 
 1. The update records `Pending`, which suspends retention, and the backups of a new instance.
 2. For a restore in place, a Job checks the origin while clients are still served, and records `Checked`.
-3. The update locks clients out. For a restore in place, it then takes the safety backup.
+3. The update locks clients out. It takes the safety backup for a restore in place, and otherwise checks that the
+   instance is empty. It then marks the data as discardable, in the desired-state ConfigMap.
 4. The Job records `Started`, replaces the data, and records `Verified`, even if `pulumi up` was killed meanwhile.
 5. The update waits for the replicas, admits clients, and records `Complete`.
 """
@@ -20,13 +21,19 @@ from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_la
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.kube.labels import backup_name, bootstrap_name, status_name
-from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, read_lockout, write_lockout
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, LockoutState, read_lockout, write_lockout
 from valkeyctl.kube.records.status import read_status, record_kubernetes_cluster, write_bootstrap, write_empty_restart
 from valkeyctl.operations.backup.commands import describe_contents, require_template
 from valkeyctl.operations.backup.diagnosis import JobError
 from valkeyctl.operations.backup.runner import run_job, stop_job
 from valkeyctl.operations.bootstrap.lockout import Lockout, UnconfirmedError
-from valkeyctl.operations.bootstrap.plan import canceled, plan_bootstrap, recovery_options, require_consent
+from valkeyctl.operations.bootstrap.plan import (
+    canceled,
+    discards_data,
+    plan_bootstrap,
+    recovery_options,
+    require_consent,
+)
 from valkeyctl.operations.output.progress import format_duration
 from valkeyctl.operations.pods.jobs import delete_job, job_from, main_container, read_template
 from valkeyctl.operations.props import AssignmentInputs
@@ -87,22 +94,29 @@ class BootstrapPhase:
         if (record := self._record) is None:
             return {}
         origin = {"bootstrapped": record.origin} if record.state is BootstrapState.COMPLETE else {}
-        return {**origin, "restore_tokens": list(record.used_tokens)}
+        # A Pod may have removed tokens from the record.
+        spec = self.desired.bootstrap
+        tokens = (*self.desired.restore_tokens, *record.used_tokens, spec and spec.token)
+        return {**origin, "restore_tokens": list(dict.fromkeys(filter(None, tokens)))}
 
     def prepare(self, updater: AnyUpdater) -> None:
         """Update the record and the lockout to match the spec. Raises ChangeRefusedError."""
-        planned = plan_bootstrap(self.desired, self.context.previous)
-        require_consent(self.desired, planned)
+        lockout = read_lockout(*self._scope)
+        planned = plan_bootstrap(self.desired, self.context.previous, lockout)
+        require_consent(self.desired, planned, lockout)
         if self.is_due and planned != self._record:
             # The Job of a killed update may have advanced since the status was read.
             self._stop_jobs()
-            planned = plan_bootstrap(self.desired, read_status(*self._scope))
+            planned = plan_bootstrap(self.desired, read_status(*self._scope), lockout)
+            require_consent(self.desired, planned, lockout)
         stays_active = planned is not None and planned.is_active
-        if self._record is not None and self._record.state is BootstrapState.STARTED and not stays_active:
+        self.is_locked = lockout in (LockoutState.ACTIVE, LockoutState.DISCARDABLE)
+        if self._record and self._record.state is BootstrapState.STARTED and self.is_locked and not stays_active:
             self.context.warn(f"canceled the bootstrap: the instance keeps an incomplete copy of {self._record.origin}")
         if planned != self._record:
+            if self.is_locked and planned is not None and planned.is_preparing:
+                write_lockout(*self._scope, locked=True)  # The permission to discard was for the previous request.
             self._write(planned)
-        self.is_locked = read_lockout(*self._scope)
         if self.is_locked and not stays_active:
             write_lockout(*self._scope, locked=False)
             self.is_locked = False
@@ -124,7 +138,7 @@ class BootstrapPhase:
             delete_job(self.context.api, self.desired.namespace, self._job)
         else:
             try:
-                record = self._restore(record, lockout)
+                record = self._restore(self._record or record, lockout)
             except ReconcileInterruptedError:
                 raise
             except ValkeyctlError as error:
@@ -141,16 +155,23 @@ class BootstrapPhase:
         self._write(replace(record, state=BootstrapState.COMPLETE))
         self._report(record, duration)
 
-    def _restore(self, record: BootstrapRecord, lockout: Lockout) -> BootstrapRecord:
-        if record.is_in_place and record.state is BootstrapState.PENDING:
+    def _restore(self, planned: BootstrapRecord, lockout: Lockout) -> BootstrapRecord:
+        """Run the request for which `prepare` has checked the consent. The stored record may have changed since."""
+        desired, state = self.desired, read_lockout(*self._scope)
+        is_resumed, has_consent = state is LockoutState.DISCARDABLE, discards_data(desired, planned, state)
+        require_consent(desired, planned, state)
+        if has_consent and planned.state is BootstrapState.PENDING:
             record = self._run_job("the check before the restore", BootstrapState.CHECKED, "--check")
             self.context.log(f"checked {f'backup {record.backup}' if record.backup else record.origin}")
-        lockout.begin()
-        if record.was_serving:
+        lockout.begin(discardable=is_resumed)
+        if planned.was_serving:
             self.context.log("locked clients out")
-        backup_first = self.desired.bootstrap is not None and self.desired.bootstrap.backup_first
-        if backup_first and record.state is BootstrapState.CHECKED and not record.safety_backup:
-            self._back_up()
+        if not is_resumed:
+            if not has_consent:
+                lockout.require_empty()
+            elif planned.is_preparing and desired.bootstrap is not None and desired.bootstrap.backup_first:
+                self._back_up()
+            write_lockout(*self._scope, locked=True, discardable=True)
         return self._run_job("the bootstrap", BootstrapState.VERIFIED)
 
     def _run_job(self, action: str, goal: BootstrapState, *flags: str) -> BootstrapRecord:

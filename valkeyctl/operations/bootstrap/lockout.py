@@ -9,12 +9,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar, cast
 
+from valkeyctl.backup.restore.copy import require_empty
 from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX
 from valkeyctl.dataplane.connection.client import Client, Command, raise_errors
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.info import parse_info
+from valkeyctl.dataplane.info import key_count, parse_info
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.server_info import ServerInfo
@@ -40,10 +41,16 @@ class Lockout:
     session: AnySession
     operation: Operation
 
-    def begin(self) -> None:
-        """Lock clients out, and return when no member has a client connection or accepts one."""
-        self._write(locked=True)
+    def begin(self, *, discardable: bool = False) -> None:
+        """Lock clients out, and return when no member has a client connection or accepts one. See `write_lockout`."""
+        self._write(locked=True, discardable=discardable)
         self._on_all_members("lock clients out", _disconnect_clients)
+
+    def require_empty(self) -> None:
+        """Raise PermanentError if a member has a key or a function."""
+        infos = self._on_all_members("count their keys", lambda one: parse_info(cast("bytes", _call(one, ("INFO",)))))
+        fullest = {member.shard: infos[member] for member in sorted(infos, key=lambda one: key_count(infos[one]))}
+        require_empty(list(fullest.values()))
 
     def await_replicas(self) -> None:
         """Wait until each replica has the writes that its primary has now, because clients read from replicas too."""
@@ -67,8 +74,9 @@ class Lockout:
 
         self._on_all_members("admit clients", require_enabled)
 
-    def _write(self, *, locked: bool) -> None:
-        write_lockout(self.session.api, self.session.ref.namespace, self.session.ref.instance, locked=locked)
+    def _write(self, *, locked: bool, discardable: bool = False) -> None:
+        ref = self.session.ref
+        write_lockout(self.session.api, ref.namespace, ref.instance, locked=locked, discardable=discardable)
 
     def _on_all_members(self, action: str, request: Callable[[Client], T]) -> dict[Member, T]:
         """Repeat `request` until it succeeds on all members in one pass, and return the results."""

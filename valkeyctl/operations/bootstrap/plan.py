@@ -2,6 +2,8 @@
 
 A request runs once. Without `inPlace`, that means once per instance, and with it once per token. The status records
 the requests, and Pulumi's state and retained PVCs have copies that replace a lost record (ADR 29).
+
+Pods can write the status. Whether data may be discarded follows from the spec, Pulumi's state and the lockout.
 """
 
 from __future__ import annotations
@@ -9,17 +11,21 @@ from __future__ import annotations
 from dataclasses import replace
 
 from valkeyctl.dataplane.errors import ChangeRefusedError
-from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, LockoutState
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.props import AssignmentInputs
 
 
-def plan_bootstrap(desired: AssignmentInputs, status: InstanceStatus | None) -> BootstrapRecord | None:
+def plan_bootstrap(
+    desired: AssignmentInputs, status: InstanceStatus | None, lockout: LockoutState
+) -> BootstrapRecord | None:
     """Return the record with which an update continues. A bootstrap is due if that record is active.
 
     Raises ChangeRefusedError if the spec would admit clients to a partial dataset without consent.
     """
     spec, record, formed = desired.bootstrap, status and status.bootstrap, bool(status and status.formed)
+    if record is not None and record.state is BootstrapState.STARTED and lockout is LockoutState.ENDED:
+        record = replace(record, state=BootstrapState.COMPLETE)  # Clients are admitted only after a restore has ended.
     may_be_deleted = not (status and status.original)
     if record is None and may_be_deleted and (desired.bootstrapped or (formed and desired.restore_tokens)):
         record = BootstrapRecord(BootstrapState.COMPLETE, desired.bootstrapped, used_tokens=desired.restore_tokens)
@@ -41,7 +47,6 @@ def _continued(unfinished: BootstrapRecord, request: BootstrapRecord) -> Bootstr
     request = replace(request, was_serving=unfinished.was_serving)
     if unfinished.is_preparing:
         return request
-    # No client has written to the partial dataset, so replacing it needs neither consent nor another backup.
     return replace(request, state=unfinished.state, safety_backup=unfinished.safety_backup)
 
 
@@ -65,11 +70,23 @@ def canceled(record: BootstrapRecord) -> BootstrapRecord | None:
     return replace(record, state=BootstrapState.CANCELED, used_tokens=used)
 
 
-def require_consent(desired: AssignmentInputs, record: BootstrapRecord | None) -> None:
-    """Raise ChangeRefusedError if the planned `record` is about to discard data, and the spec does not allow that."""
-    if record is not None and record.is_in_place and record.is_preparing and not desired.allow_data_loss:
+def discards_data(desired: AssignmentInputs, record: BootstrapRecord, lockout: LockoutState) -> bool:
+    """Return whether the planned `record` discards data that clients may have written.
+
+    Otherwise it finds the instance empty, or deletes the partial copy of an earlier attempt.
+    """
+    if record.is_preparing:
+        return record.is_in_place and record.token not in desired.restore_tokens
+    return record.state is BootstrapState.STARTED and lockout is not LockoutState.DISCARDABLE
+
+
+def require_consent(desired: AssignmentInputs, record: BootstrapRecord | None, lockout: LockoutState) -> None:
+    """Raise ChangeRefusedError if the planned `record` discards data, and the spec does not allow that."""
+    if record is not None and discards_data(desired, record, lockout) and not desired.allow_data_loss:
         raise ChangeRefusedError(
-            "a restore in place needs consent",
+            "a restore in place needs consent"
+            if record.is_preparing
+            else "resuming the restore needs consent, because clients may have had access since it began",
             where=desired.instance,
             cause=f"it replaces all keys and functions with {record.origin}",
             remedy="Set `allowDataLoss: true` for this `pulumi up`, or remove `bootstrap`.",

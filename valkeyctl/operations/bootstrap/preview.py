@@ -19,11 +19,11 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
-from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, LockoutState, read_lockout
 from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.bootstrap.estimate import NotReadableError, estimate
-from valkeyctl.operations.bootstrap.plan import plan_bootstrap, require_consent
+from valkeyctl.operations.bootstrap.plan import discards_data, plan_bootstrap, require_consent
 from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs, BootstrapSpec
@@ -32,16 +32,20 @@ from valkeyctl.operations.session import REPLY_TIMEOUT_S, kube_client
 _CHECKED_LATER = "`pulumi up` checks that the data fits before it writes a key"
 
 
-def preview_bootstrap(desired: AssignmentInputs, log: Engine) -> None:
-    """Log what the next update does about the `bootstrap` key. Raises PermanentError or ChangeRefusedError."""
-    spec, status = desired.bootstrap, None
+def preview_bootstrap(desired: AssignmentInputs, log: Engine, *, is_changed: bool) -> None:
+    """Log what the next update does about the `bootstrap` key. Raises PermanentError or ChangeRefusedError.
+
+    `is_changed` is whether the key differs from that of the last successful update.
+    """
+    spec, status, lockout = desired.bootstrap, None, LockoutState.UNKNOWN
     if spec is None or desired.paused:
         return
     with suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
-        status = read_status(kube_client(desired.ref), desired.namespace, desired.instance)
-    record = plan_bootstrap(desired, status)
+        scope = kube_client(desired.ref), desired.namespace, desired.instance
+        status, lockout = read_status(*scope), read_lockout(*scope)
+    record = plan_bootstrap(desired, status, lockout)
     if record is None or not record.is_active:
-        if record is None or record.origin != spec.origin or spec.token not in ("", record.token):
+        if is_changed and (record is None or record.origin != spec.origin or spec.token not in ("", record.token)):
             reason = f"the token `{spec.token}` has been used" if spec.token else "it runs only once"
             log.warn(
                 f"`bootstrap` has no effect, because {reason}. To replace the data with {spec.origin}, set a new "
@@ -50,12 +54,12 @@ def preview_bootstrap(desired: AssignmentInputs, log: Engine) -> None:
     elif record.state is BootstrapState.VERIFIED:
         log.log_planned(f"admit clients to the verified copy of {record.origin}")
     else:
-        _preview_existing_keys(desired, spec, record, log)
+        _preview_existing_keys(desired, spec, record, lockout, log)
         action = f"{'copy' if spec.source else 'restore'} {spec.origin}"
         # The Job keeps the backup that it selected, even if a newer one exists now.
-        selected = replace(spec, backup=record.backup or spec.backup)
+        selected = replace(spec, backup=record.backup) if record.backup and spec.backup == LATEST else spec
         _preview_origin(desired, selected, log, action=action, capacity=_capacity(desired))
-        require_consent(desired, record)
+        require_consent(desired, record, lockout)
 
 
 def preview_first_sync(desired: AssignmentInputs, source: SourceConfig, log: Engine) -> None:
@@ -67,20 +71,19 @@ def preview_first_sync(desired: AssignmentInputs, source: SourceConfig, log: Eng
 
 
 def _preview_existing_keys(
-    desired: AssignmentInputs, spec: BootstrapSpec, record: BootstrapRecord, log: Engine
+    desired: AssignmentInputs, spec: BootstrapSpec, record: BootstrapRecord, lockout: LockoutState, log: Engine
 ) -> None:
     if record.state is BootstrapState.STARTED:
         log.log_planned(f"resume the interrupted bootstrap{record.backup and f' from backup {record.backup}'}")
-        return
     keys = _count_keys(desired)
-    if record.is_in_place:
+    if discards_data(desired, record, lockout):
         # A count of 0 may also mean that no server responded.
         contents = f"all data ({format_keys(keys)} now)" if keys else "all data"
-        backup = "after a backup of it" if spec.backup_first else "WITHOUT a backup of it"
+        backup = "after a backup of it" if spec.backup_first and record.is_preparing else "WITHOUT a backup of it"
         log.log_planned(
             f"DATA LOSS: discard {contents} {backup}, and lock clients out until the restore is verified", warn=True
         )
-    elif keys:
+    elif keys and lockout is not LockoutState.DISCARDABLE:
         raise not_empty(f"it has {format_keys(keys)}")
 
 

@@ -67,7 +67,7 @@ def current_layout(olds: Props, live: InstanceStatus | None) -> Layout | None:
 
 
 def refuse_unsafe(change: Change, live: InstanceStatus | None, *, runs: bool = True) -> None:
-    """Refuse changes that are unsafe for the existing instance. Pure. Raises ChangeRefusedError or InvalidSlotsError.
+    """Refuse changes that are unsafe for the existing instance. Raises ChangeRefusedError or InvalidSlotsError.
 
     `runs` is whether Pods are running, and so may hold data.
     """
@@ -80,7 +80,7 @@ def refuse_unsafe(change: Change, live: InstanceStatus | None, *, runs: bool = T
     if before is not None and (was_paused or new.paused):
         _refuse_resize_around_pause(before, new, live)
     if was_paused:
-        _refuse_discarding_aof(old, new)
+        _refuse_discarding_aof(change)
     elif new.paused:
         _refuse_enabling_aof(old, new)
 
@@ -217,10 +217,12 @@ def _refuse_enabling_aof(old: PreflightInputs, new: PreflightInputs) -> None:
         )
 
 
-def _refuse_discarding_aof(old: PreflightInputs, new: PreflightInputs) -> None:
+def _refuse_discarding_aof(change: Change) -> None:
     """Refuse to disable persistence while paused: the data is only in the AOFs, and the servers would start empty."""
-    has_aof = old.settings.get("appendonly") == "yes"
-    if has_aof and new.persistent is False and not new.allow_data_loss:
+    discards = change.old.settings.get("appendonly") == "yes" and change.new.persistent is False
+    if discards and change.new.allow_data_loss:
+        change.engine.log_planned("accept DATA LOSS because `allowDataLoss` is set: every Pod resumes empty", warn=True)
+    elif discards:
         raise ChangeRefusedError(
             "cannot disable both `appendonly` and `save` while the instance is paused",
             where="config.appendonly",

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from pulumi.runtime import rpc
@@ -191,7 +192,8 @@ def test_disabling_aof_of_paused_instance_requires_consent(*, after: bool) -> No
     olds, news = cluster_inputs(paused=True, persistent=True, **aof), cluster_inputs(paused=after, **no_persistence)
     with pytest.raises(ChangeRefusedError, match="all data is in the AOFs"):
         refuse_unsafe(change(olds, news), live_status(paused=True))
-    refuse_unsafe(change(olds, {**news, "allow_data_loss": True}), live_status(paused=True))
+    refuse_unsafe(change(olds, {**news, "allow_data_loss": True}, engine := Mock()), live_status(paused=True))
+    assert "DATA LOSS" in engine.log_planned.call_args.args[0]
     # An RDB file is always loaded, and running servers have all data in memory.
     refuse_unsafe(change({**olds, **no_persistence, "persistent": True}, news), live_status(paused=True))
     refuse_unsafe(change({**olds, "paused": False}, news), live_status(paused=False))
