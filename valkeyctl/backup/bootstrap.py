@@ -17,7 +17,8 @@ from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.command import add_origin_arguments, instance_of, origin_of
 from valkeyctl.backup.restore.copy import Existing, check, restore
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, LockoutState, read_lockout
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.lockout import LockoutState, read_lockout
 from valkeyctl.kube.records.status import read_status, write_bootstrap
 
 _RUN_UP = "Run `pulumi up`, which starts this Job."

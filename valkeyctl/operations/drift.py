@@ -17,8 +17,8 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import DesiredStateError
 from valkeyctl.kube.pods.diagnosis import paused_condition
 from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
-from valkeyctl.kube.records.bootstrap import parse_lockout
 from valkeyctl.kube.records.desired_state import desired_state_path, parse_desired_state
+from valkeyctl.kube.records.lockout import parse_lockout
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.operations.auth.secret_distribution import describe_drift
 from valkeyctl.operations.bootstrap.plan import describe_withdrawal

@@ -26,7 +26,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import DRIFT_REASON, REFUSED_REASON, SECRET_MISSING_REASON
-from valkeyctl.kube.records.bootstrap import parse_lockout
+from valkeyctl.kube.records.lockout import parse_lockout
 
 _LIST = ("ACL", "LIST")
 

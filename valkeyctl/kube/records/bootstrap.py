@@ -1,25 +1,12 @@
-"""The two records of a bootstrap: its progress in the status, and the lockout in the desired-state ConfigMap (ADR 29).
-
-The lockout has a key of its own, because it must reach the Pods of a new instance before there is a desired state.
-Pods can write the progress but not the lockout, so only the lockout permits a Job to discard data.
-"""
+"""The progress of a bootstrap, which the status ConfigMap stores (ADR 29)."""
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from enum import Enum, StrEnum, auto
-from typing import TYPE_CHECKING
+from enum import StrEnum
 
 from valkeyctl.dataplane.view import Condition, Status
-from valkeyctl.kube.api.objects import Object
-from valkeyctl.kube.labels import LOCKOUT_KEY
-from valkeyctl.kube.records.desired_state import desired_state_path
 from valkeyctl.kube.records.serialization import JSON_KEY
-
-if TYPE_CHECKING:
-    from valkeyctl.kube.api.client import Api
-
-_DISCARD_KEY = "discard"
 
 
 class BootstrapState(StrEnum):
@@ -86,37 +73,3 @@ class BootstrapRecord:
             f"the restore of {self.origin} is not complete, and clients {lockout} locked out; `pulumi up` resumes it"
         )
         return Condition("Bootstrapped", Status.FALSE, str(self.state), message)
-
-
-class LockoutState(Enum):
-    """What `pulumi up` has recorded about the clients' access to the data."""
-
-    #: There has been no lockout since the desired-state ConfigMap was created.
-    UNKNOWN = auto()
-    ENDED = auto()
-    ACTIVE = auto()
-    #: No client has had access since `pulumi up` found the instance empty, or had consent to replace its data.
-    DISCARDABLE = auto()
-
-
-def parse_lockout(config_map: Object | None) -> bool | None:
-    """Return whether a desired-state ConfigMap locks clients out, or None if it is missing or lacks the key."""
-    value = ((config_map or {}).get("data") or {}).get(LOCKOUT_KEY)
-    return None if value is None else value == "true"
-
-
-def read_lockout(api: Api, namespace: str, instance: str) -> LockoutState:
-    """Return the state of the lockout. Raises KubeError."""
-    config_map = api.find(desired_state_path(namespace, instance)) or {}
-    if not (locked := parse_lockout(config_map)):
-        return LockoutState.UNKNOWN if locked is None else LockoutState.ENDED
-    return LockoutState.DISCARDABLE if _DISCARD_KEY in config_map["data"] else LockoutState.ACTIVE
-
-
-def write_lockout(api: Api, namespace: str, instance: str, *, locked: bool, discardable: bool = False) -> None:
-    """Instruct the agents to lock clients out, or to admit them. Idempotent. Raises KubeError.
-
-    `discardable` permits the bootstrap Job to discard all data, until the next call.
-    """
-    data = {LOCKOUT_KEY: "true" if locked else "false", _DISCARD_KEY: "true" if discardable else None}
-    api.merge(desired_state_path(namespace, instance), {"data": data})

@@ -21,7 +21,8 @@ from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_la
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.kube.labels import backup_name, bootstrap_name, status_name
-from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, LockoutState, read_lockout, write_lockout
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.lockout import LockoutState, read_lockout, write_lockout
 from valkeyctl.kube.records.status import read_status, record_kubernetes_cluster, write_bootstrap, write_empty_restart
 from valkeyctl.operations.backup.commands import describe_contents, require_template
 from valkeyctl.operations.backup.diagnosis import JobError

@@ -20,7 +20,7 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.wait import Poll
-from valkeyctl.kube.records.bootstrap import write_lockout
+from valkeyctl.kube.records.lockout import write_lockout
 from valkeyctl.operations.session import AnySession
 
 #: Seconds for all members to confirm a step. The agent of a new Pod starts to watch for changes within 30 s.

@@ -11,7 +11,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from valkeyctl.dataplane.errors import ChangeRefusedError
-from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState, LockoutState
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.lockout import LockoutState
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.props import AssignmentInputs
 

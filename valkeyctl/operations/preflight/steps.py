@@ -13,8 +13,8 @@ from valkeyctl.kube.ownership import ObjectRef, delete_owned, find_objects, rele
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.eviction import delete_pod
 from valkeyctl.kube.pods.workloads import kind_of, name_of, shard_of
-from valkeyctl.kube.records.bootstrap import write_lockout
 from valkeyctl.kube.records.desired_state import ensure_desired_state
+from valkeyctl.kube.records.lockout import write_lockout
 from valkeyctl.kube.records.status import ORIGINAL_STATUS, delete_runtime_objects, ensure_status, read_status
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.preflight.checks import orphans_of

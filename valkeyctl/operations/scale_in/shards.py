@@ -22,8 +22,8 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import desired_state_name, status_name, workload_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, shard_of
-from valkeyctl.kube.records.bootstrap import parse_lockout
 from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, published_formed
+from valkeyctl.kube.records.lockout import parse_lockout
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.operations.change import Change
 from valkeyctl.operations.live_instance import find_instance

@@ -27,8 +27,8 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.leases.primary import clear_holder, read_primary_lease
 from valkeyctl.kube.pods.state import read_pod_states
-from valkeyctl.kube.records.bootstrap import write_lockout
 from valkeyctl.kube.records.desired_state import DesiredState, SourceConfig, write_desired_state
+from valkeyctl.kube.records.lockout import write_lockout
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.kube.records.status import write_source
 from valkeyctl.operations.bootstrap.lifecycle import take_safety_backup
