@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, moved
-from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY, MIB, MemoryBudget
+from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY, MAXMEMORY_CLIENTS, MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 from valkeyctl.kube.records.desired_state import layout_of
@@ -40,8 +40,8 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
     # A removed directive is classified by the old properties.
     live = {name for name in changed if name in ((after if name in new else before).get("live") or {})}
     hidden, limit = {_VERSION_DEPENDENT_DIRECTIVE}, news.get("memory_limit")
-    # The state of release 0.2 has no limit, so only the directives show whether it changes.
-    limit_changes = olds.get("memory_limit") != limit and not live.isdisjoint(DIRECTIVES)
+    # The state of release 0.2 has no limit, so only a directive that follows it shows whether it changes.
+    limit_changes = olds.get("memory_limit") != limit and (olds.get("memory_limit") or MAXMEMORY_CLIENTS in live)
     if limit_changes:
         previous = f" from {_mebibytes(olds['memory_limit'])}" if olds.get("memory_limit") else ""
         yield f"change the memory limit{previous} to {_mebibytes(limit)}; the limits of client buffers follow it"
