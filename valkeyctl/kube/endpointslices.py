@@ -163,7 +163,7 @@ def changed_slices(current: EndpointSlices, service: str, endpoints: Sequence[En
     changes: dict[str, Object | None] = {}
     for name, members in layout.items():
         before = existing.get(name) or _new_slice(current.base, name, service)
-        if (after := _with_endpoints(before, members, owned=current.uses_owners)) is not None:
+        if (after := _with_endpoints(before, members, current)) is not None:
             changes[name] = after
     return changes | {name: None for name in existing if name not in layout}
 
@@ -287,10 +287,10 @@ def _new_slice(base: Object, name: str, service: str) -> Object:
     return _empty_slice(metadata, base["addressType"])
 
 
-def _with_endpoints(endpoint_slice: Object, endpoints: Sequence[Endpoint], *, owned: bool) -> Object | None:
-    """Return a copy of the slice with these endpoints, whose Pods own it if `owned`, or None if it needs no change.
+def _with_endpoints(endpoint_slice: Object, endpoints: Sequence[Endpoint], current: EndpointSlices) -> Object | None:
+    """Return a copy of the slice with these endpoints and their owners, or None if it needs no change.
 
-    An endpoint without a zone keeps the one in the slice, because not every writer has the zones of the nodes.
+    An endpoint without a zone keeps the one in `current`, because not every writer has the zones of the nodes.
     """
     metadata: Object = endpoint_slice["metadata"]
     entries: list[Object] = endpoint_slice.get("endpoints") or []
@@ -298,13 +298,12 @@ def _with_endpoints(endpoint_slice: Object, endpoints: Sequence[Endpoint], *, ow
     # kube-proxy follows hints whatever the Service says. The switch is on the slice so that all writers agree on it,
     # even one whose copy of the desired state is outdated.
     if ZONE_HINTS_ANNOTATION in _annotations(endpoint_slice):
-        zones = {_location(entry): entry.get("zone", "") for entry in entries}
+        zones = {_location(entry): entry.get("zone", "") for one in current.ro for entry in one.get("endpoints") or ()}
         zones |= {(endpoint.address, endpoint.node_name): endpoint.zone for endpoint in endpoints if endpoint.zone}
         members = [_in_zone(entry, zones.get(_location(entry), "")) for entry in members]
     ports = [{"name": PORT_NAME, "port": endpoint.port, "protocol": "TCP"} for endpoint in endpoints[:1]]
-    owners = [
-        {"apiVersion": "v1", "kind": "Pod", "name": one.pod, "uid": one.uid} for one in endpoints if owned and one.uid
-    ]
+    pods = endpoints if current.uses_owners else ()
+    owners = [{"apiVersion": "v1", "kind": "Pod", "name": one.pod, "uid": one.uid} for one in pods if one.uid]
     has_owners = _matches(metadata.get("ownerReferences") or [], owners)
     if has_owners and _matches(entries, members) and _matches(endpoint_slice.get("ports") or [], ports):
         return None

@@ -124,13 +124,15 @@ def test_only_requested_hints_are_written(fake: FakeApi, api: Api, *, zone_hints
     assert hints == [None, {"forZones": [{"name": "north"}]} if zone_hints else None]
 
 
-def test_writer_without_zones_keeps_a_hint_until_the_pod_moves(fake: FakeApi, api: Api) -> None:
+def test_writer_without_zones_keeps_a_hint_through_an_upgrade_until_the_pod_moves(fake: FakeApi, api: Api) -> None:
     def write(*replicas: Endpoint) -> list[str | None]:
         route(api, A, *replicas)
         return [entry.get("zone") for entry in fake.endpoints("t-ro")]
 
     ensure_endpoints(api, *GROUP, OWNER, architecture="replica", zone_hints=True)
     replica = replace(B, node_name="node1")
+    api.merge(RO, {"metadata": {"annotations": {LAST_PRIMARY_ANNOTATION: None}}})
     assert write(replace(replica, zone="north")) == ["north"]
+    enable_owners(api, *GROUP)
     assert write(replica, C) == ["north", None]
     assert write(replace(replica, node_name="node2"), C) == [None, None]
