@@ -22,6 +22,7 @@ namespace = Namespace(
     owner=f"{pulumi.get_organization()}/{pulumi.get_project()}/{pulumi.get_stack()}",
     instances=sorted(settings.instances),
     sentinel_owners=settings.external_sentinel_owners,
+    metadata=settings.namespace_metadata,
 )
 
 

@@ -41,6 +41,7 @@ from valkey_components.args.validation import Path as KeyPath
 from valkey_components.config.versions import DEFAULT_VERSION
 from valkey_components.names import collisions, instance_name_problem, namespace_problem
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
+from valkeyctl.kube.api.objects import AddedMetadata
 from valkeyctl.providers import Connection
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED, read_stack_config
 
@@ -133,12 +134,14 @@ class Settings:
         connection: Connection to the Kubernetes cluster.
         namespace: Namespace of all instances.
         instances: Map from instance name to component arguments.
+        namespace_metadata: The `labels` and `annotations` in `valkey:defaults`.
         protected: Names of the instances with `protect: true`.
     """
 
     connection: Connection
     namespace: str
     instances: Mapping[str, InstanceArgs]
+    namespace_metadata: AddedMetadata | None = None
     protected: frozenset[str] = frozenset()
 
     @property
@@ -205,8 +208,20 @@ def _settings(config: StackConfig) -> Settings:
             name: to_args(instance, namespace=kubernetes.namespace, connection=connection)
             for name, instance in config.instances.items()
         },
+        namespace_metadata=_default_metadata(config),
         protected=frozenset(name for name, instance in config.instances.items() if instance.protect),
     )
+
+
+def _default_metadata(config: StackConfig) -> AddedMetadata:
+    """Return the default labels and annotations that some instance uses. The others have not been validated."""
+    used: dict[str, dict[str, str]] = {}
+    for instance in config.instances.values():
+        for key, entries in (instance.added_metadata or {}).items():
+            defaults = config.defaults.get(key) or {}
+            if shared := {name: value for name, value in entries.items() if defaults.get(name) == value}:
+                used.setdefault(key, {}).update(shared)
+    return used
 
 
 def _format_errors(error: ValidationError, hidden: set[str], raw: Mapping[str, Any]) -> list[str]:

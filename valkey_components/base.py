@@ -12,7 +12,7 @@ from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.providers import Preflight, PrerequisiteGuard, PrimaryAssignment, SlotAssignment
 
-from .children.context import Children
+from .children.context import Children, labeling
 from .children.prerequisites import (
     create_agent_resources,
     create_certificate,
@@ -65,7 +65,8 @@ class ValkeyInstance(pulumi.ComponentResource):
         """Register the component and its `Preflight`."""
         name, inputs = servers.instance, servers.inputs
         super().__init__(component_type(servers.architecture), name, {}, inputs.component_options(opts))
-        access = access_of(self, name, servers.args.connection)
+        added = inputs.read(lambda: servers.args.added_metadata)
+        access = labeling(access_of(self, name, servers.args.connection), added)
         inputs.warn(self, lambda: (f"instance {name}: {warning}" for warning in servers.warnings() if warning))
         preflight = Preflight(
             name,
@@ -77,7 +78,7 @@ class ValkeyInstance(pulumi.ComponentResource):
             opts=inputs.preflight_options(self, opts),
         )
         self._servers = servers
-        self._children = Children(self, inputs, access, servers.identity, preflight)
+        self._children = Children(self, inputs, access, servers.identity, preflight, added)
         #: The `Downtime` resource, if `_create_prerequisites` has created one.
         self._downtime: Sequence[pulumi.Resource] = ()
 

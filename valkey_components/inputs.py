@@ -99,6 +99,13 @@ class Inputs(Generic[ArgsT_co]):
         """
         return function() if self._resolution is None else output_of(self._evaluate(function))
 
+    def read(self, function: Callable[[], T]) -> pulumi.Input[T]:
+        """Return the result of `function` like `derive`, but as a plain value if it reads no Output."""
+        try:
+            return function()
+        except UnresolvedError:
+            return self.derive(function)
+
     def cached(self, function: Callable[[], T]) -> Callable[[], T]:
         """Return `function` with a cache, unless there are Outputs: `derive` must then observe each read."""
         return cache(function) if self._resolution is None else function

@@ -21,7 +21,7 @@ from .args.access import Access
 from .args.instance import Location
 from .args.sentinel import SentinelArgs
 from .base import component_type
-from .children.context import Children
+from .children.context import Children, labeling
 from .children.monitoring import create_pod_monitor
 from .children.prerequisites import create_certificate
 from .config.versions import image_warnings, is_supported_release, version_label
@@ -159,7 +159,8 @@ class ValkeySentinel(pulumi.ComponentResource):
     def _create_standalone(self, inputs: Inputs[Location], opts: ResourceOptions | None) -> None:
         """Create the `Preflight` and the certificate, which an instance would provide, and then the other children."""
         name, args = self._names.set_name, self._args
-        access, checked = access_of(self, name, args.connection), self._preflight_args()
+        added = inputs.read(lambda: args.added_metadata)
+        access, checked = labeling(access_of(self, name, args.connection), added), self._preflight_args()
         preflight = Preflight(
             name,
             access.connection,
@@ -169,7 +170,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             provider_id=access.provider_id,
             opts=inputs.preflight_options(self, opts),
         )
-        children = Children(self, inputs, access, self._identity, preflight)
+        children = Children(self, inputs, access, self._identity, preflight, added)
         with preflight.collecting_objects():
             certificate = create_certificate(
                 children, args.tls, checked.tls, instance=name, architecture=SENTINEL, timeout_s=TIMEOUT_S

@@ -64,6 +64,8 @@ _POD_SCHEMAS: Mapping[str, Schema] = {
     "containers": _NAMED_OBJECTS,
     "init_containers": _NAMED_OBJECTS,
     "volumes": _NAMED_OBJECTS,
+    "labels": _STRING_MAP,
+    "annotations": _STRING_MAP,
     "pod_labels": _STRING_MAP,
     "pod_annotations": _STRING_MAP,
     "pod_security_context": {"type": "object"},

@@ -38,7 +38,7 @@ from .deferred import Plain
 from .modules import Modules, is_module_setting, module_setting_problems
 from .monitoring import Monitoring
 from .networking import Networking, Tls
-from .pod import KubernetesObject, PodSettings
+from .pod import KubernetesObject, ObjectMetadata, PodSettings
 from .resources import Amounts, Resources, VolumeSize
 from .scheduling import SCHEDULING_KEYS
 from .standby import Standby, standby_problems
@@ -233,7 +233,7 @@ class Auth(Model):
     )
 
 
-class InstanceSettings(PodSettings):
+class InstanceSettings(ObjectMetadata, PodSettings):
     """Spec keys that all topologies share."""
 
     #: Whether the servers run in cluster mode.

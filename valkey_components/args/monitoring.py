@@ -8,25 +8,10 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field, PlainValidator
 
-from valkeyctl.kube.labels import instance_labels
-
 from ..manifests.monitoring.alerts import ALERT_NAMES, RULE_LABELS
-from ..names import label_key_problem, label_value_problem
 from .deferred import Plain
-from .pod import string_map
+from .pod import object_labels, string_map
 from .validation import Model, Problem, did_you_mean, fail, list_of, raise_problems
-
-
-def _labels(value: object) -> dict[str, str]:
-    labels = string_map(value, tuple(instance_labels("")))
-    raise_problems(_label_problems(labels))
-    return labels
-
-
-def _label_problems(labels: Mapping[str, str]) -> Iterator[Problem]:
-    for key, value in labels.items():
-        if reason := label_key_problem(key) or label_value_problem(value):
-            yield Problem((key,), value, reason)
 
 
 def _alert_labels(value: object) -> dict[str, str]:
@@ -60,7 +45,7 @@ class SentinelMonitoring(Model):
         default=False,
         description="Creates a PodMonitor, with which the Prometheus Operator scrapes the exporters and the agents.",
     )
-    labels: Annotated[Mapping[str, str], PlainValidator(_labels)] = Field(
+    labels: Annotated[Mapping[str, str], PlainValidator(object_labels)] = Field(
         default={},
         description="Additional labels of the monitoring objects, such as those that your Prometheus selects them by.",
         examples=[{"release": "kube-prometheus-stack"}],

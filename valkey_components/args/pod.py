@@ -12,17 +12,23 @@ from typing import Annotated, Any, Literal, cast
 
 from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
 
+from valkeyctl.kube.api.objects import AddedMetadata
 from valkeyctl.kube.labels import (
     COMPONENT_LABEL,
+    FORCE_ANNOTATION,
     INSTANCE_LABEL,
     MANAGED_BY_LABEL,
+    MANAGED_LABEL,
     MANAGER,
     NAME_LABEL,
     PART_OF_LABEL,
     SERVER_CONTAINER,
+    SERVICE_LABEL,
     VERSION_LABEL,
+    instance_labels,
 )
 
+from ..names import label_key_problem, label_value_problem
 from .deferred import Plain, lazy
 from .scheduling import Scheduling, sentinel_scheduling
 from .validation import KubernetesObject, Model, ObjectName, Problem, fail, raise_problems
@@ -74,7 +80,7 @@ def string_map(value: object, reserved: Sequence[str] = ()) -> dict[str, str]:
 def _entry_problems(entries: Mapping[str, Any], reserved: Sequence[str]) -> Iterator[Problem]:
     for key, value in entries.items():
         if key in reserved or key.startswith(f"{MANAGER}/"):
-            yield Problem((key,), value, "is reserved, because the instance identifies and tracks its Pods by it")
+            yield Problem((key,), value, "is reserved, because the instance identifies and tracks its objects by it")
         elif isinstance(value, bool | int | float):
             yield Problem((key,), value, f'must be a string; write "{str(value).lower()}" in quotes')
         elif not isinstance(value, str):
@@ -83,6 +89,41 @@ def _entry_problems(entries: Mapping[str, Any], reserved: Sequence[str]) -> Iter
 
 def _labels(value: object) -> dict[str, str]:
     return string_map(value, _RESERVED_LABELS)
+
+
+def object_labels(value: object) -> dict[str, str]:
+    """Validate labels for objects other than Pods, whose labels the API server validates in a dry run."""
+    labels = string_map(value, (*instance_labels(""), SERVICE_LABEL, MANAGED_LABEL))
+    reasons = {key: label_key_problem(key) or label_value_problem(text) for key, text in labels.items()}
+    raise_problems(Problem((key,), labels[key], reason) for key, reason in reasons.items() if reason)
+    return labels
+
+
+def _object_annotations(value: object) -> dict[str, str]:
+    return string_map(value, (FORCE_ANNOTATION,))
+
+
+class ObjectMetadata(Model):
+    """Spec keys that are merged into the metadata of all objects of an instance or a set of Sentinels."""
+
+    labels: Annotated[Mapping[str, str], PlainValidator(object_labels)] = Field(
+        default={},
+        description="Labels to add to every object except Events and the Pods of servers and Sentinels, which take "
+        "`podLabels`. A change replaces no Pod. Those in `valkey:defaults` also go on the namespace, if the stack "
+        "created it.",
+        examples=[{"team": "payments"}],
+    )
+    annotations: Annotated[Mapping[str, str], PlainValidator(_object_annotations)] = Field(
+        default={},
+        description="Annotations to add to the same objects as `labels`.",
+        examples=[{"example.com/owner": "payments"}],
+    )
+
+    @property
+    def added_metadata(self) -> AddedMetadata | None:
+        """Both keys, or None if they are empty."""
+        both = {"labels": self.labels, "annotations": self.annotations}
+        return {key: entries for key, entries in both.items() if entries} or None
 
 
 def root_problems(context: Mapping[str, Any]) -> Iterator[Problem]:

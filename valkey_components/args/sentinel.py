@@ -15,7 +15,7 @@ from .deferred import Plain
 from .instance import Exporter, Image, Location, Persistence, Registry, Version, image_problems
 from .monitoring import SentinelMonitoring
 from .networking import Networking, Tls
-from .pod import PodSettings
+from .pod import ObjectMetadata, PodSettings
 from .resources import Amounts, Resources
 from .scheduling import SCHEDULING_KEYS
 from .validation import Model, Problem, ShortString, between, checked, fail, raise_problems, yaml_key
@@ -184,7 +184,7 @@ class Sentinel(SentinelSettings):
         return self.reference.name if self.reference else instance
 
 
-class SentinelArgs(SentinelSettings, Location):
+class SentinelArgs(ObjectMetadata, SentinelSettings, Location):
     """Arguments of `ValkeySentinel`: the spec of a set of Sentinels, its namespace and the connection."""
 
     version: Version | None = Field(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, cast
 
@@ -11,8 +11,9 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
+from valkeyctl.kube.api.objects import AddedMetadata, with_added
 from valkeyctl.kube.labels import system_secret_name
-from valkeyctl.providers import Password, PodCode, Preflight, SystemPasswords
+from valkeyctl.providers import Connection, Password, PodCode, Preflight, SystemPasswords
 from valkeyctl.providers.code import PodCodeArgs
 from valkeyctl.providers.password import SecretLocation
 
@@ -33,14 +34,36 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True)
+class _LabelingConnection(Connection):
+    """A connection through which every dynamic resource adds `labels` and `annotations` to what it creates."""
+
+    added: pulumi.Input[AddedMetadata | None] = None
+
+    def props(self) -> dict[str, Any]:
+        return {**super().props(), "added_metadata": self.added}
+
+
+def labeling(access: KubernetesAccess, added: pulumi.Input[AddedMetadata | None]) -> KubernetesAccess:
+    """Return the access of a component whose objects get the `added` metadata."""
+    if added is None:
+        return access
+    own = access.connection
+    return replace(access, connection=_LabelingConnection(own.context, own.kubeconfig, own.transport, added))
+
+
+@dataclass(frozen=True)
 class Children:
-    """A factory for the children of one component. It adds each Kubernetes object to those that `preflight` checks."""
+    """A factory for the children of one component.
+
+    It adds each Kubernetes object to those that `preflight` checks, and merges `added` into its metadata.
+    """
 
     component: pulumi.Resource
     inputs: Inputs[Location]
     access: KubernetesAccess
     identity: Identity | SentinelIdentity
     preflight: Preflight
+    added: pulumi.Input[AddedMetadata | None]
 
     def options(self, *after: pulumi.Resource) -> ResourceOptions:
         """Return the options of a dynamic resource that depends on `after`, by default on `Preflight`."""
@@ -55,13 +78,23 @@ class Children:
             # Names are fixed, so `pulumi up --replace` would otherwise delete the object that it has just written.
             delete_before_replace=True,
             ignore_changes=ignore_changes,
-            transformations=[self._add_to_preflight],
+            transformations=[self._complete],
         )
 
-    def _add_to_preflight(self, args: pulumi.ResourceTransformationArgs) -> None:
+    def _complete(self, args: pulumi.ResourceTransformationArgs) -> pulumi.ResourceTransformationResult | None:
         _, api_version, kind = args.type_.split(":")
         metadata = cast("Mapping[str, Any]", args.props["metadata"])
         self.preflight.add_object(api_version.removeprefix("core/"), kind, metadata["name"])
+        if self.added is None:
+            return None
+
+        def merged(key: str) -> pulumi.Output[Any]:
+            both = pulumi.Output.all(metadata[key], self.added)
+            return both.apply(lambda known: with_added({key: known[0]}, known[1])[key])
+
+        # Not one Output, because an unknown name would make Pulumi plan a replacement.
+        completed = {**metadata, "labels": merged("labels"), "annotations": merged("annotations")}
+        return pulumi.ResourceTransformationResult({**args.props, "metadata": completed}, args.opts)
 
     def config_map(self, name: str, data: pulumi.Input[Mapping[str, str]], *after: pulumi.Resource) -> pulumi.Resource:
         """Create a ConfigMap that depends on `after`, by default on `Preflight`."""

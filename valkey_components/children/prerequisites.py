@@ -15,7 +15,8 @@ import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.labels import CERT_MANAGER_API, external_service_name
+from valkeyctl.kube.api.objects import with_added
+from valkeyctl.kube.labels import CERT_MANAGER_API, OWNER_ANNOTATION, external_service_name
 from valkeyctl.providers import BackupDestination, UpgradeBackup
 from valkeyctl.providers.certificate import IssuedCertificate, IssuedCertificateArgs
 from valkeyctl.providers.upgrade_backup import UpgradeBackupArgs
@@ -88,7 +89,10 @@ def create_certificate(
         return []
     name, namespace = tls.secret_of(instance), children.identity.namespace
     metadata: Any = children.identity.metadata(name, annotations=NO_WAIT)
-    spec = pulumi.Output.all(tls_input, namespace).apply(lambda known: certificate_spec(known[0], known[1], metadata))
+    owned = {"labels": children.identity.labels(), "annotations": {OWNER_ANNOTATION: children.identity.owner}}
+    spec = pulumi.Output.all(tls_input, namespace, children.added).apply(
+        lambda known: certificate_spec(known[0], known[1], with_added(owned, known[2]))
+    )
     certificate = kubernetes.apiextensions.CustomResource(
         name, CERT_MANAGER_API, "Certificate", metadata=metadata, spec=spec, opts=children.object_options()
     )

@@ -11,6 +11,7 @@ import pulumi
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import (
     CLUSTER,
+    FORCE_ANNOTATION,
     INSTANCE_LABEL,
     NAME_LABEL,
     ORDINAL_LABEL,
@@ -32,7 +33,7 @@ RESTART_ANNOTATION = "valkeyctl/restart"
 NO_WAIT = {"pulumi.com/skipAwait": "true"}
 #: Forces server-side apply. Otherwise a field changed by `kubectl patch`, `edit` or `scale` causes a conflict that
 #: fails the `pulumi up` that would revert it. This is safe because `Preflight` rejects objects of other owners.
-FORCE_APPLY = {"pulumi.com/patchForce": "true"}
+FORCE_APPLY = {FORCE_ANNOTATION: "true"}
 
 
 def selector(instance: str, shard: int | None = None) -> dict[str, str]:

@@ -28,6 +28,8 @@ HOST_LABEL = "kubernetes.io/hostname"
 ZONE_LABEL = "topology.kubernetes.io/zone"
 #: `<organization>/<project>/<stack>/<instance>`, on every object of an instance.
 OWNER_ANNOTATION = "valkeyctl/owner"
+#: On every object that Pulumi's Kubernetes provider writes. It forces server-side apply.
+FORCE_ANNOTATION = "pulumi.com/patchForce"
 #: On a PVC: `Retain` or `Delete`, which determines what happens to it when the instance is deleted.
 RECLAIM_ANNOTATION = "valkeyctl/reclaim-policy"
 #: On a PVC of an earlier `persistence` setting: the storage that replaces it. No new member may start on such a PVC.

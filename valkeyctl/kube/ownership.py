@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Mapping
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import join_names
@@ -11,8 +12,8 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiNotFoundError, OwnershipError
-from valkeyctl.kube.api.objects import Object, owner_of, path_of, terminating
-from valkeyctl.kube.labels import OWNER_ANNOTATION, REVISION_ANNOTATION
+from valkeyctl.kube.api.objects import AddedMetadata, Object, annotation_of, owner_of, path_of, terminating
+from valkeyctl.kube.labels import FORCE_ANNOTATION, OWNER_ANNOTATION, REVISION_ANNOTATION
 from valkeyctl.kube.pods.workloads import kind_of, workload_path
 
 #: The plural resource names of the kinds in an instance. Other kinds are looked up through API discovery.
@@ -135,6 +136,32 @@ def delete_owned(api: Api, namespace: str, wanted: Collection[ObjectRef], owners
             if api.delete(path, uid=str(existing["metadata"]["uid"])):
                 removed.append(ref)
     return removed
+
+
+def metadata_patch(old: AddedMetadata | None, new: AddedMetadata | None) -> Object:
+    """Return the merge patch for an object's `metadata` that replaces the `old` entries with the `new` ones."""
+    old, new = old or {}, new or {}
+    return {key: {**dict.fromkeys(old.get(key, ())), **new.get(key, {})} for key in {*old, *new}}
+
+
+#: The kinds that valkeyctl creates without Pulumi's Kubernetes provider, and keeps.
+_DIRECT_KINDS = ("ConfigMap", "EndpointSlice", "Lease", "PersistentVolumeClaim", "Secret")
+
+
+def patch_direct_objects(
+    api: Api, namespace: str, found: Collection[ObjectRef], owners: Collection[str], patch: Object
+) -> None:
+    """Merge `patch` into the metadata of the objects of `owners` that Pulumi's provider does not update. Idempotent.
+
+    Only the kinds in `found` are listed. All PVCs are patched, because a rollout may have recreated one of Pulumi's.
+    """
+    for api_version, kind in sorted({(ref.api_version, ref.kind) for ref in found if ref.kind in _DIRECT_KINDS}):
+        collection = _path_of(api, api_version, kind, namespace)
+        for item in api.items(collection, metadata_only=True):
+            is_direct = kind == "PersistentVolumeClaim" or not annotation_of(item, FORCE_ANNOTATION)
+            if is_direct and owner_of(item) in owners:
+                with suppress(ApiNotFoundError):
+                    api.merge(f"{collection}/{item['metadata']['name']}", {"metadata": patch})
 
 
 def _path_of(api: Api, api_version: str, kind: str, namespace: str, name: str | None = None) -> str:

@@ -16,6 +16,8 @@ from valkeyctl.kube.labels import (
     FAILOVER,
     REPLICA,
     SENTINEL,
+    SHARD_LABEL,
+    VERSION_LABEL,
     WorkloadKind,
     desired_state_name,
     primary_lease_name,
@@ -171,6 +173,12 @@ class PreflightInputs(InstanceRef):
     def claims(self) -> list[ObjectRef]:
         """The instance's PVCs."""
         return [item for item in self.objects if item.kind == "PersistentVolumeClaim"]
+
+    @property
+    def pod_labels(self) -> dict[str, str]:
+        """The labels of the first Pod template, with `podLabels`, and without those that mark a member."""
+        labels = self.pod_templates[0].template["metadata"]["labels"] if self.pod_templates else {}
+        return {key: value for key, value in labels.items() if key not in (SHARD_LABEL, VERSION_LABEL)}
 
     @property
     def workload_kind(self) -> WorkloadKind:

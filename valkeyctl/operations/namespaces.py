@@ -12,7 +12,7 @@ from valkeyctl.dataplane.view import Phase
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiForbiddenError, ApiNotFoundError
-from valkeyctl.kube.api.objects import Object, annotation_of, owner_of, path_of, terminating
+from valkeyctl.kube.api.objects import AddedMetadata, Object, annotation_of, owner_of, path_of, terminating, with_added
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
     MANAGED_BY_LABEL,
@@ -22,6 +22,7 @@ from valkeyctl.kube.labels import (
     SHARD_LABEL,
     WorkloadKind,
 )
+from valkeyctl.kube.ownership import metadata_patch
 from valkeyctl.kube.pods.workloads import list_workloads
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 
@@ -61,13 +62,14 @@ def ensure_namespace(
     operation: Operation,
     *,
     previous: Iterable[str] = (),
+    previous_metadata: AddedMetadata | None = None,
     wait_s: float = TERMINATING_WAIT_S,
 ) -> bool:
     """Create the namespace if it is absent, and return whether this stack owns it. Idempotent.
 
-    An owned namespace gets the labels of the `restricted` Pod Security Standard. A namespace of a `previous` owner is
-    adopted. A terminating namespace is awaited and recreated; raises ApiError if it still exists after `wait_s`
-    seconds.
+    An owned namespace gets the labels of the `restricted` Pod Security Standard, and the added metadata of `api` in
+    place of `previous_metadata`. A namespace of a `previous` owner is adopted. A terminating namespace is awaited and
+    recreated; raises ApiError if it still exists after `wait_s` seconds.
     """
     path = path_of("v1", "namespaces", None, name)
     labels = {MANAGED_BY_LABEL: "pulumi", **RESTRICTED}
@@ -87,11 +89,12 @@ def ensure_namespace(
             existing = api.get(path)
         else:
             return True
+    patch = metadata_patch(previous_metadata, api.added_metadata)
     if is_ours(existing, owner):
-        api.merge(path, {"metadata": {"labels": labels}})
+        api.merge(path, {"metadata": with_added({"labels": labels}, patch)})
         return True
     if any(is_ours(existing, previous_owner) for previous_owner in previous):
-        api.merge(path, {"metadata": metadata})
+        api.merge(path, {"metadata": with_added(metadata, patch)})
         return True
     return False
 

@@ -8,6 +8,7 @@ from typing import Any
 
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import CLIENT_PORT, Address, ExternalAddress, Migration
+from valkeyctl.kube.api.objects import AddedMetadata
 from valkeyctl.kube.labels import CLUSTER, primary_service_name, replicas_service_name, service_host
 from valkeyctl.kube.records.desired_state import (
     COMPUTED,
@@ -69,6 +70,7 @@ class InstanceRef:
     transport: str = "portForward"
     port: int = CLIENT_PORT
     credentials: SecretReference | None = field(default=None, hash=False)
+    added_metadata: AddedMetadata | None = field(default=None, hash=False)
 
 
 CONNECTION_KEYS = ("context", "kubeconfig", "transport")
@@ -85,6 +87,7 @@ def instance_ref_of(props: Props) -> InstanceRef:
         transport=str(props.get("transport") or "portForward"),
         port=int(props.get("port") or CLIENT_PORT),
         credentials=props.get("credentials"),
+        added_metadata=None if is_unknown(added := props.get("added_metadata")) else added,
     )
 
 

@@ -91,8 +91,9 @@ def kube_client(ref: InstanceRef, *, retry_s: float = 0.0) -> Api:
     connections and its credential plugin token, which can take a second to obtain. `retry_s` is the number of
     seconds for which requests are retried while the API server is unavailable.
     """
-    shared = _connected(ref.kubeconfig, ref.context)
-    return shared.with_retries(retry_s) if retry_s else shared
+    api = _connected(ref.kubeconfig, ref.context)
+    api = api.with_metadata(ref.added_metadata) if ref.added_metadata else api
+    return api.with_retries(retry_s) if retry_s else api
 
 
 def hold_update_lease(api: Api, ref: InstanceRef, engine: Engine) -> AbstractContextManager[Lease]:

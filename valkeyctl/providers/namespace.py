@@ -24,7 +24,7 @@ class NamespaceProvider(Provider):
     """The provider of Namespace. Pulumi pickles it by reference, so its import path must not change."""
 
     id_keys = replace_keys = ("namespace",)
-    update_keys = ("owner", *CONNECTION_KEYS)
+    update_keys = ("owner", "added_metadata", *CONNECTION_KEYS)
 
     def on_check(self, olds: Props, news: Props) -> Props:  # noqa: ARG002
         """Reject a reference to Sentinels that do not exist, or that this run would delete with their owner.
@@ -70,11 +70,13 @@ class NamespaceProvider(Provider):
         return dynamic.ReadResult(id_ if existing is not None else None, props)
 
     def on_update(self, olds: Props, news: Props) -> Props:
-        """Create the namespace if it is missing, and update its owner if the stack was renamed. Idempotent."""
+        """Create the namespace if it is missing, and otherwise update its owner and metadata. Idempotent."""
         ref = instance_ref_of(news)
         previous = [str(olds["owner"])] if olds.get("owner") else []
         api = client_of(news, retry_s=WRITE_RETRY_S)
-        operations().namespaces.ensure_namespace(api, ref.namespace, ref.owner, engine(), previous=previous)
+        operations().namespaces.ensure_namespace(
+            api, ref.namespace, ref.owner, engine(), previous=previous, previous_metadata=olds.get("added_metadata")
+        )
         return news
 
     def on_delete(self, props: Props) -> None:
@@ -129,6 +131,7 @@ class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
         owner: pulumi.Input[str],
         instances: Sequence[str] | None = None,
         sentinel_owners: Mapping[str, str] | None = None,
+        metadata: Mapping[str, pulumi.Input[Mapping[str, str]]] | None = None,
         opts: pulumi.ResourceOptions | None = None,
     ) -> None:
         """Declare the namespace.
@@ -141,6 +144,7 @@ class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
             instances: Names of all instances that the stack declares. A preview warns about the data of any other
                 instance that the stack has in the namespace. None disables the warning.
             sentinel_owners: Map from each instance that references Sentinels outside `instances` to their owner's name.
+            metadata: `labels` and `annotations` to add to the namespace, if this stack created it.
             opts: Pulumi resource options.
         """
         props: dict[str, Any] = {**connection.props(), "namespace": namespace, "owner": owner}
@@ -148,4 +152,6 @@ class Namespace(dynamic.Resource, module="valkey", name="Namespace"):
             props["instances"] = list(instances)
         if sentinel_owners:
             props["sentinel_owners"] = dict(sentinel_owners)
+        if metadata:
+            props["added_metadata"] = dict(metadata)
         super().__init__(NamespaceProvider(), name, props, with_secret_outputs(opts))

@@ -29,6 +29,7 @@ _UPDATE_KEYS = (
     "owner",
     "former_owners",
     "objects",
+    "added_metadata",
     "storage",
     "sentinel_storage",
     "settings",

@@ -18,6 +18,7 @@ from valkeyctl.backup.report import EXIT_PERMANENT
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, S3_SCHEME, URL_VARIABLE, s3_server_variables
 from valkeyctl.dataplane.auth.acl import BACKUP
 from valkeyctl.dataplane.connection.tls import CA_FILE
+from valkeyctl.kube.api.objects import with_added
 from valkeyctl.kube.labels import (
     COMPONENT_LABEL,
     JOB_COMPONENT,
@@ -141,11 +142,12 @@ def _scheduled(pod: JobPod, backup: Backup, schedule: str | None) -> Object:
 def cron_job_spec(pod: JobPod, *, timeout_s: int | None = None) -> Object:
     """Return the spec of a suspended CronJob. Its Jobs start up to two further Pods, all within `timeout_s` seconds."""
     permanent = {"containerName": JOB_CONTAINER, "operator": "In", "values": [EXIT_PERMANENT]}
+    template, added = job_pod_template(pod), pod.spec.added_metadata
     job = {
         "backoffLimit": 2,
         **({"activeDeadlineSeconds": timeout_s} if timeout_s else {}),
         "podFailurePolicy": {"rules": [{"action": "FailJob", "onExitCodes": permanent}]},
-        "template": job_pod_template(pod),
+        "template": {**template, "metadata": with_added(template["metadata"], added)},
     }
     return {
         "schedule": _UNUSED_SCHEDULE,
@@ -153,7 +155,7 @@ def cron_job_spec(pod: JobPod, *, timeout_s: int | None = None) -> Object:
         "concurrencyPolicy": "Forbid",
         "successfulJobsHistoryLimit": 1,
         "failedJobsHistoryLimit": 1,
-        "jobTemplate": {"metadata": {"labels": job_labels(pod.identity)}, "spec": job},
+        "jobTemplate": {"metadata": with_added({"labels": job_labels(pod.identity)}, added), "spec": job},
     }
 
 

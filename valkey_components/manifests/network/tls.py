@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from valkeyctl.agent.env import SOCKET, Environment
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
-from valkeyctl.kube.labels import OWNER_ANNOTATION, TLS_VOLUME, service_host
+from valkeyctl.kube.labels import TLS_VOLUME, service_host
 
 from ...args.networking import ClientAuth, Networking
 
@@ -110,7 +110,7 @@ _MAX_COMMON_NAME = 64
 
 
 def certificate_spec(tls: Mapping[str, Any], namespace: str, metadata: Mapping[str, Any]) -> dict[str, Any]:
-    """Return the spec of a cert-manager Certificate with `metadata`, for the result of `preflight_input`.
+    """Return the spec of a cert-manager Certificate for the result of `preflight_input`. Its Secret gets `metadata`.
 
     Wildcards cover the Pods, so that scaling needs no new certificate.
     """
@@ -118,10 +118,7 @@ def certificate_spec(tls: Mapping[str, Any], namespace: str, metadata: Mapping[s
     hosts = [service_host(name, namespace, domain) for domain in (None, tls["clusterDomain"]) for name in services]
     return {
         "secretName": tls["secretName"],
-        "secretTemplate": {
-            "labels": metadata["labels"],
-            "annotations": {OWNER_ANNOTATION: metadata["annotations"][OWNER_ANNOTATION]},
-        },
+        "secretTemplate": metadata,
         "issuerRef": tls["issuerRef"],
         # Some issuers, such as Vault, require a common name by default.
         **({"commonName": hosts[0]} if len(hosts[0]) <= _MAX_COMMON_NAME else {}),

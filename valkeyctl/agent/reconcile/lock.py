@@ -149,7 +149,7 @@ class ReconcileLock:
             return ReconcileResult(Outcome.NOT_A_MEMBER)
         if placement and not placement.needs_lease(self._api, self._local.environment, state):
             return ReconcileResult(Outcome.UNCHANGED)
-        lease = self._acquire(state.owner, after_others=after_others)
+        lease = self._acquire(state, after_others=after_others)
         if lease is None:
             return ReconcileResult(Outcome.LEASE_HELD if self._lease.held_by_others else Outcome.ALREADY_HANDLED)
         try:
@@ -174,13 +174,13 @@ class ReconcileLock:
             return ReconcileResult(Outcome.OUTDATED)
         return self._policy.reconcile(context, state, status)
 
-    def _acquire(self, owner: str, *, after_others: bool) -> Lease | None:
+    def _acquire(self, state: DesiredState, *, after_others: bool) -> Lease | None:
         """Call `AgentLock.try_acquire`, and recreate the Lease if it was deleted."""
         try:
             return self._lease.try_acquire(after_others=after_others)
         except ApiNotFoundError:
-            env = self._local.environment
-            ensure_lease(self._api, env.namespace, env.instance, owner, architecture=env.architecture)
+            env, api = self._local.environment, self._api.with_metadata(state.added_metadata)
+            ensure_lease(api, env.namespace, env.instance, state.owner, architecture=env.architecture)
             return self._lease.try_acquire(after_others=after_others)
 
     def read_desired_state(self) -> DesiredState | None:

@@ -92,7 +92,7 @@ def recreate_endpoints(context: ReconcileContext, state: DesiredState) -> None:
     """Create the base EndpointSlice if it was deleted. Raises KubeError."""
     env = context.local.environment
     if ensure_endpoints(
-        context.api,
+        context.api.with_metadata(state.added_metadata),
         env.namespace,
         env.instance,
         state.owner,

@@ -9,6 +9,7 @@ import contextlib
 import json
 import re
 from collections.abc import Generator, Iterator, Mapping
+from copy import copy
 from typing import Any
 from urllib.parse import quote, urlencode, urlsplit
 
@@ -27,7 +28,7 @@ from valkeyctl.kube.api.errors import (
     KubeError,
 )
 from valkeyctl.kube.api.kubeconfig import ApiTarget, resolve
-from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.api.objects import AddedMetadata, Object, with_added
 from valkeyctl.kube.labels import MANAGER
 
 CONNECT_TIMEOUT_S = 5.0
@@ -36,6 +37,8 @@ PAGE_SIZE = 500
 METADATA_ONLY = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
 _RETRY_INTERVAL_S = 0.25
 _NO_RETRY_S = 1e-3
+#: The kinds that get no added metadata. The dry run of a Pod must have only what its template has.
+_WITHOUT_ADDED_METADATA = ("Event", "Eviction", "Pod", "PodTemplate")
 #: Remedies for a rejected API server certificate, by substring of the OpenSSL error.
 _TLS_REMEDIES = (
     ("has expired", "Renew the API server's certificate, or correct this machine's clock."),
@@ -87,6 +90,9 @@ class Api:
     time after the server was unreachable, so that the timeouts of consecutive callers do not add up.
 
     All request methods raise the errors in `kube.api.errors`.
+
+    Attributes:
+        added_metadata: The labels and annotations that `create` and `apply` add to each object.
     """
 
     def __init__(
@@ -101,14 +107,24 @@ class Api:
         self.retry_s = retry_s
         self.connection = connection or ApiConnection(target)
         self._request_timeout_s = timeout_s
+        self.added_metadata: AddedMetadata | None = None
 
     def with_retries(self, retry_s: float) -> Api:
         """Return a client that shares these connections and retries reads for `retry_s` seconds."""
-        return Api(self.target, retry_s=retry_s, connection=self.connection, timeout_s=self._request_timeout_s)
+        api = copy(self)
+        api.retry_s = retry_s
+        return api
 
     def with_timeout(self, timeout_s: float) -> Api:
         """Return a client that shares these connections, never fails fast, and times out after `timeout_s` seconds."""
-        return Api(self.target, retry_s=_NO_RETRY_S, connection=self.connection, timeout_s=timeout_s)
+        api = Api(self.target, retry_s=_NO_RETRY_S, connection=self.connection, timeout_s=timeout_s)
+        return api.with_metadata(self.added_metadata)
+
+    def with_metadata(self, added: AddedMetadata | None) -> Api:
+        """Return a client that shares these connections, and adds `added` to the objects that it creates."""
+        api = copy(self)
+        api.added_metadata = added
+        return api
 
     def __repr__(self) -> str:
         return f"Api({self.target.server}, {self.target.origin})"
@@ -130,7 +146,7 @@ class Api:
 
     def create(self, path: str, body: Object) -> Object:
         """Create an object in a collection. Raises ApiConflictError if it already exists."""
-        return self._send("POST", path, body)
+        return self._send("POST", path, self._completed(body))
 
     def replace(self, path: str, body: Object) -> Object:
         """Replace an object. Raises ApiConflictError if `body` has an outdated `metadata.resourceVersion`."""
@@ -147,9 +163,9 @@ class Api:
         `manager` owned and that `body` omits are removed. Raises ApiConflictError, and changes nothing, if another
         field manager has changed one of the fields.
         """
-        return self._send(
-            "PATCH", f"{path}?fieldManager={quote(manager, safe='')}", body, "application/apply-patch+yaml"
-        )
+        url = f"{path}?fieldManager={quote(manager, safe='')}"
+        body = self._completed(body) if manager == MANAGER else body
+        return self._send("PATCH", url, body, "application/apply-patch+yaml")
 
     def delete(self, path: str, *, uid: str | None = None, orphan: bool = False) -> bool:
         """Delete an object, only if it has `uid` when that is given. Returns False if it does not exist. Idempotent.
@@ -184,6 +200,11 @@ class Api:
             raise _unreachable(self.target, error, timeout) from error
         finally:
             response.close()
+
+    def _completed(self, body: Object) -> Object:
+        if "metadata" not in body or body.get("kind") in _WITHOUT_ADDED_METADATA:
+            return body
+        return {**body, "metadata": with_added(body["metadata"], self.added_metadata)}
 
     def _pages(self, path: str, query: Mapping[str, Any] | None, accept: str) -> Iterator[Object]:
         parameters: dict[str, Any] = {"limit": PAGE_SIZE, **(query or {})}

@@ -3,12 +3,20 @@
 from __future__ import annotations
 
 import datetime
+from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote
 
 from valkeyctl.kube.labels import OWNER_ANNOTATION
 
 Object = dict[str, Any]
+#: The spec keys `labels` and `annotations`, by name. Empty ones are omitted.
+AddedMetadata = Mapping[str, Mapping[str, str]]
+
+
+def with_added(metadata: Mapping[str, Any], added: AddedMetadata | None) -> Object:
+    """Return an object's `metadata` with the `added` entries. Its own entries take precedence."""
+    return {**metadata, **{key: {**entries, **(metadata.get(key) or {})} for key, entries in (added or {}).items()}}
 
 
 def terminating(item: Object) -> bool:

@@ -91,6 +91,13 @@ def _claim_of(item: Object, namespace: str) -> Claim:
     )
 
 
+def create_claim(api: Api, namespace: str, metadata: Object, storage: Storage) -> None:
+    """Create a PVC, unless one with its name exists."""
+    manifest = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": storage.claim_spec()}
+    with suppress(ApiConflictError):
+        api.create(claims_path(namespace), manifest)
+
+
 def retain_volume(api: Api, claim: Claim, *, dry_run: bool = False) -> None:
     """Make the PersistentVolume of a bound PVC outlive that PVC. Idempotent."""
     path = path_of("v1", "persistentvolumes", name=claim.volume) + ("?dryRun=All" if dry_run else "")

@@ -33,7 +33,7 @@ from valkeyctl.dataplane.model import (
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Parameters
 from valkeyctl.dataplane.view import CONFIGURATION_WARNING, Condition, Status
 from valkeyctl.kube.api.errors import ApiConflictError, ApiNotFoundError, DesiredStateError
-from valkeyctl.kube.api.objects import Object, owner_of, path_of
+from valkeyctl.kube.api.objects import AddedMetadata, Object, owner_of, path_of
 from valkeyctl.kube.labels import (
     CLUSTER,
     FAILOVER,
@@ -240,6 +240,7 @@ class DesiredState:
         cluster_domain: The last labels of the members' host names, or None if the names end in `.svc`.
         credentials: The credentials for authenticating to the servers.
         connection_secrets: The Secrets for applications, whose credentials the agents keep current.
+        added_metadata: The labels and annotations for the objects that the agents recreate.
         persistent: The members keep their data on volumes, so all volumes being empty is data loss.
         heal: Agents may restore the desired state by themselves. If false, only `pulumi up` does.
         paused: No member should run. Agents do not heal, even while the last Pods are still stopping.
@@ -261,6 +262,7 @@ class DesiredState:
     cluster_domain: str | None = None
     credentials: SecretReference | None = None
     connection_secrets: tuple[ConnectionSecretSpec, ...] = ()
+    added_metadata: AddedMetadata | None = None
     persistent: bool = False
     heal: bool = True
     paused: bool = False

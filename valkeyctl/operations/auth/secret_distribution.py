@@ -18,10 +18,10 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError, KubeError, OwnershipError
-from valkeyctl.kube.api.objects import Object, owner_of, path_of
+from valkeyctl.kube.api.objects import Object, owner_of, path_of, with_added
 from valkeyctl.kube.credential_writer import Acl, CredentialWriter, encode_data, first_value, with_uri
 from valkeyctl.kube.labels import OWNER_ANNOTATION, agent_name, connection_secret_name, instance_labels
-from valkeyctl.kube.ownership import PLURALS
+from valkeyctl.kube.ownership import PLURALS, metadata_patch
 from valkeyctl.kube.pods.discovery import is_ready
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, DesiredState
 from valkeyctl.kube.sentinels import sentinel_access_of
@@ -153,15 +153,17 @@ def check(change: Change) -> None:
 
 
 def release(change: Change) -> None:
-    """Delete the objects that `new` no longer has, and pass the others to a renamed stack. Idempotent."""
+    """Delete the objects that `new` no longer has, and update the metadata of the others. Idempotent."""
     old, new = change.old, change.new
     api, owner_ids = kube_client(new, retry_s=WRITE_RETRY_S), new.owners
     targets = _targets_of(new)
     _delete(api, [target for target in _targets_of(old) if target not in targets], owner_ids, change.engine)
-    for target in targets if old.owner != new.owner else ():
+    patch = metadata_patch(old.added_metadata, new.added_metadata)
+    patch = with_added(patch, {"annotations": {OWNER_ANNOTATION: new.owner}})
+    for target in targets if (old.owner, old.added_metadata) != (new.owner, new.added_metadata) else ():
         with _explaining(target):
             if target.find(api, owner_ids) is not None:
-                api.merge(target.path, {"metadata": {"annotations": {OWNER_ANNOTATION: owner_ids[0]}}})
+                api.merge(target.path, {"metadata": patch})
 
 
 def delete(change: Change) -> None:

@@ -90,7 +90,7 @@ def _test_in_job(new: PreflightInputs, start: StartInputs, users: Sequence[UserS
     users = () if start.lacks_modules else users
     # Rename the users, because the script needs the server's own `default` to stop it.
     acl = render_users(replace(user, name=f"user-{index}").to_user() for index, user in enumerate(users))
-    job = DryRun(new.namespace, new.instance, new.owner, start.image, text, new.dry_run_placement, acl)
+    job = DryRun(new.namespace, new.instance, new.owner, start.image, text, new.dry_run_placement, acl, new.pod_labels)
     outcome = run_dry_run_job(new.api, job, engine)
     if outcome.image_problem:
         raise ConfigRejectedError(

@@ -54,6 +54,7 @@ class DryRun:
     text: str
     placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
     acl: str = ""
+    pod_labels: Mapping[str, str] = field(default_factory=dict[str, str])
 
 
 @dataclass(frozen=True)
@@ -79,7 +80,7 @@ def run_dry_run_job(api: Api, job: DryRun, operation: Operation) -> DryRunResult
     description = f"a temporary server with image {job.image} to test the config"
     reason = "the dry-run Job created no Pod"
     try:
-        with TemporaryJobs(api, job.namespace, job.instance, job.owner) as jobs:
+        with TemporaryJobs(api, job.namespace, job.instance, job.owner, job.pod_labels) as jobs:
             jobs.create("dry-run", _pod(job))
             for _ in Poll(description, DRY_RUN_TIMEOUT_S, _POLL_S, operation):
                 for pod in jobs.pods().values():

@@ -14,7 +14,7 @@ from typing import Self
 
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.api.objects import Object, path_of, terminating
+from valkeyctl.kube.api.objects import Object, path_of, terminating, with_added
 from valkeyctl.kube.labels import NAME_LABEL, NO_MESH_ANNOTATIONS, NO_MESH_LABELS, OWNER_ANNOTATION, instance_labels
 
 #: On a Job: a hash of the manifest from which it was created. The API server adds defaults, so specs do not compare.
@@ -65,11 +65,12 @@ def job_from(
     if args is not None:
         main_container(template)["args"] = list(args)
     inherited = {key: value for key, value in (owner.get("annotations") or {}).items() if key == OWNER_ANNOTATION}
+    declared: Object = template.get("metadata") or {}
     metadata: Object = {
         "name": name,
         "namespace": owner["namespace"],
-        "labels": (template.get("metadata") or {}).get("labels") or {},
-        "annotations": {**inherited, **(annotations or {})},
+        "labels": declared.get("labels") or {},
+        "annotations": {**(declared.get("annotations") or {}), **inherited, **(annotations or {})},
         "ownerReferences": [{"apiVersion": "batch/v1", "kind": "CronJob", "name": owner["name"], "uid": owner["uid"]}],
     }
     spec = {**template["spec"], "ttlSecondsAfterFinished": FINISHED_TTL_S}
@@ -135,13 +136,15 @@ def delete_job(api: Api, namespace: str, name: str) -> None:
 class TemporaryJobs:
     """Jobs that each run one Pod for a test, and are deleted at the end of the `with` block. Methods raise KubeError.
 
-    Jobs are used instead of bare Pods so that Kubernetes cleans up if the update is killed.
+    Jobs are used instead of bare Pods so that Kubernetes cleans up if the update is killed. Their Pods have the
+    added metadata of `api`, and `pod_labels`.
     """
 
     api: Api
     namespace: str
     instance: str
     owner: str
+    pod_labels: Mapping[str, str]
     _names: list[str] = field(default_factory=list[str], init=False)
 
     def create(self, purpose: str, pod: Object, *, ttl_s: int = _TEMPORARY_TTL_S) -> str:
@@ -149,6 +152,7 @@ class TemporaryJobs:
         name = f"{self.instance}-{purpose}-{secrets.token_hex(3)}"
         # A different name label keeps the instance's Services, PodDisruptionBudget and NetworkPolicy from selecting it.
         labels = {**instance_labels(self.instance, "dry-run"), NAME_LABEL: "valkey-dry-run"}
+        metadata = {"labels": {**self.pod_labels, **labels, **NO_MESH_LABELS}, "annotations": NO_MESH_ANNOTATIONS}
         job = {
             "apiVersion": "batch/v1",
             "kind": "Job",
@@ -157,10 +161,7 @@ class TemporaryJobs:
                 "backoffLimit": 0,
                 "activeDeadlineSeconds": ttl_s,
                 "ttlSecondsAfterFinished": _TEMPORARY_TTL_S,
-                "template": {
-                    "metadata": {"labels": labels | NO_MESH_LABELS, "annotations": NO_MESH_ANNOTATIONS},
-                    "spec": pod,
-                },
+                "template": {"metadata": with_added(metadata, self.api.added_metadata), "spec": pod},
             },
         }
         self.api.create(job_path(self.namespace), job)

@@ -86,6 +86,7 @@ CHAIN = (
     Step(quota.refuse_growth_beyond_quota, CHECK, needs_servers=True),
     # The preparation of the first write.
     Step(steps.wait_for_terminating, CREATE | UPDATE),
+    Step(steps.update_added_metadata, CREATE | UPDATE),
     Step(steps.release_field_managers, CREATE),
     Step(immutable.refuse_topology_change, CREATE, needs_servers=True),
     Step(steps.delete_replaced_budgets, UPDATE),

@@ -37,6 +37,7 @@ _PREAMBLE = re.compile(
     r'^\w+ (".*?" is invalid|in version "v1" cannot be handled as a \w+): (strict decoding error: |json: )?'
     r'|^pods ".*?" is forbidden: '
 )
+_DENIAL = re.compile("denied (the )?request")
 
 
 class PodRejectedError(ValkeyctlError):
@@ -178,10 +179,11 @@ def _child(value: object, key: str | int) -> Any:
 def _remedies(errors: Sequence[ApiError]) -> Iterator[str]:
     if advice := quota_advice(" ".join(f"{error.cause};" for error in errors)):
         yield f"{advice[0].upper()}{advice[1:]}."
-    if any(isinstance(error, ApiInvalidError) for error in errors):
+    # An admission policy also responds with "invalid" by default.
+    if any(isinstance(error, ApiInvalidError) and not _DENIAL.search(error.cause) for error in errors):
         yield "Correct these keys; they have the format of a Kubernetes Pod (`kubectl explain pod.spec`)."
     elif not advice:
         yield (
-            "Adapt `resources`, `podSecurityContext`, `containers` or `volumes` to the namespace's policy; see "
-            "docs/how-to/customize-pods.md."
+            "Adapt `podLabels`, `resources`, `podSecurityContext`, `containers` or `volumes` to the namespace's "
+            "policy; see docs/how-to/customize-pods.md."
         )

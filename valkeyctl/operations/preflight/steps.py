@@ -9,7 +9,15 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import owner_of, path_of, terminating
 from valkeyctl.kube.labels import selector, status_name
 from valkeyctl.kube.leases.reconcile import ensure_lease
-from valkeyctl.kube.ownership import ObjectRef, delete_owned, find_objects, release_fields, wait_for_deletion
+from valkeyctl.kube.ownership import (
+    ObjectRef,
+    delete_owned,
+    find_objects,
+    metadata_patch,
+    patch_direct_objects,
+    release_fields,
+    wait_for_deletion,
+)
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.eviction import delete_pod
 from valkeyctl.kube.pods.workloads import kind_of, name_of, shard_of
@@ -31,6 +39,17 @@ def wait_for_terminating(change: Change) -> None:
     """
     new = change.new
     wait_for_deletion(new.api, new.namespace, {**change.found, **workloads_of_other_kind(new)}, change.engine)
+
+
+def update_added_metadata(change: Change) -> None:
+    """Apply changed `labels` and `annotations` to the existing objects that Pulumi does not update. Idempotent.
+
+    This precedes all other writes, which an admission policy may reject until then.
+    """
+    old, new = change.old, change.new
+    if old.added_metadata != new.added_metadata:
+        patch = metadata_patch(old.added_metadata, new.added_metadata)
+        patch_direct_objects(kube_client(new, retry_s=WRITE_RETRY_S), new.namespace, change.found, new.owners, patch)
 
 
 def release_field_managers(change: Change) -> None:

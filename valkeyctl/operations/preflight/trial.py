@@ -15,7 +15,7 @@ from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.api.objects import AddedMetadata, Object
 from valkeyctl.kube.labels import DATA_VOLUME, SHARD_LABEL
 from valkeyctl.kube.pods.diagnosis import Rejection, rejection_of
 from valkeyctl.kube.pods.state import creation_error, pod_state_of
@@ -108,7 +108,7 @@ def run_trials(change: Change) -> None:
     trials = [
         _Trial(
             f"the temporary replica {member}",
-            _replica_pod(spec, member.shard, new.storage),
+            _replica_pod(spec, member.shard, new.storage, new.added_metadata),
             f"Make room for one more Pod per shard, or correct the spec. {alternative}".rstrip(),
         )
         for member in replicas
@@ -116,7 +116,7 @@ def run_trials(change: Change) -> None:
     trials += [
         _Trial(
             f"a volume with {plan.after}",
-            _volume_pod(spec, plan.after),
+            _volume_pod(spec, plan.after, new.added_metadata),
             f"Correct `{plan.where}`. `kubectl -n {new.namespace} get events` shows the provisioner's errors.",
         )
         for plan in volumes
@@ -124,7 +124,7 @@ def run_trials(change: Change) -> None:
     _TrialRun(new, change.engine).run(trials)
 
 
-def _volume_pod(spec: Object, storage: Storage) -> Object:
+def _volume_pod(spec: Object, storage: Storage, added: AddedMetadata | None) -> Object:
     """Return a small Pod with a volume of `storage`, for the Kubernetes nodes that the Pod `spec` may use."""
     main = spec["containers"][0]
     container = {
@@ -144,13 +144,14 @@ def _volume_pod(spec: Object, storage: Storage) -> Object:
     pod["affinity"] = {key: value for key, value in pod.get("affinity", {}).items() if key == "nodeAffinity"}
     if storage.size:
         container["volumeMounts"] = [{"name": DATA_VOLUME, "mountPath": "/data"}]
-        pod["volumes"] = [{"name": DATA_VOLUME, "ephemeral": {"volumeClaimTemplate": {"spec": storage.claim_spec()}}}]
+        claim = {"metadata": added or {}, "spec": storage.claim_spec()}
+        pod["volumes"] = [{"name": DATA_VOLUME, "ephemeral": {"volumeClaimTemplate": claim}}]
     return pod
 
 
-def _replica_pod(spec: Object, shard: int, storage: Storage) -> Object:
+def _replica_pod(spec: Object, shard: int, storage: Storage, added: AddedMetadata | None) -> Object:
     """Return a Pod with the resources and scheduling rules of a member of `shard`. `spec` is that of shard 0."""
-    pod = _volume_pod(spec, storage)
+    pod = _volume_pod(spec, storage, added)
     sidecars = (item for item in spec.get("initContainers") or () if item.get("restartPolicy") == "Always")
     rules = {key: spec[key] for key in ("affinity", "topologySpreadConstraints", "priorityClassName") if key in spec}
     return {
@@ -172,7 +173,7 @@ class _TrialRun:
         self._timeout_s = new.timeout_s
 
     def run(self, trials: Sequence[_Trial]) -> None:
-        jobs = TemporaryJobs(self._api, self._ref.namespace, self._ref.instance, self._ref.owner)
+        jobs = TemporaryJobs(self._api, self._ref.namespace, self._ref.instance, self._ref.owner, self._ref.pod_labels)
         ttl_s = int(self._timeout_s + _CLEANUP_TIMEOUT_S)
         try:
             with jobs:

@@ -11,17 +11,15 @@ that send requests raise KubeError.
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import replace
 
 from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import INSTANCE_LABEL, OWNER_ANNOTATION, RECLAIM_ANNOTATION, instance_labels
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import VolumeChange
-from valkeyctl.kube.pods.volumes import TEMPORARY, claim_name, claims_path, read_claims
+from valkeyctl.kube.pods.volumes import TEMPORARY, claim_name, create_claim, read_claims
 from valkeyctl.kube.pods.workloads import name_of, shard_of, storage_of
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.props import AssignmentInputs
@@ -86,9 +84,7 @@ def create_temporary_claims(desired: AssignmentInputs, discovery: MemberDiscover
                 "labels": instance_labels(desired.instance, desired.architecture),
                 "annotations": {OWNER_ANNOTATION: desired.owner, RECLAIM_ANNOTATION: TEMPORARY},
             }
-            manifest = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata}
-            with suppress(ApiConflictError):
-                discovery.api.create(claims_path(desired.namespace), {**manifest, "spec": storage.claim_spec()})
+            create_claim(discovery.api, desired.namespace, metadata, storage)
 
 
 def delete_temporary_claims(api: Api, namespace: str, instance: str) -> None:

@@ -7,6 +7,7 @@ the StatefulSet gets the new claim template, and an outdated PVC is deleted. The
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from itertools import groupby
 from typing import Any
@@ -14,12 +15,15 @@ from typing import Any
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
+from valkeyctl.kube.api.errors import ApiForbiddenError
+from valkeyctl.kube.api.objects import with_added
 from valkeyctl.kube.labels import OUTDATED_ANNOTATION
 from valkeyctl.kube.pods.discovery import PodDiscovery
 from valkeyctl.kube.pods.state import PodState, VolumeChange, read_pod_states
 from valkeyctl.kube.pods.volumes import (
     Claim,
     claim_name,
+    create_claim,
     is_same_template,
     read_claims,
     retain_volume,
@@ -76,15 +80,23 @@ class VolumeReplacer:
         return [f"recreate StatefulSet {name} with {storage}" for name, storage in self._wrong_templates(pods)]
 
     def repair(self, pods: Sequence[PodState]) -> None:
-        """Correct the claim templates, and label the PVCs that have replaced deleted ones. Idempotent."""
+        """Correct the claim templates, and replace the deleted PVCs with ones that have their metadata. Idempotent.
+
+        The controller may be faster. But its PVC lacks that metadata, so an admission policy may reject it.
+        """
         self._set_templates(pods)
-        claims = read_claims(self.discovery.api, self.discovery.namespace) if self._deleted else {}
+        api, namespace = self.discovery.api, self.discovery.namespace
+        claims = read_claims(api, namespace) if self._deleted else {}
         for name, old in list(self._deleted.items()):
+            kept = {key: value for key, value in old.annotations.items() if key.startswith(_OWN_ANNOTATIONS)}
+            kept.pop(OUTDATED_ANNOTATION, None)
+            metadata = with_added({"name": name, "labels": dict(old.labels), "annotations": kept}, api.added_metadata)
             if (new := claims.get(name)) is not None and new.uid != old.uid:
-                kept = {key: value for key, value in old.annotations.items() if key.startswith(_OWN_ANNOTATIONS)}
-                metadata = {"labels": dict(old.labels), "annotations": {**kept, OUTDATED_ANNOTATION: None}}
-                self.discovery.api.merge(new.path, {"metadata": metadata})
+                api.merge(new.path, {"metadata": metadata})
                 del self._deleted[name]
+            elif new is None and self.storage is not None:
+                with suppress(ApiForbiddenError):  # A quota counts the old PVC for a moment longer.
+                    create_claim(api, namespace, metadata, self.storage)
 
     def before_removal(self, pod: PodState, pods: Sequence[PodState]) -> None:
         """Prepare the StatefulSet and the PersistentVolume for the removal of `pod`, one of `pods`. Idempotent."""

@@ -17,7 +17,7 @@ from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import ChangeLog
 from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.api.errors import ApiConflictError, ApiInvalidError, KubeError
-from valkeyctl.kube.api.objects import Object
+from valkeyctl.kube.api.objects import Object, with_added
 from valkeyctl.kube.labels import primary_lease_name
 from valkeyctl.kube.leases.primary import (
     HolderIdentity,
@@ -200,6 +200,7 @@ class LeaseClient:
             self.replacement = None
             return
         replacement = new_primary_lease(env.namespace, env.instance, state.owner, duration_s=state.automatic_failover_s)
+        replacement["metadata"] = with_added(replacement["metadata"], state.added_metadata)
         self.replacement = parse_primary_lease(replacement, env.instance)
         self._changes.write(
             "the Lease was deleted: the primary recreates it; if there is no primary, run `pulumi up`", warning=True
