@@ -282,7 +282,8 @@ class Servers(Generic[ArgsT_co]):
 
     def current_pod(self, shard: int) -> ServerPod:
         """Return the inputs of a shard's Pod template, with the revision that identifies up-to-date Pods."""
-        return replace(self._pod(shard), revision=self.revision())
+        is_only_copy = self.args.persistence is None and not self.args.replicas
+        return replace(self._pod(shard), revision=self.revision(), is_only_copy=is_only_copy)
 
     def _pod(self, shard: int) -> ServerPod:
         """Return the inputs of a shard's Pod template."""

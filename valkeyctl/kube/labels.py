@@ -49,6 +49,14 @@ REVISION_ANNOTATION = "valkeyctl/revision"
 #: On a server or Sentinel Pod: a digest of its agent and scripts.
 CODE_ANNOTATION = "valkeyctl/code"
 
+#: On a Pod: the emptyDir volumes that do not keep the cluster autoscaler from removing its node.
+EVICTABLE_VOLUMES_ANNOTATION = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
+#: On a Pod: "true" keeps Karpenter from consolidating or replacing its node.
+NO_DISRUPTION_ANNOTATION = "karpenter.sh/do-not-disrupt"
+#: On a Pod template without volumes and replicas. It selects the two annotations above, which `pulumi up` changes on
+#: running Pods. This one stays as a Pod was created, and none of the three counts for the revision (ADR 17).
+ONLY_COPY_ANNOTATION = "valkeyctl/only-copy"
+
 #: On an EndpointSlice: its Service, and the controller that manages it.
 SERVICE_LABEL = "kubernetes.io/service-name"
 MANAGED_LABEL = "endpointslice.kubernetes.io/managed-by"

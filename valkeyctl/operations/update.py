@@ -53,7 +53,11 @@ from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health, ProgressReporter, UpdateFailedError
 from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.pods.egress import EgressWatch
-from valkeyctl.operations.pods.repair import restore_replica_counts, restore_selector_labels
+from valkeyctl.operations.pods.repair import (
+    restore_replica_counts,
+    restore_selector_labels,
+    update_autoscaler_annotations,
+)
 from valkeyctl.operations.pods.watch import wait_for_sidecars
 from valkeyctl.operations.pods.zones import record_zones
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
@@ -212,6 +216,7 @@ def _roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateCon
     reporter.record_steps(
         restore_selector_labels(context.api, read_pod_states(session.discovery, session.spec.all_members))
     )
+    update_autoscaler_annotations(session.discovery)
     prepare_lower_limit(session, context)
     zones = record_zones(session, context.previous.zones if context.previous else {})  # For the Pods of a rollout.
     updater.reconcile()

@@ -13,9 +13,12 @@ from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
     CODE_ANNOTATION,
     DATA_VOLUME,
+    EVICTABLE_VOLUMES_ANNOTATION,
     MEMORY_LIMIT_VARIABLE,
+    NO_DISRUPTION_ANNOTATION,
     NO_MESH_ANNOTATIONS,
     NO_MESH_LABELS,
+    ONLY_COPY_ANNOTATION,
     PASSWORD_VOLUME,
     REVISION_ANNOTATION,
     SERVER_CONTAINER,
@@ -193,6 +196,7 @@ class ServerPod:
         cluster: Whether the server runs in cluster mode.
         script: Name of the script that the server container runs.
         revision: Hash of the template, recorded in an annotation to identify outdated Pods.
+        is_only_copy: Whether the data has neither a volume nor a replica. It does not count for `revision`.
         environment: Additional environment variables of the server and the agent.
         agent_environment: Further environment variables of the agent.
         agent_mounts: Additional volume mounts of the agent.
@@ -219,6 +223,7 @@ class ServerPod:
     cluster: bool = True
     script: str = "start.sh"
     revision: str = ""
+    is_only_copy: bool = False
     environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
     agent_environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
     agent_mounts: Sequence[VolumeMountArgsDict] = ()
@@ -254,8 +259,7 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
                 **NO_MESH_ANNOTATIONS,
                 CONFIG_ANNOTATION: pod.config_hash,
                 CODE_ANNOTATION: pod.code.version,
-                # Otherwise this emptyDir, which holds only a copy of the settings, blocks the autoscaler's scale-down.
-                "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes": SAVED_CONFIG_VOLUME,
+                **_autoscaler_annotations(pod),
                 **({RESTART_ANNOTATION: pod.restart} if pod.restart else {}),
                 **({REVISION_ANNOTATION: pod.revision} if pod.revision else {}),
             },
@@ -263,6 +267,14 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
         "spec": spec,
     }
     return customize(template, pod.settings, instance=pod.names.instance, registry=pod.registry)
+
+
+def _autoscaler_annotations(pod: ServerPod) -> dict[str, str]:
+    """Return the annotations that let node autoscalers move the Pod, unless that would lose its data."""
+    if pod.is_only_copy:
+        protection = {NO_DISRUPTION_ANNOTATION: "true", ONLY_COPY_ANNOTATION: "true"}
+        return {EVICTABLE_VOLUMES_ANNOTATION: SAVED_CONFIG_VOLUME, **protection}
+    return {EVICTABLE_VOLUMES_ANNOTATION: f"{SAVED_CONFIG_VOLUME},{DATA_VOLUME}"}
 
 
 def _agent_container(pod: ServerPod) -> ContainerArgsDict:

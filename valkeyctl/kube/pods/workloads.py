@@ -17,6 +17,7 @@ from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import Object, annotation_of, path_of, terminating
 from valkeyctl.kube.labels import (
     INSTANCE_LABEL,
+    ONLY_COPY_ANNOTATION,
     ORDINAL_LABEL,
     REVISION_ANNOTATION,
     SHARD_LABEL,
@@ -105,7 +106,9 @@ def storage_of(workload: Object) -> Storage:
 
 def is_outdated(pod: Object, workload: Object) -> bool:
     """Return whether the Pod was created from another template than its workload's current one."""
-    status = workload.get("status") or {}
+    status, template = workload.get("status") or {}, template_of(workload)
+    if annotation_of(pod, ONLY_COPY_ANNOTATION) != annotation_of(template, ONLY_COPY_ANNOTATION):
+        return revision_of(pod) != revision_of(template)  # The controller also counts that annotation.
     if kind_of(workload) is WorkloadKind.STATEFULSET:
         revision = (pod["metadata"].get("labels") or {}).get("controller-revision-hash")
         newest = status.get("updateRevision")
@@ -113,7 +116,7 @@ def is_outdated(pod: Object, workload: Object) -> bool:
     # The counts also reveal a template that was edited by hand, but they lag while the Deployment replaces its Pod.
     settled = is_paused(workload) and is_observed(workload)
     has_only_old_pods = bool(settled and status.get("replicas") and not status.get("updatedReplicas"))
-    return has_only_old_pods or revision_of(pod) != revision_of(template_of(workload))
+    return has_only_old_pods or revision_of(pod) != revision_of(template)
 
 
 #: Field of the Pod spec → the corresponding field of the Pod status.

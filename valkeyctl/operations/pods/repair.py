@@ -1,4 +1,4 @@
-"""Repairs of selector labels and workload sizes that Pulumi would not make, or would make too late.
+"""Repairs of Pod metadata and workload sizes that Pulumi would not make, or would make too late.
 
 Callers that scale must hold the instance's Lease. Failed requests raise KubeError.
 
@@ -16,11 +16,11 @@ from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
-from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.labels import WorkloadKind
+from valkeyctl.kube.api.objects import Object, annotation_of, path_of
+from valkeyctl.kube.labels import EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION, WorkloadKind
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.pods.workloads import kind_of, name_of, replicas_of, scale, shard_of
+from valkeyctl.kube.pods.workloads import kind_of, name_of, replicas_of, revision_of, scale, shard_of, template_of
 
 
 def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[CompletedStep]:
@@ -38,6 +38,19 @@ def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[Complete
                 message = f"restored selector labels of Pod {pod.pod}: {' '.join(pod.missing_labels)}"
                 steps.append(CompletedStep(message, frozenset({pod.member.shard})))
     return steps
+
+
+def update_autoscaler_annotations(discovery: MemberDiscovery) -> None:
+    """Give up-to-date Pods their template's annotations for node autoscalers, which follow `replicas`. Idempotent."""
+    templates = {revision_of(template): template for template in map(template_of, discovery.workloads())}
+    keys = (EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION)
+    for pod in discovery.pods():
+        template = templates.get(revision_of(pod), pod)
+        # A user may protect a single Pod from Karpenter, so that annotation alone is no reason for a change.
+        if annotation_of(pod, EVICTABLE_VOLUMES_ANNOTATION) != annotation_of(template, EVICTABLE_VOLUMES_ANNOTATION):
+            patch = {"metadata": {"annotations": {key: annotation_of(template, key) or None for key in keys}}}
+            with suppress(ApiNotFoundError):
+                discovery.api.merge(path_of("v1", "pods", discovery.namespace, pod["metadata"]["name"]), patch)
 
 
 def restore_replica_counts(
