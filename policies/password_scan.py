@@ -18,7 +18,8 @@ from .parsing import OPERATORS, is_variable_reference, parse_arguments, parse_co
 _PASSWORD_DIRECTIVES = ("requirepass", "primaryauth", "masterauth", "tls-key-file-pass", "tls-client-key-file-pass")
 _SECRET_NAME = re.compile(
     r"((?<!by)(?<!com)(?<!ask)pass(words?|wd|phrase)?|(?<![^\W_])pw|(?<=\w)(?<!old)pwd|secrets?|(?<!switchover.)token"
-    r"|(valkey|redis|cli|master|primary)_?auth|credentials?([_-]?json)?|(secret|api)[_-]?(access[_-]?)?key)"
+    r"|(valkey|redis|cli|master|primary)_?auth|credentials?([_-]?json)?|(secret|api)[_-]?(access[_-]?)?key"
+    r"|azure(blob|_storage)_(account_)?key)"
     r"([_-]?(\d+|primary|replica|master|default|admin|old|new))?$",
     re.IGNORECASE,
 )

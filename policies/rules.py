@@ -339,7 +339,8 @@ RULES: tuple[Rule, ...] = (
         "approved-storage-classes",
         "Volumes must use an approved StorageClass.",
         "an unreviewed StorageClass may be slow, or may lack backups or volume expansion",
-        "set `persistence.storageClassName` to an approved class, or add this class to `classes` in the profile",
+        "set `storageClassName` in `persistence` or `backup.destination.pvc` to an approved class, or add this class "
+        "to `classes` in the profile",
         check=data.storage_classes,
         includes_related=True,
         parameters={"classes": _strings([], "The names of the approved classes. An empty list allows any class.")},

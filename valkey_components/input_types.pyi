@@ -42,6 +42,10 @@ __all__ = [
     "AuthDict",
     "AutomaticFailover",
     "AutomaticFailoverDict",
+    "Azure",
+    "AzureCredentials",
+    "AzureCredentialsDict",
+    "AzureDict",
     "Backup",
     "BackupDict",
     "BackupVerification",
@@ -68,6 +72,10 @@ __all__ = [
     "ExporterResourcesDict",
     "FailoverArgs",
     "FailoverArgsDict",
+    "Gcs",
+    "GcsCredentials",
+    "GcsCredentialsDict",
+    "GcsDict",
     "Hostnames",
     "HostnamesDict",
     "ImagePullSecret",
@@ -219,6 +227,24 @@ class AutomaticFailoverDict(TypedDict, total=False):
 class AutomaticFailover(replication.AutomaticFailover):
     def __init__(self, **args: Unpack[AutomaticFailoverDict]) -> None: ...
 
+class AzureDict(TypedDict, total=False):
+    path: Input[str | None]
+    endpoint: Input[str | None]
+    ca_secret: Input[backup.CaSecret | CaSecretDict | None]
+    account: Required[Input[str]]
+    container: Required[Input[str]]
+    credentials_secret: Input[backup.AzureCredentials | AzureCredentialsDict | None]
+
+class Azure(backup.Azure):
+    def __init__(self, **args: Unpack[AzureDict]) -> None: ...
+
+class AzureCredentialsDict(TypedDict, total=False):
+    name: Required[Input[str]]
+    key: Input[str]
+
+class AzureCredentials(backup.AzureCredentials):
+    def __init__(self, **args: Unpack[AzureCredentialsDict]) -> None: ...
+
 class BackupDict(TypedDict, total=False):
     image_pull_secrets: Input[Sequence[Input[pod.ImagePullSecret | ImagePullSecretDict]] | None]
     containers: Input[Sequence[Input[Mapping[str, Any]]] | None]
@@ -270,6 +296,8 @@ class Bootstrap(bootstrap.Bootstrap):
 
 class BootstrapBackupDict(TypedDict, total=False):
     s3: Input[backup.S3 | S3Dict | None]
+    azure: Input[backup.Azure | AzureDict | None]
+    gcs: Input[backup.Gcs | GcsDict | None]
     pvc: Input[backup.Pvc | PvcDict | None]
     name: Input[str]
 
@@ -278,6 +306,8 @@ class BootstrapBackup(bootstrap.BootstrapBackup):
 
 class BootstrapRdbDict(TypedDict, total=False):
     s3: Input[backup.S3 | S3Dict | None]
+    azure: Input[backup.Azure | AzureDict | None]
+    gcs: Input[backup.Gcs | GcsDict | None]
     pvc: Input[backup.Pvc | PvcDict | None]
     file: Required[Input[str]]
     sha256: Input[str | None]
@@ -313,6 +343,8 @@ class ClusterArgsDict(TypedDict, total=False):
     scheduling: Input[scheduling.Scheduling | SchedulingDict]
     pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
     termination_grace_period_s: Input[int | None]
+    labels: Input[Mapping[str, Input[str]]]
+    annotations: Input[Mapping[str, Input[str]]]
     image: Input[str | None]
     version: Input[str | None]
     image_registry: Input[str | None]
@@ -358,6 +390,8 @@ class ConnectionSecret(users.ConnectionSecret):
 
 class DestinationDict(TypedDict, total=False):
     s3: Input[backup.S3 | S3Dict | None]
+    azure: Input[backup.Azure | AzureDict | None]
+    gcs: Input[backup.Gcs | GcsDict | None]
     pvc: Input[backup.Pvc | PvcDict | None]
 
 class Destination(backup.Destination):
@@ -393,6 +427,8 @@ class FailoverArgsDict(TypedDict, total=False):
     scheduling: Input[scheduling.Scheduling | SchedulingDict]
     pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
     termination_grace_period_s: Input[int | None]
+    labels: Input[Mapping[str, Input[str]]]
+    annotations: Input[Mapping[str, Input[str]]]
     image: Input[str | None]
     version: Input[str | None]
     image_registry: Input[str | None]
@@ -425,6 +461,23 @@ class FailoverArgsDict(TypedDict, total=False):
 
 class FailoverArgs(replication.FailoverArgs):
     def __init__(self, **args: Unpack[FailoverArgsDict]) -> None: ...
+
+class GcsDict(TypedDict, total=False):
+    path: Input[str | None]
+    endpoint: Input[str | None]
+    ca_secret: Input[backup.CaSecret | CaSecretDict | None]
+    bucket: Required[Input[str]]
+    credentials_secret: Input[backup.GcsCredentials | GcsCredentialsDict | None]
+
+class Gcs(backup.Gcs):
+    def __init__(self, **args: Unpack[GcsDict]) -> None: ...
+
+class GcsCredentialsDict(TypedDict, total=False):
+    name: Required[Input[str]]
+    key: Input[str]
+
+class GcsCredentials(backup.GcsCredentials):
+    def __init__(self, **args: Unpack[GcsCredentialsDict]) -> None: ...
 
 class HostnamesDict(TypedDict, total=False):
     enabled: Input[bool]
@@ -536,7 +589,9 @@ class PodDisruptionBudget(pod.PodDisruptionBudget):
     def __init__(self, **args: Unpack[PodDisruptionBudgetDict]) -> None: ...
 
 class PvcDict(TypedDict, total=False):
-    claim_name: Required[Input[str]]
+    claim_name: Input[str | None]
+    size: Input[str | None]
+    storage_class_name: Input[str | None]
     path: Input[str | None]
 
 class Pvc(backup.Pvc):
@@ -555,6 +610,8 @@ class ReplicaArgsDict(TypedDict, total=False):
     scheduling: Input[scheduling.Scheduling | SchedulingDict]
     pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
     termination_grace_period_s: Input[int | None]
+    labels: Input[Mapping[str, Input[str]]]
+    annotations: Input[Mapping[str, Input[str]]]
     image: Input[str | None]
     version: Input[str | None]
     image_registry: Input[str | None]
@@ -612,13 +669,13 @@ class Rollout(cluster.Rollout):
     def __init__(self, **args: Unpack[RolloutDict]) -> None: ...
 
 class S3Dict(TypedDict, total=False):
-    bucket: Required[Input[str]]
     path: Input[str | None]
     endpoint: Input[str | None]
+    ca_secret: Input[backup.CaSecret | CaSecretDict | None]
+    bucket: Required[Input[str]]
     region: Input[str | None]
     provider: Input[str | None]
     credentials_secret: Input[backup.S3Credentials | S3CredentialsDict | None]
-    ca_secret: Input[backup.CaSecret | CaSecretDict | None]
 
 class S3(backup.S3):
     def __init__(self, **args: Unpack[S3Dict]) -> None: ...
@@ -694,6 +751,8 @@ class SentinelArgsDict(TypedDict, total=False):
     resources: Input[sentinel.SentinelResources | SentinelResourcesDict]
     persistence: instance.Persistence | PersistenceDict | None
     anonymous_discovery: Input[bool]
+    labels: Input[Mapping[str, Input[str]]]
+    annotations: Input[Mapping[str, Input[str]]]
     version: Input[str | None]
     image_registry: Input[str | None]
     networking: networking.Networking | NetworkingDict

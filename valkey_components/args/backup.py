@@ -13,14 +13,14 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, Field, PlainValidator, model_validator
 
-from valkeyctl.backup.names import KEY_ID_VARIABLE, MAX_SHRINK_PERCENT, SECRET_KEY_VARIABLE
+from valkeyctl.backup.names import AZURE_KEY, GCS_KEY, KEY_ID_VARIABLE, MAX_SHRINK_PERCENT, SECRET_KEY_VARIABLE
 from valkeyctl.dataplane.connection.tls import CA_FILE
-from valkeyctl.kube.labels import JOB_IMAGE_KEYS
+from valkeyctl.kube.labels import JOB_IMAGE_KEYS, backup_name
 
 from ..config.versions import reference_problem
-from .deferred import Plain
+from .deferred import Plain, UnresolvedError
 from .pod import PodCustomization, string_map
-from .resources import Amounts, Resources
+from .resources import Amounts, Resources, VolumeSize
 from .validation import Model, ObjectName, Problem, SecretKeyName, between, checked, did_you_mean, fail, raise_problems
 
 RCLONE_IMAGE = "rclone/rclone:1.73.3"
@@ -29,8 +29,8 @@ BUCKET = r"[A-Za-z0-9][A-Za-z0-9._-]{1,253}[A-Za-z0-9]"
 MAX_BACKUPS, MAX_AGE_DAYS = 1000, 3650
 TIMEOUT_RANGE_S = (60, 86400)
 _HTTP_PORT, _HTTPS_PORT = 80, 443
-#: The ports of the credential endpoints: AWS STS, EKS Pod Identity and the EC2 instance metadata.
-_IDENTITY_PORTS = (_HTTP_PORT, _HTTPS_PORT)
+#: The port to which GKE redirects requests for its metadata server, unless it runs Dataplane V2.
+_GKE_METADATA_PORT = 988
 _PATH_SEGMENT = re.compile(r"(?!\.\.?$)[\w.=@+-]+", re.ASCII)
 _DEFAULT_PATH = 'Defaults to `<namespace>/<instance>`; `""` is the root. Give each instance a path of its own.'
 
@@ -170,6 +170,24 @@ class S3Credentials(Model):
     )
 
 
+class AzureCredentials(Model):
+    """A reference to the access key of a storage account in a Kubernetes Secret."""
+
+    name: ObjectName = Field(
+        description="Name of a Secret in the instance's namespace.", examples=["backup-credentials"]
+    )
+    key: SecretKeyName = Field(default=AZURE_KEY, description="Key of the access key in the Secret.", examples=["key"])
+
+
+class GcsCredentials(Model):
+    """A reference to the JSON key of a Google service account in a Kubernetes Secret."""
+
+    name: ObjectName = Field(
+        description="Name of a Secret in the instance's namespace.", examples=["backup-credentials"]
+    )
+    key: SecretKeyName = Field(default=GCS_KEY, description="Key of the JSON key in the Secret.", examples=["sa.json"])
+
+
 class CaSecret(Model):
     """A reference to a PEM bundle of CA certificates in a Kubernetes Secret."""
 
@@ -177,31 +195,19 @@ class CaSecret(Model):
     key: SecretKeyName = Field(default=CA_FILE, description="Key of the bundle in the Secret.", examples=["ca.crt"])
 
 
-class S3(Model):
-    """A path in an S3-compatible bucket."""
+class Bucket(Model):
+    """The keys that all kinds of object storage share."""
 
-    bucket: Annotated[str, AfterValidator(_bucket)] = Field(
-        description="Name of the bucket, which must exist.", examples=["backups"]
-    )
+    #: The TCP ports of the endpoints that provide a workload identity: token services and instance metadata.
+    identity_ports: ClassVar[tuple[int, ...]] = (_HTTP_PORT, _HTTPS_PORT)
+
     path: StoragePath | None = Field(
-        default=None, description=f"Prefix in the bucket. {_DEFAULT_PATH}", examples=["prod/sessions"]
+        default=None, description=f"Prefix of the objects. {_DEFAULT_PATH}", examples=["prod/sessions"]
     )
     endpoint: Annotated[str, AfterValidator(_endpoint)] | None = Field(
-        default=None, description="URL of the S3 API. Omit it for Amazon S3.", examples=["https://s3.example.com"]
-    )
-    region: _Word | None = Field(
-        default=None, description="Region of the bucket, if the server needs one.", examples=["eu-west-1"]
-    )
-    provider: _Word | None = Field(
         default=None,
-        description="[rclone's name](https://rclone.org/s3/#s3-provider) for the kind of server, such as `Minio`, "
-        "`Ceph`, `Cloudflare` or `GCS`. Defaults to `Other` with an `endpoint`, and otherwise to `AWS`.",
-        examples=["Minio"],
-    )
-    credentials_secret: S3Credentials | None = Field(
-        default=None,
-        description="Secret with an access key. If omitted, the workload identity of the ServiceAccount "
-        "`<instance>-backup` is used.",
+        description="URL of the API. Omit it for the public endpoint of Amazon, Azure or Google.",
+        examples=["https://storage.example.com"],
     )
     ca_secret: CaSecret | None = Field(
         default=None, description="Secret with the CAs that verify `endpoint`, in place of the public ones."
@@ -213,49 +219,123 @@ class S3(Model):
             raise_problems([Problem(("endpoint",), self.endpoint, "must start with https://, because caSecret is set")])
         return self
 
-    @property
-    def ports(self) -> set[int]:
-        """The TCP ports that rclone connects to."""
-        return {_port_of(self.endpoint or ""), *(() if self.credentials_secret else _IDENTITY_PORTS)}
+
+_BucketName = Annotated[str, AfterValidator(_bucket)]
+_IDENTITY = "If omitted, the workload identity of the ServiceAccount `<instance>-backup` is used."
+
+
+class S3(Bucket):
+    """A path in an S3-compatible bucket."""
+
+    bucket: _BucketName = Field(description="Name of the bucket, which must exist.", examples=["backups"])
+    region: _Word | None = Field(
+        default=None, description="Region of the bucket, if the server needs one.", examples=["eu-west-1"]
+    )
+    provider: _Word | None = Field(
+        default=None,
+        description="[rclone's name](https://rclone.org/s3/#s3-provider) for the kind of server, such as `Minio`, "
+        "`Ceph`, `Cloudflare` or `GCS`. Defaults to `Other` with an `endpoint`, and otherwise to `AWS`.",
+        examples=["Minio"],
+    )
+    credentials_secret: S3Credentials | None = Field(
+        default=None, description=f"Secret with an access key. {_IDENTITY}"
+    )
+
+
+class Azure(Bucket):
+    """A path in a container of Azure Blob Storage."""
+
+    account: _Word = Field(description="Name of the storage account.", examples=["acmebackups"])
+    container: _BucketName = Field(description="Name of the container, which must exist.", examples=["backups"])
+    credentials_secret: AzureCredentials | None = Field(
+        default=None, description=f"Secret with an access key of the account. {_IDENTITY}"
+    )
+
+
+class Gcs(Bucket):
+    """A path in a bucket of Google Cloud Storage."""
+
+    identity_ports: ClassVar[tuple[int, ...]] = (*Bucket.identity_ports, _GKE_METADATA_PORT)
+
+    bucket: _BucketName = Field(description="Name of the bucket, which must exist.", examples=["backups"])
+    credentials_secret: GcsCredentials | None = Field(
+        default=None, description=f"Secret with the key of a service account. {_IDENTITY}"
+    )
 
 
 class Pvc(Model):
-    """A directory on a PersistentVolumeClaim."""
+    """A directory on a PersistentVolumeClaim. The instance never deletes the PVC."""
 
-    claim_name: ObjectName = Field(
-        description="Name of an existing PVC in the instance's namespace. The instance never deletes it.",
+    claim_name: ObjectName | None = Field(
+        default=None,
+        description="Name of an existing PVC in the instance's namespace. Mutually exclusive with `size`.",
         examples=["backups"],
+    )
+    size: VolumeSize | None = Field(
+        default=None,
+        description="Creates the PVC `<instance>-backup` with this size, which can only grow. `pulumi destroy` keeps "
+        "the PVC and its namespace. Only in `backup.destination`.",
+        examples=["20Gi"],
+    )
+    storage_class_name: ObjectName | None = Field(
+        default=None,
+        description="StorageClass of the PVC that `size` creates. Defaults to the cluster's default class. Immutable.",
+        examples=["standard"],
     )
     path: StoragePath | None = Field(
         default=None, description=f"Directory on the volume. {_DEFAULT_PATH}", examples=["prod/sessions"]
     )
 
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        if (self.claim_name is None) == (self.size is None):
+            fail("must have either claimName, to use an existing PVC, or size, to create one")
+        if self.size is None and self.storage_class_name is not None:
+            raise_problems([Problem(("storageClassName",), self.storage_class_name, "requires size")])
+        return self
+
+    def claim_of(self, instance: str) -> str:
+        """Return the name of the PVC."""
+        return self.claim_name or backup_name(instance)
+
 
 class Destination(Model):
-    """A storage location: a bucket or a PVC."""
+    """A storage location: a bucket or a PVC. Its keys are mutually exclusive."""
 
-    #: Whether `s3` and `pvc` may both be omitted.
+    #: Whether all keys may be omitted.
     is_optional: ClassVar[bool] = False
 
     s3: S3 | None = Field(
         default=None,
-        description="An S3-compatible bucket. Mutually exclusive with `pvc`.",
+        description="An S3-compatible bucket.",
         examples=[{"bucket": "backups", "credentialsSecret": {"name": "backup-credentials"}}],
     )
-    pvc: Pvc | None = Field(default=None, description="A PersistentVolumeClaim. Mutually exclusive with `s3`.")
+    azure: Azure | None = Field(default=None, description="A container of Azure Blob Storage.")
+    gcs: Gcs | None = Field(default=None, description="A bucket of Google Cloud Storage.")
+    pvc: Pvc | None = Field(default=None, description="A PersistentVolumeClaim.")
 
     @model_validator(mode="after")
     def _validate(self) -> Self:
-        if self.s3 is not None and self.pvc is not None:
-            fail("s3 and pvc are mutually exclusive; remove one")
-        if self.s3 is None and self.pvc is None and not self.is_optional:
-            fail("must have s3 or pvc, as in {s3: {bucket: backups}} or {pvc: {claimName: backups}}")
+        if len(self.places) > 1:
+            fail(f"{' and '.join(self.places)} are mutually exclusive; keep one")
+        if not self.places and not self.is_optional:
+            fail("must have s3, azure, gcs or pvc, as in {s3: {bucket: backups}} or {pvc: {size: 20Gi}}")
         return self
+
+    @property
+    def places(self) -> dict[str, S3 | Azure | Gcs | Pvc]:
+        """The location by its key. A valid spec has at most one."""
+        return {key: place for key in Destination.model_fields if (place := getattr(self, key)) is not None}
 
     @property
     def ports(self) -> set[int]:
         """The TCP ports that a Job connects to for this location."""
-        return self.s3.ports if self.s3 else set()
+        if (bucket := self.s3 or self.azure or self.gcs) is None:
+            return set()
+        if bucket.credentials_secret is None:
+            return {_port_of(bucket.endpoint or ""), *bucket.identity_ports}
+        # Google exchanges a key for a token.
+        return {_port_of(bucket.endpoint or ""), *([_HTTPS_PORT] if self.gcs else [])}
 
 
 class JobResources(Resources):
@@ -399,6 +479,13 @@ class Backup(JobSettings):
         default=True,
         description="Whether `pulumi up` takes a backup before it changes the Valkey version, and stops if that fails.",
     )
+
+    @property
+    def creates_claim(self) -> bool:
+        """Whether the instance creates the PVC. False if `claimName` is inside an Output, which is known too late."""
+        with suppress(UnresolvedError):
+            return self.destination.pvc is not None and self.destination.pvc.claim_name is None
+        return False
 
     @property
     def max_age_s(self) -> int | None:

@@ -59,7 +59,7 @@ Host = Annotated[str, AfterValidator(_host)]
 
 
 class BootstrapBackup(Destination):
-    """A backup to restore. Without `s3` and `pvc`, it is read from the instance's own `backup.destination`."""
+    """A backup to restore. Without a location, it is read from the instance's own `backup.destination`."""
 
     is_optional: ClassVar[bool] = True
 
@@ -202,8 +202,7 @@ class Bootstrap(JobSettings):
         """The location that the Job reads, or None for a source. See `with_default_storage` for a backup."""
         if self.rdb is None:
             return self.backup
-        places = {"s3": self.rdb.s3, "pvc": self.rdb.pvc}
-        rooted = {key: place.model_copy(update={"path": place.path or ""}) for key, place in places.items() if place}
+        rooted = {key: place.model_copy(update={"path": place.path or ""}) for key, place in self.rdb.places.items()}
         return self.rdb.model_copy(update=rooted)
 
     @property
@@ -219,9 +218,9 @@ class Bootstrap(JobSettings):
 
         The copy also gets the Pod keys of `own` that it omits, because they may be needed to reach that destination.
         """
-        if own is None or self.backup is None or self.backup.s3 is not None or self.backup.pvc is not None:
+        if own is None or self.backup is None or self.backup.places:
             return self
-        backup = self.backup.model_copy(update={"s3": own.destination.s3, "pvc": own.destination.pvc})
+        backup = self.backup.model_copy(update=own.destination.places)
         inherited = {name: getattr(own, name) for name in PodCustomization.model_fields if getattr(self, name) is None}
         return self.model_copy(update={"backup": backup, **inherited})
 
@@ -229,9 +228,13 @@ class Bootstrap(JobSettings):
 def bootstrap_problems(bootstrap: Bootstrap, *, own: Backup | None, is_cluster: bool) -> Iterator[Problem]:
     """Yield the conflicts with other keys. `own` is the instance's key `backup`."""
     backup, source, in_place = bootstrap.backup, bootstrap.source, bootstrap.in_place
-    if backup is not None and backup.s3 is None and backup.pvc is None and own is None:
-        reason = "requires s3 or pvc, because the instance has no backup.destination"
+    if backup is not None and not backup.places and own is None:
+        reason = "requires s3, azure, gcs or pvc, because the instance has no backup.destination"
         yield Problem(("bootstrap", "backup"), backup, reason)
+    for key, origin in (("backup", backup), ("rdb", bootstrap.rdb)):
+        if origin is not None and origin.pvc is not None and origin.pvc.size is not None:
+            reason = "would create an empty PVC; set claimName to the one with the data"
+            yield Problem(("bootstrap", key, "pvc", "size"), origin.pvc.size, reason)
     annotations = (own.service_account_annotations if own else None) or {}
     for key, value in (bootstrap.service_account_annotations or {}).items():
         if annotations.get(key, value) != value:

@@ -78,15 +78,18 @@ class Children:
             # Names are fixed, so `pulumi up --replace` would otherwise delete the object that it has just written.
             delete_before_replace=True,
             ignore_changes=ignore_changes,
-            transformations=[self._complete],
+            transformations=[self._add_to_preflight, self._add_metadata],
         )
 
-    def _complete(self, args: pulumi.ResourceTransformationArgs) -> pulumi.ResourceTransformationResult | None:
+    def _add_to_preflight(self, args: pulumi.ResourceTransformationArgs) -> None:
         _, api_version, kind = args.type_.split(":")
         metadata = cast("Mapping[str, Any]", args.props["metadata"])
         self.preflight.add_object(api_version.removeprefix("core/"), kind, metadata["name"])
+
+    def _add_metadata(self, args: pulumi.ResourceTransformationArgs) -> pulumi.ResourceTransformationResult | None:
         if self.added is None:
             return None
+        metadata = cast("Mapping[str, Any]", args.props["metadata"])
 
         def merged(key: str) -> pulumi.Output[Any]:
             both = pulumi.Output.all(metadata[key], self.added)
@@ -151,6 +154,13 @@ class Children:
         spec = workloads.claim_spec(persistence, self.inputs.derive)
         size = self.preflight.claim_size(name, self.inputs.derive(lambda: persistence.size))
         spec["resources"] = {"requests": {"storage": size}}
+        return kubernetes.core.v1.PersistentVolumeClaim(name, metadata=metadata, spec=spec, opts=opts)
+
+    def backup_claim(self, metadata: ObjectMetaArgsDict, spec: pulumi.Input[Any]) -> pulumi.Resource:
+        """Create a PVC that a destroy keeps. `Preflight` does not get it, because it treats each PVC as a member's."""
+        opts = self.object_options()
+        opts.retain_on_delete, opts.transformations = True, [self._add_metadata]
+        name = cast("Mapping[str, str]", metadata)["name"]
         return kubernetes.core.v1.PersistentVolumeClaim(name, metadata=metadata, spec=spec, opts=opts)
 
     def code(self, family: str, code: Callable[[], Code]) -> pulumi.Resource:

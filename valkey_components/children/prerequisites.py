@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 import pulumi
 import pulumi_kubernetes as kubernetes
@@ -21,16 +21,18 @@ from valkeyctl.providers import BackupDestination, UpgradeBackup
 from valkeyctl.providers.certificate import IssuedCertificate, IssuedCertificateArgs
 from valkeyctl.providers.upgrade_backup import UpgradeBackupArgs
 
-from ..args.backup import JobSettings
+from ..args.backup import JobSettings, Pvc
 from ..args.networking import Tls
 from ..config.versions import version_label
 from ..manifests import admission, rbac
+from ..manifests.jobs.backup import job_labels
 from ..manifests.jobs.bootstrap import source_config
 from ..manifests.metadata import NO_WAIT, selector
 from ..manifests.network.policy import job_policy_spec, server_policy_spec, source_policy_spec
 from ..manifests.network.services import headless_spec, member_service_spec, role_service_spec, service_spec
 from ..manifests.network.tls import certificate_spec
 from ..manifests.pod.code import job_code
+from ..manifests.workloads import claim_spec
 from ..servers import Args, Servers
 from .context import Children
 
@@ -169,7 +171,7 @@ def create_jobs(
     if not servers.jobs:
         return []
     args, admitted = servers.args, children.preflight.admitted
-    shared = _create_job_objects(children, servers)
+    shared = [*_create_job_objects(children, servers), *_create_backup_claim(children, servers)]
     opts = children.object_options(*shared, *secrets)
     resources = shared + [
         kubernetes.batch.v1.CronJob(
@@ -183,6 +185,28 @@ def create_jobs(
         connection, after = children.access.connection, children.options(*resources)
         resources.append(BackupDestination(servers.instance, connection, args.namespace, settings, after))
     return resources
+
+
+def _create_backup_claim(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
+    """Create the PVC of `backup.destination.pvc.size`. Raises pulumi.RunError if that key is inside an Output."""
+    if (backup := servers.args.backup) is None:
+        return []
+
+    def refuse_size() -> None:
+        if backup.destination.pvc is not None and backup.destination.pvc.size is not None:
+            raise pulumi.RunError(
+                f"instance {servers.instance}: backup.destination.pvc.size decides whether a PVC exists, so `pvc` must "
+                "be a plain map without `claimName`. Its values may be Outputs"
+            )
+
+    if not backup.creates_claim:
+        children.inputs.check(refuse_size)
+        return []
+    pvc = cast("Pvc", backup.destination.pvc)
+    # A StorageClass may bind the PVC only when the first Job mounts it.
+    metadata = servers.identity.metadata(servers.names.backup, annotations=NO_WAIT)
+    metadata["labels"] = job_labels(servers.identity)
+    return [children.backup_claim(metadata, claim_spec(pvc, servers.derive))]
 
 
 def _create_job_objects(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:

@@ -14,6 +14,7 @@ from valkeyctl.kube.labels import DATA_VOLUME, RECLAIM_ANNOTATION, STORAGE_ANNOT
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.kube.records.storage import storage_from
 
+from ..args.backup import Pvc
 from ..args.deferred import Derive
 from ..args.instance import Persistence
 from .metadata import NO_WAIT, member_selector
@@ -47,8 +48,8 @@ def workload_annotations(persistence: Persistence | None, derive: Derive) -> dic
     return {**NO_WAIT, STORAGE_ANNOTATION: desired}
 
 
-def claim_spec(persistence: Persistence, derive: Derive) -> PersistentVolumeClaimSpecArgsDict:
-    """Return the PVC spec. Any change but a larger size makes a rollout replace the PVC (ADR 32)."""
+def claim_spec(persistence: Persistence | Pvc, derive: Derive) -> PersistentVolumeClaimSpecArgsDict:
+    """Return the PVC spec. Any change but a larger size makes a rollout replace a member's PVC (ADR 32)."""
     spec: PersistentVolumeClaimSpecArgsDict = {
         "access_modes": ["ReadWriteOnce"],
         "resources": {"requests": {"storage": derive(lambda: persistence.size)}},

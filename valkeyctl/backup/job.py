@@ -11,7 +11,7 @@ from pathlib import Path
 from valkeyctl.backup import scratch
 from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.report import PermanentError, Reporter
-from valkeyctl.backup.storage import S3Storage, Storage, storage_from
+from valkeyctl.backup.storage import BucketStorage, Storage, storage_from
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -79,7 +79,7 @@ class Job:
     def storage(self) -> Storage:
         """Return the storage that the Job reads or writes, once its server responds. Raises StorageError."""
         storage = storage_from(self.variables)
-        if isinstance(storage, S3Storage):
+        if isinstance(storage, BucketStorage):
             storage.await_response()
         return storage
 

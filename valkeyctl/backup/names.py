@@ -12,6 +12,8 @@ SHRINK_VARIABLE, MAX_SHRINK_PERCENT = "BACKUP_MAX_SHRINK_PERCENT", 50
 RECORD_VARIABLE = "BACKUP_RECORD_VERIFICATION"
 #: The environment variables with an access key, which are also the default keys of `credentialsSecret`.
 KEY_ID_VARIABLE, SECRET_KEY_VARIABLE = "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"
+#: The default keys of `credentialsSecret` for Azure Blob Storage and Google Cloud Storage.
+AZURE_KEY, GCS_KEY = "AZURE_STORAGE_KEY", "key.json"
 
 
 def storage_url(root: str, path: str | None, namespace: str, instance: str) -> str:

@@ -1,4 +1,4 @@
-"""Backup storage: a directory on a PVC, or a path in an S3-compatible bucket that rclone accesses.
+"""Backup storage: a directory on a PVC, or a path in a bucket of S3, Azure or Google Cloud that rclone accesses.
 
 Files are streamed in both directions, so memory use does not depend on their size. Paths are relative to the storage's
 location, with `/` as the separator.
@@ -19,18 +19,44 @@ from hashlib import sha256
 from pathlib import Path
 from typing import IO, Protocol, cast
 
+from valkeyctl.backup.names import AZURE_KEY, GCS_KEY, KEY_ID_VARIABLE, SECRET_KEY_VARIABLE
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.wait import Poll
 
-#: The environment variable with the location: `s3://<bucket>/<path>`, or the path of a directory.
+#: The environment variable with the location: the URL of a path in a bucket (see `SERVICES`), or a directory.
 URL_VARIABLE = "STORAGE_URL"
 #: The environment variable with the path of rclone. Without it, rclone is looked up on PATH.
 RCLONE_VARIABLE = "STORAGE_RCLONE"
-#: The environment variable with the path of the CA bundle that verifies the S3 endpoint.
+#: The environment variable with the path of the CA bundle that verifies the endpoint.
 CA_FILE_VARIABLE = "STORAGE_CA_FILE"
-S3_SCHEME = "s3://"
+#: The environment variable with the key of an Azure storage account.
+AZURE_KEY_VARIABLE = "RCLONE_AZUREBLOB_KEY"
 CHUNK_BYTES = 1 << 20
+
+
+@dataclass(frozen=True)
+class Service:
+    """A kind of object storage.
+
+    Attributes:
+        backend: rclone's name for it.
+        root_keys: The spec keys whose values follow `scheme` in a URL, before the path.
+        credentials: Environment variable → the key in `credentialsSecret` that names its Secret key, and the default.
+    """
+
+    scheme: str
+    backend: str
+    root_keys: tuple[str, ...]
+    credentials: Mapping[str, tuple[str, str]]
+
+
+_AWS_KEYS = {KEY_ID_VARIABLE: "accessKeyIdKey", SECRET_KEY_VARIABLE: "secretAccessKeyKey"}
+S3 = Service("s3://", "s3", ("bucket",), {variable: (key, variable) for variable, key in _AWS_KEYS.items()})
+AZURE = Service("azure://", "azureblob", ("account", "container"), {AZURE_KEY_VARIABLE: ("key", AZURE_KEY)})
+GCS = Service("gs://", "gcs", ("bucket",), {"RCLONE_GCS_SERVICE_ACCOUNT_CREDENTIALS": ("key", GCS_KEY)})
+#: The services by their spec key.
+SERVICES: Mapping[str, Service] = {"s3": S3, "azure": AZURE, "gcs": GCS}
 
 
 class StorageError(ValkeyctlError):
@@ -117,14 +143,9 @@ def copy_to_file(
     return size, digest.hexdigest()
 
 
-def s3_server_variables(endpoint: str | None, region: str | None = None, provider: str | None = None) -> dict[str, str]:
-    """Return the environment variables that select the S3 server for rclone."""
-    values = {
-        "RCLONE_S3_PROVIDER": provider or ("Other" if endpoint else "AWS"),
-        "RCLONE_S3_ENDPOINT": endpoint,
-        "RCLONE_S3_REGION": region,
-    }
-    return {name: value for name, value in values.items() if value}
+def service_of(url: str) -> Service | None:
+    """Return the service that a URL belongs to, or None for a directory."""
+    return next((service for service in SERVICES.values() if url.startswith(service.scheme)), None)
 
 
 def storage_from(variables: Mapping[str, str]) -> Storage:
@@ -132,7 +153,7 @@ def storage_from(variables: Mapping[str, str]) -> Storage:
     url = variables.get(URL_VARIABLE, "")
     if not url:
         raise PermanentError(f"the environment variable {URL_VARIABLE} is missing")
-    return S3Storage(url, variables) if url.startswith(S3_SCHEME) else DirectoryStorage(Path(url))
+    return BucketStorage(service, url, variables) if (service := service_of(url)) else DirectoryStorage(Path(url))
 
 
 #: Bytes after which a file is flushed to disk. Unwritten pages count toward the container's memory limit.
@@ -260,6 +281,14 @@ _RCLONE_SETTINGS = {
     # An upload buffers `concurrency` chunks. It can have 10,000 chunks, which limits a file to 156 GiB.
     "RCLONE_S3_CHUNK_SIZE": "16Mi",
     "RCLONE_S3_UPLOAD_CONCURRENCY": "4",
+    "RCLONE_AZUREBLOB_NO_CHECK_CONTAINER": "true",
+    "RCLONE_AZUREBLOB_CHUNK_SIZE": "16Mi",
+    "RCLONE_AZUREBLOB_UPLOAD_CONCURRENCY": "4",
+    # Google's default credentials, such as a workload identity. A service account key takes precedence.
+    "RCLONE_GCS_ENV_AUTH": "true",
+    "RCLONE_GCS_NO_CHECK_BUCKET": "true",
+    # Otherwise rclone sets an ACL on each object, which a bucket with uniform access rejects.
+    "RCLONE_GCS_BUCKET_POLICY_ONLY": "true",
 }
 #: Seconds for which a first request is repeated. A new Pod's NetworkPolicy may take a moment to apply.
 RESPONSE_RETRY_S = 10.0
@@ -271,33 +300,42 @@ _MISTAKES: Mapping[str, tuple[type[StorageError], str]] = {
     "x509: ": (EndpointError, "Set `caSecret` to the server's CA, and use a name from its certificate in `endpoint`."),
     "StatusCode: 301|AuthorizationHeaderMalformed": (EndpointError, "Set `region` to the region of the bucket."),
     "api error BadRequest": (StorageError, "Use https:// in `endpoint` if the server has TLS, and check `region`."),
-    "get credentials": (StorageError, "Set `credentialsSecret`, or check the workload identity of the Jobs."),
+    "get credentials|DefaultAzureCredential|default credentials|computeMetadata|oauth2: ": (
+        StorageError,
+        "Set `credentialsSecret`, or check the workload identity of the Jobs.",
+    ),
+    "decode account key|processing credentials": (StorageDeniedError, "Correct the key in `credentialsSecret`."),
 }
 #: The parts of rclone's messages that only hide the cause.
 _NOISE = re.compile(
     r"^.*?operation error S3: |exceeded maximum number of attempts, \d+, |https response error StatusCode: 0, "
-    r"|(RequestID|HostID): , "
+    r"|(RequestID|HostID): , |^Failed to create file system for \S+ | -{80}| <\?xml.*"
 )
 _NOT_FOUND_EXIT_CODES = (3, 4)
-#: The HTTP status of a failed request, as the AWS SDK formats it. rclone has no exit code for a denied request.
-_HTTP_STATUS = re.compile(r"StatusCode: (\d{3})")
+#: The HTTP status of a failed request, as the SDKs format it. rclone has no exit code for a denied request.
+_HTTP_STATUS = re.compile(r"(?:StatusCode:|RESPONSE|googleapi: Error|HTTP response code) (\d{3})")
 _DENIED_STATUSES = ("401", "403")
 _MAX_CAUSE_LENGTH = 1000
 _ABORT_TIMEOUT_S = 5.0
 
 
-class S3Storage:
+class BucketStorage:
     """A path in a bucket. Each operation runs one rclone process. See `Storage` for the methods.
 
-    Source: https://rclone.org/s3/ and https://rclone.org/docs/#exit-code.
+    Source: the pages `s3`, `azureblob`, `googlecloudstorage` and `docs/#exit-code` of https://rclone.org.
     """
 
-    def __init__(self, url: str, variables: Mapping[str, str]) -> None:
-        """`url` is `s3://<bucket>/<path>`. `variables` is rclone's environment, with the endpoint and credentials."""
-        self._url = url.rstrip("/")
+    def __init__(self, service: Service, url: str, variables: Mapping[str, str]) -> None:
+        """`url` has the scheme of `service`. `variables` is rclone's environment, with the endpoint and credentials."""
+        self._service, self._url = service, url.rstrip("/")
+        self._root = self._url.removeprefix(service.scheme)
         self._rclone = variables.get(RCLONE_VARIABLE) or "rclone"
         ca_file = variables.get(CA_FILE_VARIABLE)
         self._environment = {**_RCLONE_SETTINGS, **({"RCLONE_CA_CERT": ca_file} if ca_file else {}), **variables}
+        if service is AZURE:
+            self._environment["RCLONE_AZUREBLOB_ACCOUNT"], _, self._root = self._root.partition("/")
+            # Azure's default credentials, such as a workload identity, would take precedence over the key.
+            self._environment["RCLONE_AZUREBLOB_ENV_AUTH"] = str(AZURE_KEY_VARIABLE not in variables).lower()
 
     @property
     def location(self) -> str:
@@ -308,7 +346,8 @@ class S3Storage:
 
         A refusal counts as a response, because reading one file does not require the permission to list.
         """
-        probe, failures = S3Storage(self._url, self._environment | _PROBE_SETTINGS), list[StorageError]()
+        probe = BucketStorage(self._service, self._url, self._environment | _PROBE_SETTINGS)
+        failures: list[StorageError] = []
         for _ in Poll(self._url, RESPONSE_RETRY_S, 1.0):
             try:
                 with suppress(NotFoundError, StorageDeniedError):
@@ -371,8 +410,8 @@ class S3Storage:
     @contextmanager
     def _start(self, action: str, path: str, *command: str) -> Generator[_Rclone]:
         """Run an rclone command on `path`, and stop it at the end of the block unless it has finished."""
-        url = f"{self._url}/{path}".rstrip("/")
-        what, arguments = f"cannot {action} {url}", [self._rclone, *command, f":s3:{url.removeprefix(S3_SCHEME)}"]
+        what = f"cannot {action} {self._url}/{path}".rstrip("/")
+        arguments = [self._rclone, *command, f":{self._service.backend}:{self._root}/{path}".rstrip("/")]
         with tempfile.TemporaryFile() as log:
             try:
                 process = subprocess.Popen(
@@ -418,7 +457,7 @@ class _Rclone:
         statuses = _HTTP_STATUS.findall(cause)
         kind, remedy = StorageError, "Check `endpoint`, `region`, `caSecret` and the credentials, and the network path."
         if code in _NOT_FOUND_EXIT_CODES or "404" in statuses:
-            kind, remedy = NotFoundError, "Check `bucket`, `path` and `endpoint`. The bucket must exist."
+            kind, remedy = NotFoundError, "Check `path` and `endpoint`. The container or bucket must exist."
         elif any(status in _DENIED_STATUSES for status in statuses):
             kind = StorageDeniedError
             remedy = "Check `credentialsSecret` or the workload identity, and its permissions on the bucket."

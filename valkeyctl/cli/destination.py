@@ -15,22 +15,19 @@ from typing import Any, cast
 import yaml
 
 from valkeyctl.backup.manifest import download, find_backup, read_listing
-from valkeyctl.backup.names import KEY_ID_VARIABLE, SECRET_KEY_VARIABLE, storage_url
 from valkeyctl.backup.report import Reporter
 from valkeyctl.backup.scratch import Scratch, server_arguments
-from valkeyctl.backup.storage import S3_SCHEME, URL_VARIABLE, DirectoryStorage, Storage, s3_server_variables
+from valkeyctl.backup.storage import S3, SERVICES, URL_VARIABLE, DirectoryStorage, Storage, service_of
 from valkeyctl.backup.verify import verify_backup
-from valkeyctl.dataplane.connection.tls import CA_FILE
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import KubeError, SecretMissingError
+from valkeyctl.operations.backup.buckets import bucket_access, server_variables
 from valkeyctl.operations.bootstrap.estimate import open_bucket
 from valkeyctl.operations.bootstrap.forward import Forwarder
-from valkeyctl.operations.props import BucketAccess, SecretKeyRef
-
-_CREDENTIAL_KEYS = {KEY_ID_VARIABLE: "accessKeyIdKey", SECRET_KEY_VARIABLE: "secretAccessKeyKey"}
+from valkeyctl.operations.props import BucketAccess
 
 
 @dataclass(frozen=True)
@@ -66,28 +63,24 @@ class ConfiguredInstance:
         return _lookup(self.config, ("valkey:instances", self.name)) is not None
 
     def bucket(self) -> BucketAccess:
-        """Return `backup.destination.s3`, with the defaults of the spec. Raises ValkeyctlError if there is none."""
-        if not self.is_declared or not (bucket := self._s3("bucket")):
-            raise ValkeyctlError(
-                f"{self.file} has no instance {self.name} with `backup.destination.s3`",
-                remedy="For a PVC, mount its volume and pass the directory as `--destination`, or follow "
-                "docs/how-to/restore.md#recover-a-lost-namespace.",
-            )
-        path, secret, ca = self._s3("path"), self._s3("credentialsSecret", "name"), self._s3("caSecret", "name")
-        url = storage_url(f"{S3_SCHEME}{bucket}", path, self.namespace, self.name)
-        server = s3_server_variables(self._s3("endpoint"), self._s3("region"), self._s3("provider"))
-        return BucketAccess(
-            variables={URL_VARIABLE: url, **server},
-            secret_variables={
-                variable: SecretKeyRef(secret, self._s3("credentialsSecret", key) or variable)
-                for variable, key in _CREDENTIAL_KEYS.items()
-                if secret
-            },
-            ca_bundle=SecretKeyRef(ca, self._s3("caSecret", "key") or CA_FILE) if ca else None,
+        """Return the bucket in `backup.destination`, with the defaults of the spec. Raises ValkeyctlError."""
+        for kind, service in SERVICES.items():
+            if self.is_declared and all(self._setting(kind, key) for key in service.root_keys):
+                keys = (*service.root_keys, "path", "endpoint", "region", "provider")
+                spec: dict[str, Any] = {key: self._setting(kind, key) for key in keys}
+                for secret in ("credentialsSecret", "caSecret"):
+                    if self._setting(kind, secret, "name"):
+                        fields = ("name", "key", *(key for key, _ in service.credentials.values()))
+                        spec[secret] = {field: self._setting(kind, secret, field) for field in fields}
+                return bucket_access(service, spec, self.namespace, self.name)
+        raise ValkeyctlError(
+            f"{self.file} has no instance {self.name} with a bucket in `backup.destination`",
+            remedy="For a PVC, mount its volume and pass the directory as `--destination`, or follow "
+            "docs/how-to/restore.md#recover-a-lost-namespace.",
         )
 
-    def _s3(self, *keys: str) -> str | None:
-        path = ("backup", "destination", "s3", *keys)
+    def _setting(self, *keys: str) -> str | None:
+        path = ("backup", "destination", *keys)
         default = _lookup(self.config, ("valkey:defaults", *path))
         value = _lookup(self.config, ("valkey:instances", self.name, *path), default)
         if isinstance(value, dict):
@@ -125,20 +118,24 @@ def open_configured(
         try:
             return open_bucket(bucket, forwarder, {})
         except SecretMissingError:
-            output.progress("the bucket's Secret is missing; using the AWS credentials of this machine")
+            output.progress("the bucket's Secret is missing; using the credentials of this machine")
             return open_bucket(BucketAccess(variables=bucket.variables), forwarder, {})
     except KubeError as error:
-        output.progress(f"{error.what}; using the AWS credentials of this machine")
+        output.progress(f"{error.what}; using the credentials of this machine")
         return open_bucket(bucket, None, {})
 
 
 def open_destination(url: str) -> Storage:
-    """Return a directory, or a bucket with the settings in the AWS environment variables. Raises ValkeyctlError."""
-    if url.startswith(S3_SCHEME):
-        server = s3_server_variables(os.environ.get("AWS_ENDPOINT_URL"), os.environ.get("AWS_REGION"))
+    """Return a directory, or a bucket with the credentials of this machine. Raises ValkeyctlError."""
+    if service := service_of(url):
+        aws = {"endpoint": os.environ.get("AWS_ENDPOINT_URL"), "region": os.environ.get("AWS_REGION")}
+        server = server_variables(service, aws if service is S3 else {})
         return open_bucket(BucketAccess(variables={URL_VARIABLE: url, **server}), None, {})
     if not Path(url).is_dir():
-        raise ValkeyctlError(f"{url} is not a directory", remedy="Pass s3://<bucket>/<path>, or a directory.")
+        remedy = (
+            "Pass s3://<bucket>/<path>, azure://<account>/<container>/<path>, gs://<bucket>/<path>, or a directory."
+        )
+        raise ValkeyctlError(f"{url} is not a directory", remedy=remedy)
     return DirectoryStorage(Path(url))
 
 

@@ -57,7 +57,9 @@ OptionalInstance = Annotated[
 ConfigFile = Annotated[
     Path | None, typer.Option(help="Read the instance's bucket from this machine, as this stack config declares it.")
 ]
-Destination = Annotated[str | None, typer.Option(help="Read s3://BUCKET/PATH or a directory from this machine.")]
+Destination = Annotated[
+    str | None, typer.Option(help="Read an s3://, azure:// or gs:// URL, or a directory, from this machine.")
+]
 Namespace = Annotated[
     str | None,
     typer.Option("--namespace", "-n", callback=validate_name, help="The namespace to search. Default: all."),

@@ -9,6 +9,8 @@ valkey:instances:
       clusterDomain: cluster.local
     bootstrap:
       source: {host: redis.legacy.svc, port: 6380, passwordSecret: {name: legacy}, tls: {caSecret: {name: legacy-ca}}}
+    labels: {team: payments}
+    annotations: {example.com/owner: payments}
     allowDowntime: true
     minReplicasToWrite: 1
     sentinel:

@@ -9,7 +9,7 @@ from pydantic import ValidationError
 from local.toolchain import rclone
 from tests.unit.components.recording import Program, record
 from tests.unit.components.test_networking import ARCHITECTURES, rules_for, selects
-from valkey_components import create_instance
+from valkey_components import ValkeyReplica, create_instance
 from valkey_components.args.backup import RCLONE_IMAGE, Backup
 from valkey_components.args.defaults import INSTANCE_MODELS, to_args
 from valkey_components.args.validation import format_errors
@@ -40,7 +40,9 @@ def pod_of(program: Program, name: str = "sessions-backup") -> dict[str, Any]:
     ("spec", "path", "fact"),
     [
         ({}, "destination", "required"),
-        ({"destination": {}}, "destination", "s3 or pvc"),
+        ({"destination": {}}, "destination", "s3, azure, gcs or pvc"),
+        ({"destination": {"pvc": {"claimName": "mine", "size": "1Gi"}}}, "destination.pvc", "either claimName"),
+        ({"destination": {"pvc": {"claimName": "a", "storageClassName": "b"}}}, "destination.pvc.storage", "size"),
         ({"destination": bucket()["destination"] | PVC}, "destination", "mutually exclusive"),
         (bucket(bucket="s3://backups/prod"), "destination.s3.bucket", "path"),
         (bucket(path="../other"), "destination.s3.path", "without .."),
@@ -148,6 +150,53 @@ def test_workload_identity_needs_no_secret() -> None:
         "eu-west-1",
     )
     assert not any(name.startswith("AWS_") for name in env)
+
+
+AZURE, GCS, SECRET = {"account": "acme", "container": "b-1"}, {"bucket": "b-1"}, {"credentialsSecret": {"name": "key"}}
+
+
+@pytest.mark.parametrize(
+    ("place", "url", "secret_keys", "ports"),
+    [
+        ({"azure": AZURE | SECRET}, "azure://acme/b-1", ["AZURE_STORAGE_KEY"], [443]),
+        ({"azure": AZURE}, "azure://acme/b-1", [], [80, 443]),
+        ({"gcs": GCS | SECRET | {"endpoint": "https://gcs:8443/storage/v1/"}}, "gs://b-1", ["key.json"], [443, 8443]),
+        ({"gcs": GCS}, "gs://b-1", [], [80, 443, 988]),
+    ],
+)
+def test_every_job_reaches_azure_and_gcs(place: Any, url: str, secret_keys: list[str], ports: list[int]) -> None:
+    program = declare(backup={"destination": place}, bootstrap={"backup": {}}, networking={"policy": {"egress": True}})
+    for name in ("backup", "verify", "bootstrap"):
+        template = job_of(program, f"sessions-{name}")["spec"]["template"]
+        env = template["spec"]["containers"][0]["env"]
+        assert {"name": "STORAGE_URL", "value": f"{url}/$(POD_NAMESPACE)/sessions"} in env
+        references = (variable.get("valueFrom", {}).get("secretKeyRef") for variable in env)
+        assert [reference["key"] for reference in references if reference] == secret_keys
+        assert ("azure.workload.identity/use" in template["metadata"]["labels"]) == (place == {"azure": AZURE})
+    rules = program["NetworkPolicy sessions-backup"].inputs["spec"]["egress"]
+    assert {"ports": [{"port": port, "protocol": "TCP"} for port in ports]} in rules
+
+
+def test_created_pvc_is_kept_and_is_no_volume_of_a_member() -> None:
+    backup = {"destination": {"pvc": {"size": "1Gi"}}}
+    program, label = declare(backup=backup, bootstrap={"backup": {}}), "PersistentVolumeClaim sessions-backup"
+    assert program[label].retain_on_delete
+    assert label in program.below("BackupDestination sessions")
+    assert "PersistentVolumeClaim" not in [item["kind"] for item in program["Preflight sessions"].inputs["objects"]]
+    for job in program.of("CronJob"):
+        claims = [
+            volume.get("persistentVolumeClaim", {}).get("claimName") for volume in pod_of(program, job.name)["volumes"]
+        ]
+        assert "sessions-backup" in claims
+    with pytest.raises(ValidationError, match="would create an empty PVC"):
+        declare(bootstrap={"backup": backup["destination"]})
+    as_output: Any = pulumi.Output.from_input
+    with pytest.raises(pulumi.RunError, match="must be a plain map"):
+        record(
+            lambda: dict(
+                ValkeyReplica("sessions", {"backup": {"destination": as_output(backup["destination"])}}).summary
+            )
+        )
 
 
 def test_customization_reaches_every_job_and_opens_the_proxy() -> None:

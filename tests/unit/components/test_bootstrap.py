@@ -39,7 +39,7 @@ def job_pod(program: Program) -> dict[str, Any]:
         ({"backup": BUCKET, "source": SOURCE}, "exactly one of backup, rdb and source"),
         ({"backup": {}}, "has no backup.destination"),
         ({"backup": {"name": "../other", **BUCKET}}, "backup list"),
-        ({"rdb": {"file": "dump.rdb"}}, "must have s3 or pvc"),
+        ({"rdb": {"file": "dump.rdb"}}, "must have s3, azure, gcs or pvc"),
         ({"rdb": {"file": "../dump.rdb", **BUCKET}}, "relative path"),
         ({"rdb": {"file": "dump.rdb", "sha256": "abc", **BUCKET}}, "64 hexadecimal digits"),
         ({"source": {"host": "redis:6379"}}, "without a scheme"),

@@ -1,6 +1,7 @@
 """Tests that no setting change makes Pulumi replace a resource, with the managed or a custom provider."""
 
 from collections.abc import Iterator
+from copy import deepcopy
 from functools import cache
 from typing import Any
 
@@ -175,10 +176,29 @@ def test_group_setting_change_replaces_nothing(architecture: str, setting: str, 
         assert before[label].inputs["spec"]["template"] == after[label].inputs["spec"]["template"]
 
 
-def test_adding_first_replica_keeps_pod_template() -> None:
-    single, pair = (program({"replicas": n}, custom_provider=False, architecture="replica") for n in (0, 1))
-    templates = [stack["StatefulSet sessions-s0"].inputs["spec"]["template"] for stack in (single, pair)]
-    assert templates[0] == templates[1]
+@pytest.mark.parametrize("persistence", [None, {"size": "1Gi"}])
+def test_adding_first_replica_only_lets_autoscalers_move_the_pod(persistence: object) -> None:
+    specs = ({"replicas": replicas, "persistence": persistence} for replicas in (0, 1))
+    stacks = (program(spec, custom_provider=False, architecture="replica") for spec in specs)
+    single, pair = (deepcopy(stack["StatefulSet sessions-s0"].inputs["spec"]["template"]) for stack in stacks)
+    before, after = (template["metadata"].pop("annotations") for template in (single, pair))
+    assert single == pair
+    volumes = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
+    protection = {volumes: "kept", "karpenter.sh/do-not-disrupt": "true", "valkeyctl/only-copy": "true"}
+    assert before == (after if persistence else after | protection)
+    on_disk = [volume["name"] for volume in pair["spec"]["volumes"] if volume.get("emptyDir") == {}]
+    assert after[volumes].split(",") == on_disk
+
+
+def test_labels_and_annotations_reach_every_object_but_no_pod() -> None:
+    added = {"labels": {"team": "a"}, "annotations": {"example.com/owner": "a"}}
+    before, after = (program(spec, custom_provider=False, architecture="failover") for spec in ({}, added))
+    for resource in after:
+        if resource.type.startswith("kubernetes:"):
+            assert all(added[key].items() <= resource.inputs["metadata"][key].items() for key in added)
+            assert resource.inputs.get("spec") == before[resource.label].inputs.get("spec")
+        elif "dynamic" in resource.type:
+            assert resource.inputs["added_metadata"] == added
 
 
 @pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])

@@ -314,6 +314,21 @@ def test_typical_mistake_fails_the_prod_profile(mistake: str) -> None:
     assert "hunter2" not in str(found)
 
 
+@pytest.mark.parametrize(
+    "place",
+    [
+        {"azure": {"account": "acme", "container": "backups", "credentialsSecret": {"name": "azure", "key": "key"}}},
+        {"gcs": {"bucket": "backups", "credentialsSecret": {"name": "google", "key": "key.json"}}},
+        {"pvc": {"size": "1Gi", "storageClassName": "standard"}},
+    ],
+)
+def test_every_backup_destination_passes_the_prod_profile(place: Config) -> None:
+    config = config_of("prod")
+    del config["valkey:instances"]["catalog"]
+    _set("backup.destination", place)(config)
+    assert violations_of("prod", config) == []
+
+
 def test_prod_requires_tls() -> None:
     assert profile("prod")["tls"]["enforcementLevel"] == "mandatory"
 

@@ -33,6 +33,13 @@ def read(instances: Any, kubernetes: Any = None) -> Settings:
     return settings
 
 
+def test_namespace_gets_only_the_default_labels_that_were_validated() -> None:
+    defaults, own = {"labels": {"team": "a", "cost": 7}}, {"labels": {"cost": "7", "app": "b"}}
+    _, settings = parse({"valkey:defaults": json.dumps(defaults), "valkey:instances": json.dumps({"cache": own})})
+    assert settings is not None
+    assert settings.namespace_metadata == {"labels": {"team": "a"}}
+
+
 def test_empty_instance_gets_defaults() -> None:
     settings = read({"sessions": {}})
     assert settings.namespace == "valkey"

@@ -7,15 +7,15 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import PurePosixPath
 from typing import TYPE_CHECKING, Any, cast
 
 from valkeyctl.backup import scratch
 from valkeyctl.backup.dataset import encoding_settings
-from valkeyctl.backup.names import KEY_ID_VARIABLE, RECORD_VARIABLE, SECRET_KEY_VARIABLE, SHRINK_VARIABLE, storage_url
+from valkeyctl.backup.names import RECORD_VARIABLE, SHRINK_VARIABLE, storage_url
 from valkeyctl.backup.report import EXIT_PERMANENT
-from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, S3_SCHEME, URL_VARIABLE, s3_server_variables
+from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, SERVICES, URL_VARIABLE
 from valkeyctl.dataplane.auth.acl import BACKUP
 from valkeyctl.dataplane.connection.tls import CA_FILE
 from valkeyctl.kube.api.objects import with_added
@@ -32,9 +32,10 @@ from valkeyctl.kube.labels import (
     SYSTEM_VOLUME,
     job_selector,
 )
-from valkeyctl.operations.props import NAMESPACE_REFERENCE
+from valkeyctl.operations.backup.buckets import bucket_access
+from valkeyctl.operations.props import NAMESPACE_REFERENCE, BucketAccess
 
-from ...args.backup import S3, Backup, Destination, JobSettings, Pvc
+from ...args.backup import Backup, Destination, JobSettings, Pvc
 from ...args.instance import InstanceSettings
 from ...args.pod import PodCustomization, inherited_value
 from ...config.render import Settings, settings_input
@@ -58,6 +59,8 @@ _RCLONE_IN_IMAGE = "/usr/local/bin/rclone"
 _GRACE_S = 30
 #: A CronJob needs a schedule even if it is suspended.
 _UNUSED_SCHEDULE = "@yearly"
+#: The label by which Azure's webhook selects the Pods that get the token of a workload identity.
+_AZURE_IDENTITY = {"azure.workload.identity/use": "true"}
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -182,7 +185,7 @@ def job_pod_template(pod: JobPod) -> Object:
     parts = [
         _base_part(pod),
         *([_servers_part(pod, pod.user)] if pod.user else []),
-        *([_s3_part(pod, storage.s3)] if storage and storage.s3 else []),
+        *([_bucket_part(pod, bucket)] if (bucket := bucket_of(storage, pod.identity.instance)) else []),
         *([_pvc_part(pod, storage.pvc)] if storage and storage.pvc else []),
         *([_scratch_part(pod)] if pod.scratch else []),
         _Part(pod.env, pod.mounts, pod.volumes),
@@ -195,9 +198,13 @@ def job_pod_template(pod: JobPod) -> Object:
         "volumeMounts": [mount for part in parts for mount in part.mounts],
     }
     init_containers = [item for part in parts for item in part.init_containers]
+    identity = _AZURE_IDENTITY if storage and storage.azure and not storage.azure.credentials_secret else {}
     template = {
         # A mesh proxy would keep the Pod from completing.
-        "metadata": {"labels": job_labels(pod.identity) | NO_MESH_LABELS, "annotations": NO_MESH_ANNOTATIONS},
+        "metadata": {
+            "labels": job_labels(pod.identity) | NO_MESH_LABELS | identity,
+            "annotations": NO_MESH_ANNOTATIONS,
+        },
         "spec": {
             **base_pod_spec([cast("Any", container)], grace_s=_GRACE_S),
             **job_scheduling(spec.scheduling),
@@ -285,31 +292,25 @@ def storage_path(root: str, path: str | None, instance: str) -> str:
     return storage_url(root, path, NAMESPACE_REFERENCE, instance)
 
 
-def s3_variables(s3: S3) -> dict[str, str]:
-    """Return the environment variables that select the S3 server for rclone."""
-    return s3_server_variables(s3.endpoint, s3.region, s3.provider)
+def bucket_of(storage: Destination | None, instance: str) -> BucketAccess | None:
+    """Return the access to the bucket of a location, or None if it has none."""
+    for key, place in storage.places.items() if storage else ():
+        if key in SERVICES:
+            return bucket_access(SERVICES[key], place.model_dump(by_alias=True), NAMESPACE_REFERENCE, instance)
+    return None
 
 
-def s3_credentials(s3: S3) -> dict[str, dict[str, str]]:
-    """Return the `secretKeyRef` of each environment variable with a part of the access key."""
-    if (secret := s3.credentials_secret) is None:
-        return {}
-    keys = {KEY_ID_VARIABLE: secret.access_key_id_key, SECRET_KEY_VARIABLE: secret.secret_access_key_key}
-    return {name: {"name": secret.name, "key": key} for name, key in keys.items()}
-
-
-def _s3_part(pod: JobPod, s3: S3) -> _Part:
+def _bucket_part(pod: JobPod, bucket: BucketAccess) -> _Part:
     """Return rclone's settings, and an init container that copies rclone out of its image."""
     settings = {
-        URL_VARIABLE: storage_path(f"{S3_SCHEME}{s3.bucket}", s3.path, pod.identity.instance),
+        **bucket.variables,
         RCLONE_VARIABLE: f"{_RCLONE_DIR}/rclone",
-        CA_FILE_VARIABLE: f"{_CA_DIR}/{CA_FILE}" if s3.ca_secret else None,
-        **s3_variables(s3),
+        CA_FILE_VARIABLE: f"{_CA_DIR}/{CA_FILE}" if bucket.ca_bundle else None,
     }
     env, mounts = _variables(settings), [_read_only("job-rclone", _RCLONE_DIR)]
     volumes: list[Object] = [{"name": "job-rclone", "emptyDir": {}}]
-    env += [{"name": name, "valueFrom": {"secretKeyRef": key}} for name, key in s3_credentials(s3).items()]
-    if ca := s3.ca_secret:
+    env += [{"name": name, "valueFrom": {"secretKeyRef": asdict(key)}} for name, key in bucket.secret_variables.items()]
+    if ca := bucket.ca_bundle:
         mounts.append(_read_only("job-storage-ca", _CA_DIR))
         volumes.append(_secret_volume("job-storage-ca", ca.name, ca.key, CA_FILE))
     install = {
@@ -322,11 +323,11 @@ def _s3_part(pod: JobPod, s3: S3) -> _Part:
 
 
 def _pvc_part(pod: JobPod, pvc: Pvc) -> _Part:
-    access = {"readOnly": True} if pod.read_only else {}
+    access, claim = {"readOnly": True} if pod.read_only else {}, pvc.claim_of(pod.identity.instance)
     return _Part(
         env=_variables({URL_VARIABLE: storage_path(_PVC_DIR, pvc.path, pod.identity.instance)}),
         mounts=[{"name": "job-storage", "mountPath": _PVC_DIR, **access}],
-        volumes=[{"name": "job-storage", "persistentVolumeClaim": {"claimName": pvc.claim_name, **access}}],
+        volumes=[{"name": "job-storage", "persistentVolumeClaim": {"claimName": claim, **access}}],
     )
 
 

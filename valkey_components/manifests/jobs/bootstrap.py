@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 from valkeyctl.backup.names import LATEST
-from valkeyctl.backup.storage import S3_SCHEME, URL_VARIABLE
+from valkeyctl.backup.storage import URL_VARIABLE
 from valkeyctl.dataplane.auth.acl import RESTORE
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.kube.labels import PASSWORD_KEY, SOURCE_SECRETS_DIR
 from valkeyctl.kube.records.desired_state import SourceConfig
-from valkeyctl.operations.props import BootstrapSpec, BucketAccess, SecretKeyRef
+from valkeyctl.operations.props import BootstrapSpec, SecretKeyRef
 
-from ...args.backup import S3, CaSecret, Destination
+from ...args.backup import CaSecret, Destination
 from ...args.bootstrap import Bootstrap, Source, SourceServer, SourceTls
 from ...args.instance import InstanceSettings
 from ...args.validation import SecretKey
 from ..metadata import Identity
-from .backup import JobPod, Object, cron_job_spec, s3_credentials, s3_variables, storage_path
+from .backup import JobPod, Object, bucket_of, cron_job_spec, storage_path
 
 _SOURCE_VOLUME = "job-source"
 
@@ -51,14 +51,13 @@ def bootstrap_input(instance: str, spec: InstanceSettings) -> BootstrapSpec | No
         return None
     bootstrap = spec.bootstrap_job.with_default_storage(spec.backup)
     storage = bootstrap.storage
-    location = location_of(storage, instance) if storage else ""
     return BootstrapSpec(
         origin=_origin(bootstrap, instance),
         backup=bootstrap.backup.name if bootstrap.backup else "",
         rdb=bootstrap.rdb.file if bootstrap.rdb else "",
         source=source_config(bootstrap.source) if bootstrap.source else None,
-        location=location,
-        bucket=_bucket_access(storage.s3, location) if storage and storage.s3 else None,
+        location=location_of(storage, instance) if storage else "",
+        bucket=bucket_of(storage, instance),
         token=bootstrap.in_place.token if bootstrap.in_place else "",
         backup_first=bootstrap.in_place is None or bootstrap.in_place.backup_first,
     )
@@ -77,10 +76,10 @@ def _origin(bootstrap: Bootstrap, instance: str) -> str:
 
 def location_of(storage: Destination | None, instance: str) -> str:
     """Return the URL by which messages name a storage location."""
-    if storage is not None and storage.s3 is not None:
-        return storage_path(f"{S3_SCHEME}{storage.s3.bucket}", storage.s3.path, instance)
+    if bucket := bucket_of(storage, instance):
+        return bucket.variables[URL_VARIABLE]
     if storage is not None and storage.pvc is not None:
-        return storage_path(f"pvc://{storage.pvc.claim_name}", storage.pvc.path, instance)
+        return storage_path(f"pvc://{storage.pvc.claim_of(instance)}", storage.pvc.path, instance)
     raise ValueError("the bootstrap has no storage; use `with_default_storage`")
 
 
@@ -130,14 +129,6 @@ def source_config(source: SourceServer, *, standby: bool = False) -> SourceConfi
         certificate_secret=tls.certificate_secret,
         server_name=tls.server_name,
         standby=standby,
-    )
-
-
-def _bucket_access(s3: S3, url: str) -> BucketAccess:
-    return BucketAccess(
-        variables={URL_VARIABLE: url, **s3_variables(s3)},
-        secret_variables={name: SecretKeyRef(**reference) for name, reference in s3_credentials(s3).items()},
-        ca_bundle=_reference(s3.ca_secret),
     )
 
 

@@ -34,7 +34,6 @@ from valkeyctl.operations.props import BootstrapSpec, BucketAccess, SecretKeyRef
 
 #: Seconds that a preview waits for the origin.
 TIMEOUT_S = 15.0
-_ENDPOINT_VARIABLE = "RCLONE_S3_ENDPOINT"
 #: Fail fast, so that the preview can report the cause within `TIMEOUT_S`.
 _RCLONE_SETTINGS = {"RCLONE_CONTIMEOUT": "5s", "RCLONE_TIMEOUT": "5s", "RCLONE_LOW_LEVEL_RETRIES": "1"}
 
@@ -107,7 +106,7 @@ def open_bucket(bucket: BucketAccess, forwarder: Forwarder | None, settings: Map
     """
     if shutil.which("rclone") is None:
         raise NotReadableError("rclone is not on PATH", remedy="Install it: https://rclone.org/install/.")
-    # Without a Secret, the deployer's AWS credentials replace the Job's workload identity.
+    # Without a Secret, the deployer's cloud credentials replace the Job's workload identity.
     ignored = ("RCLONE_", "STORAGE_", *(("AWS_",) if forwarder and bucket.secret_variables else ()))
     variables = {
         **{name: value for name, value in os.environ.items() if not name.startswith(ignored)},
@@ -122,13 +121,14 @@ def open_bucket(bucket: BucketAccess, forwarder: Forwarder | None, settings: Map
         ca_file = Path(forwarder.cleanup.enter_context(tempfile.TemporaryDirectory()), "ca.crt")
         ca_file.write_text(_secret(forwarder, bucket.ca_bundle))
         variables[CA_FILE_VARIABLE] = str(ca_file)
-    if endpoint := variables.get(_ENDPOINT_VARIABLE):
-        variables |= _routing_variables(forwarder, endpoint)
+    for name, value in bucket.variables.items():
+        if name.endswith("_ENDPOINT"):
+            variables |= _routing_variables(forwarder, name, value)
     return storage_from(variables)
 
 
-def _routing_variables(forwarder: Forwarder, endpoint: str) -> dict[str, str]:
-    """Return the variables that lead rclone through a port-forward if `endpoint` is a Service."""
+def _routing_variables(forwarder: Forwarder, name: str, endpoint: str) -> dict[str, str]:
+    """Return the variables that lead rclone through a port-forward if `endpoint`, in variable `name`, is a Service."""
     url = urlsplit(endpoint)
     is_https = url.scheme == "https"
     address = Address(url.hostname or "", url.port or (443 if is_https else 80))
@@ -137,7 +137,7 @@ def _routing_variables(forwarder: Forwarder, endpoint: str) -> dict[str, str]:
         return {}
     if is_https:
         return {"HTTPS_PROXY": f"http://{local}", "NO_PROXY": "", "no_proxy": ""}
-    return {_ENDPOINT_VARIABLE: url._replace(netloc=str(local)).geturl()}
+    return {name: url._replace(netloc=str(local)).geturl()}
 
 
 def _secret(forwarder: Forwarder, reference: SecretKeyRef) -> str:

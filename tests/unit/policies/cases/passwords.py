@@ -33,6 +33,9 @@ BAD: Cases = {
         "in the environment": one(
             with_server(env=[{"name": "VALKEY_PASSWORD", "value": "hunter2"}]), "in its environment (VALKEY_PASSWORD)"
         ),
+        "key of a storage account": one(
+            with_server(env=[{"name": "RCLONE_AZUREBLOB_KEY", "value": "hunter2"}]), "(RCLONE_AZUREBLOB_KEY)"
+        ),
         "in a script": one(
             with_server(command=["sh", "-c", "exec valkey-server --requirepass hunter2"]), "line (--requirepass)"
         ),
