@@ -277,12 +277,12 @@ def _empty_slice(metadata: Object, family: str) -> Object:
 
 def _new_slice(base: Object, name: str, service: str) -> Object:
     """Build an empty slice for a Service, with the metadata of the base slice. Only `-ro` gets zone hints."""
-    kept = (OWNER_ANNOTATION, ZONE_HINTS_ANNOTATION) if service == base["metadata"]["name"] else (OWNER_ANNOTATION,)
+    omitted = {LAST_PRIMARY_ANNOTATION, *(() if service == base["metadata"]["name"] else (ZONE_HINTS_ANNOTATION,))}
     metadata = {
         "name": name,
         "namespace": base["metadata"]["namespace"],
         "labels": {**base["metadata"]["labels"], SERVICE_LABEL: service},
-        "annotations": {key: value for key, value in _annotations(base).items() if key in kept},
+        "annotations": {key: value for key, value in _annotations(base).items() if key not in omitted},
     }
     return _empty_slice(metadata, base["addressType"])
 

@@ -144,24 +144,31 @@ def metadata_patch(old: AddedMetadata | None, new: AddedMetadata | None) -> Obje
     return {key: {**dict.fromkeys(old.get(key, ())), **new.get(key, {})} for key in {*old, *new}}
 
 
-#: The kinds that valkeyctl creates without Pulumi's Kubernetes provider, and keeps.
-_DIRECT_KINDS = ("ConfigMap", "EndpointSlice", "Lease", "PersistentVolumeClaim", "Secret")
-
-
-def patch_direct_objects(
-    api: Api, namespace: str, found: Collection[ObjectRef], owners: Collection[str], patch: Object
+def replace_added_metadata(
+    api: Api, namespace: str, found: Collection[ObjectRef], owners: Collection[str], old: AddedMetadata | None
 ) -> None:
-    """Merge `patch` into the metadata of the objects of `owners` that Pulumi's provider does not update. Idempotent.
+    """Replace `old` with the added metadata of `api` on the objects of `owners`: PVCs and the kinds in `found`.
 
-    Only the kinds in `found` are listed. All PVCs are patched, because a rollout may have recreated one of Pulumi's.
+    Idempotent. On one of Pulumi's objects, a third value is kept: it comes from a more specific key of the spec.
     """
-    for api_version, kind in sorted({(ref.api_version, ref.kind) for ref in found if ref.kind in _DIRECT_KINDS}):
-        collection = _path_of(api, api_version, kind, namespace)
+    patch = metadata_patch(old, api.added_metadata)
+    for kind in sorted({("v1", "PersistentVolumeClaim"), *((ref.api_version, ref.kind) for ref in found)}):
+        collection = _path_of(api, *kind, namespace)
         for item in api.items(collection, metadata_only=True):
-            is_direct = kind == "PersistentVolumeClaim" or not annotation_of(item, FORCE_ANNOTATION)
-            if is_direct and owner_of(item) in owners:
+            if owner_of(item) in owners:
+                own = _without_overridden(patch, item, old or {}) if annotation_of(item, FORCE_ANNOTATION) else patch
                 with suppress(ApiNotFoundError):
-                    api.merge(f"{collection}/{item['metadata']['name']}", {"metadata": patch})
+                    api.merge(f"{collection}/{item['metadata']['name']}", {"metadata": own})
+
+
+def _without_overridden(patch: Object, item: Object, old: AddedMetadata) -> Object:
+    def is_overridden(field: str, key: str) -> bool:
+        return (item["metadata"].get(field) or {}).get(key) not in (None, old.get(field, {}).get(key))
+
+    return {
+        field: {key: value for key, value in entries.items() if not is_overridden(field, key)}
+        for field, entries in patch.items()
+    }
 
 
 def _path_of(api: Api, api_version: str, kind: str, namespace: str, name: str | None = None) -> str:

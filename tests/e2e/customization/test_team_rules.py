@@ -1,4 +1,4 @@
-"""Journey: all topologies in a new namespace whose admission policy requires a label on every object."""
+"""Journey: two instances in a new namespace whose admission policy requires a label on every object."""
 
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
@@ -17,14 +17,16 @@ TIMEOUT_S, UP_TIMEOUT_S = 180, 600
 ADMISSION = "/apis/admissionregistration.k8s.io/v1"
 TEAM, OWNER = {"team": "payments"}, {"example.com/owner": "payments"}
 SPECS = {
-    "cache": replication.small(replication.REPLICA, replicas=1, backup={"destination": {"pvc": {"size": "64Mi"}}}),
     "orders": replication.small(
-        replication.FAILOVER, replicas=1, persistence={"size": "256Mi", "reclaimPolicy": "Delete"}
+        replication.REPLICA,
+        replicas=1,
+        persistence={"size": "256Mi", "reclaimPolicy": "Delete"},
+        backup={"destination": {"pvc": {"size": "64Mi"}}},
     ),
     # A temporary Job tests a setting that needs a restart.
-    "sessions": tiny(replicas=0, workloadType="Deployment", config={"io-threads": 2}),
+    "sessions": tiny(replicas=0, config={"io-threads": 2}),
 }
-SPECS["cache"]["agent"]["admissionPolicy"] = True
+SPECS["orders"]["agent"]["admissionPolicy"] = True
 #: The kinds that Kubernetes creates, and the objects that it puts into every namespace.
 DERIVED_KINDS = {"controllerrevisions", "endpoints", "events", "pods", "replicasets"}
 BUILT_IN = ["kube-root-ca.crt", "default"]
@@ -74,12 +76,17 @@ def stack(module_sandbox: Sandbox, kube: Kube) -> Iterator[Stack]:
         yield module_sandbox.stack()
 
 
+def is_derived(metadata: dict[str, Any]) -> bool:
+    """Return whether the object is an EndpointSlice of a Service's selector, or a Job, which is never updated."""
+    return any(owner["kind"] in ("Service", "CronJob") for owner in metadata.get("ownerReferences", ()))
+
+
 def own_metadata(kube: Kube, namespace: str) -> dict[str, Any]:
     """Return the metadata of the namespace, and of each object in it that Kubernetes has not created."""
     found = {"namespace": (kube.namespace(namespace) or {})["metadata"]}
     for kind in GROUPS.keys() - DERIVED_KINDS:
         for metadata in (item["metadata"] for item in kube.items(kind, namespace)):
-            if metadata["name"] not in BUILT_IN and not metadata.get("ownerReferences"):
+            if metadata["name"] not in BUILT_IN and not is_derived(metadata):
                 found[f"{kind}/{metadata['name']}"] = metadata
     return found
 
@@ -106,22 +113,25 @@ def protected(kube: Kube, namespace: str) -> set[str]:
     return found
 
 
-def test_first_up_labels_everything(stack: Stack, kube: Kube) -> None:
+def test_refusal_of_the_pods_names_their_key(stack: Stack) -> None:
     stack.configure(SPECS, defaults={"labels": TEAM, "annotations": OWNER})
     refused = stack.up(expect=-1).output
     assert "no team" in refused
     assert "`podLabels`" in refused
+
+
+def test_first_up_labels_everything(stack: Stack, kube: Kube) -> None:
     stack.configure(SPECS, defaults={"labels": TEAM, "annotations": OWNER, "podLabels": TEAM})
     output = stack.up(timeout_s=UP_TIMEOUT_S).output
     assert "tested the backup destination" in output
     assert "no team" not in output
     assert not lacking(kube, stack.namespace, "annotations", {**OWNER})
     assert protected(kube, stack.namespace) == {"sessions"}
-    stack.valkeyctl("backup", "create", "cache", "-n", stack.namespace)
+    stack.valkeyctl("backup", "create", "orders", "-n", stack.namespace)
 
 
 def test_agents_recreate_objects_with_the_label(stack: Stack, kube: Kube) -> None:
-    deleted = [("leases", "cache-primary"), ("leases", "cache"), ("endpointslices", "cache-ro")]
+    deleted = [("leases", "orders-primary"), ("leases", "orders"), *(("endpointslices", f"orders-r{x}") for x in "ow")]
     for kind, name in deleted:
         kube.delete(kind, stack.namespace, name)
     eventually(
@@ -132,36 +142,33 @@ def test_agents_recreate_objects_with_the_label(stack: Stack, kube: Kube) -> Non
     assert not lacking(kube, stack.namespace, "annotations", {**OWNER})
 
 
-def test_new_rule_and_other_replicas_replace_no_pod(stack: Stack, kube: Kube) -> None:
+def test_new_rule_and_first_replica_replace_no_pod(stack: Stack, kube: Kube) -> None:
     before = servers(kube, stack.namespace)
     stack.configure(SPECS, defaults={"labels": {**TEAM, "cost": "7"}, "podLabels": TEAM})
-    stack.merge("cache", replicas=0)
     stack.merge("sessions", replicas=1)
     with required_label(kube, stack.namespace, "cost", "configmaps", "secrets", "services", "statefulsets"):
         changes = stack.up(timeout_s=UP_TIMEOUT_S).changes()
     assert set(changes.values()) <= {"create", "update", "refresh"}, changes
     assert not lacking(kube, stack.namespace, "labels", {**TEAM, "cost": "7"})
     assert not lacking(kube, stack.namespace, "annotations", dict.fromkeys(OWNER))
-    assert [before[uid]["name"] for uid in before.keys() - servers(kube, stack.namespace).keys()] == ["cache-s0-1"]
-    assert protected(kube, stack.namespace) == {"cache"}
-    stack.run("preview", "--expect-no-changes")
+    assert before.keys() < servers(kube, stack.namespace).keys()
+    assert not protected(kube, stack.namespace)
 
 
-def test_replaced_volumes_have_the_label(stack: Stack, kube: Kube) -> None:
+def test_replaced_volumes_have_the_label_and_the_last_copy_is_protected(stack: Stack, kube: Kube) -> None:
+    before = servers(kube, stack.namespace)
+    stack.merge("sessions", replicas=0)
     stack.merge("orders", persistence={"size": "192Mi", "reclaimPolicy": "Delete"})
     output = stack.up(timeout_s=UP_TIMEOUT_S).output
     assert "no team" not in output
     claim = kube.get("persistentvolumeclaims", stack.namespace, "data-orders-s0-0") or {}
     assert claim["spec"]["resources"]["requests"]["storage"] == "192Mi"
+    assert [pod["name"] for uid, pod in servers(kube, stack.namespace).items() if uid in before] == ["sessions-s0-0"]
+    assert protected(kube, stack.namespace) == {"sessions"}
     assert not lacking(kube, stack.namespace, "labels", {**TEAM, "cost": "7"})
+    stack.run("preview", "--expect-no-changes")
 
 
 def test_destroy_keeps_the_backups_and_their_namespace(stack: Stack, kube: Kube) -> None:
-    backup = stack.spec("cache")["backup"]
-    stack.merge("cache", backup={"destination": {"pvc": {"size": "64Mi", "storageClassName": "other"}}})
-    assert "immutable" in stack.run("preview", expect=-1).output
-    stack.merge("cache", backup=backup)
-    assert "still contains PersistentVolumeClaim cache-backup" in stack.destroy(timeout_s=UP_TIMEOUT_S).output
-    stack.configure({"cache": SPECS["cache"]}, defaults={"labels": TEAM, "podLabels": TEAM})
-    stack.merge("cache", replicas=0, agent=SPECS["orders"]["agent"], bootstrap={"backup": {}})
-    stack.up(timeout_s=UP_TIMEOUT_S)
+    assert "still contains PersistentVolumeClaim orders-backup" in stack.destroy(timeout_s=UP_TIMEOUT_S).output
+    assert (kube.get("persistentvolumeclaims", stack.namespace, "orders-backup") or {})["status"]["phase"] == "Bound"

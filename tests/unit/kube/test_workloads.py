@@ -9,7 +9,7 @@ from tests.unit.kube.pod_builders import DEPLOYMENTS, PODS, SETS, Object, deploy
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.events import EventRecorder
-from valkeyctl.kube.labels import ORDINAL_LABEL, WorkloadKind
+from valkeyctl.kube.labels import ONLY_COPY_ANNOTATION, ORDINAL_LABEL, REVISION_ANNOTATION, WorkloadKind
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes
 from valkeyctl.kube.pods.discovery import MemberDiscovery, NamedMemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
@@ -33,6 +33,18 @@ def test_pod_is_identified_by_labels_and_has_its_members_host_name(discovery: Me
     assert (member, endpoint.pod, endpoint.instance) == (SECOND, "sessions-s0-1-5d9c-x7k2p", "sessions")
     assert endpoint.host == "sessions-s0-1.sessions-headless.valkey.svc"
     assert discovery.existing_members() == (FIRST, SECOND)
+
+
+def test_protection_of_the_only_copy_does_not_outdate_its_pod() -> None:
+    pod, changed = deployment_pod(0, 0), deployment(0)
+    changed["spec"]["paused"] = True
+    changed["status"] |= {"replicas": 1, "updatedReplicas": 0}
+    assert is_outdated(pod, changed)
+    annotations = changed["spec"]["template"]["metadata"]["annotations"]
+    annotations[ONLY_COPY_ANNOTATION] = "true"
+    assert not is_outdated(pod, changed)
+    annotations[REVISION_ANNOTATION] = "another"
+    assert is_outdated(pod, changed)
 
 
 def test_pod_that_its_members_deployment_does_not_control_is_ignored(discovery: MemberDiscovery, fake: FakeApi) -> None:

@@ -13,9 +13,8 @@ from valkeyctl.kube.ownership import (
     ObjectRef,
     delete_owned,
     find_objects,
-    metadata_patch,
-    patch_direct_objects,
     release_fields,
+    replace_added_metadata,
     wait_for_deletion,
 )
 from valkeyctl.kube.pods.discovery import MemberDiscovery
@@ -42,14 +41,15 @@ def wait_for_terminating(change: Change) -> None:
 
 
 def update_added_metadata(change: Change) -> None:
-    """Apply changed `labels` and `annotations` to the existing objects that Pulumi does not update. Idempotent.
+    """Apply changed `labels` and `annotations` to the existing objects. Idempotent.
 
-    This precedes all other writes, which an admission policy may reject until then.
+    This precedes all other writes, which a new admission policy may reject until then. That includes Pulumi's objects,
+    because its provider patches their field managers before it applies a change.
     """
     old, new = change.old, change.new
     if old.added_metadata != new.added_metadata:
-        patch = metadata_patch(old.added_metadata, new.added_metadata)
-        patch_direct_objects(kube_client(new, retry_s=WRITE_RETRY_S), new.namespace, change.found, new.owners, patch)
+        api = kube_client(new, retry_s=WRITE_RETRY_S)
+        replace_added_metadata(api, new.namespace, change.found, new.owners, old.added_metadata)
 
 
 def release_field_managers(change: Change) -> None:
