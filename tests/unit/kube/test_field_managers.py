@@ -1,11 +1,12 @@
-"""Tests of pruning stale Pulumi field managers from StatefulSets."""
+"""Tests of the changes to objects that Pulumi also manages: stale field managers, and added metadata."""
 
 from typing import Any
 
 import pytest
 
+from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.ownership import prune_stale_managed_fields
+from valkeyctl.kube.ownership import ObjectRef, prune_stale_managed_fields, replace_added_metadata
 
 SET = "/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s0"
 REVISION = {"f:metadata": {"f:annotations": {"f:valkeyctl/revision": {}}}}
@@ -32,3 +33,22 @@ def test_manager_with_stale_template_is_pruned(
     prune_stale_managed_fields(api, "valkey", [workload])
     # volumeClaimTemplates is immutable, so the apply must keep it.
     assert applied == [(SET, claims, f"pulumi-kubernetes-{n}") for n in dropped]
+
+
+@pytest.mark.parametrize(
+    ("annotations", "before", "after"),
+    [
+        ({"pulumi.com/patchForce": "true"}, {"team": "a", "gone": "a"}, {"team": "b", "new": "b"}),
+        ({"pulumi.com/patchForce": "true"}, {"team": "own", "gone": "own"}, {"team": "own", "gone": "own", "new": "b"}),
+        ({}, {"team": "of a killed update", "theirs": "c"}, {"team": "b", "new": "b", "theirs": "c"}),
+        ({"valkeyctl/owner": "another"}, {"team": "a"}, {"team": "a"}),
+    ],
+    ids=["Pulumi's", "more specific key", "written directly", "foreign"],
+)
+def test_added_labels_are_replaced(
+    api: Api, fake: FakeApi, annotations: dict[str, str], before: Any, after: Any
+) -> None:
+    fake.put(SET, {"metadata": {"labels": before, "annotations": {"valkeyctl/owner": "me", **annotations}}})
+    found, old = [ObjectRef("apps/v1", "StatefulSet", "sessions-s0")], {"labels": {"team": "a", "gone": "a"}}
+    replace_added_metadata(api.with_metadata({"labels": {"team": "b", "new": "b"}}), "valkey", found, ["me"], old)
+    assert api.get(SET)["metadata"]["labels"] == after

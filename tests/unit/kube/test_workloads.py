@@ -9,11 +9,19 @@ from tests.unit.kube.pod_builders import DEPLOYMENTS, PODS, SETS, Object, deploy
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.events import EventRecorder
-from valkeyctl.kube.labels import ONLY_COPY_ANNOTATION, ORDINAL_LABEL, REVISION_ANNOTATION, WorkloadKind
+from valkeyctl.kube.labels import (
+    EVICTABLE_VOLUMES_ANNOTATION,
+    NO_DISRUPTION_ANNOTATION,
+    ONLY_COPY_ANNOTATION,
+    ORDINAL_LABEL,
+    REVISION_ANNOTATION,
+    WorkloadKind,
+)
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes
 from valkeyctl.kube.pods.discovery import MemberDiscovery, NamedMemberDiscovery
 from valkeyctl.kube.pods.state import read_pod_states
 from valkeyctl.kube.pods.workloads import is_outdated, sync_paused
+from valkeyctl.operations.pods.repair import update_autoscaler_annotations
 
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 WITHIN_GRACE, PAST_GRACE = "2999-01-01T00:00:00Z", "2020-01-01T00:00:00Z"
@@ -35,16 +43,20 @@ def test_pod_is_identified_by_labels_and_has_its_members_host_name(discovery: Me
     assert discovery.existing_members() == (FIRST, SECOND)
 
 
-def test_protection_of_the_only_copy_does_not_outdate_its_pod() -> None:
-    pod, changed = deployment_pod(0, 0), deployment(0)
-    changed["spec"]["paused"] = True
-    changed["status"] |= {"replicas": 1, "updatedReplicas": 0}
-    assert is_outdated(pod, changed)
-    annotations = changed["spec"]["template"]["metadata"]["annotations"]
-    annotations[ONLY_COPY_ANNOTATION] = "true"
-    assert not is_outdated(pod, changed)
+def test_only_copy_is_protected_in_place(api: Api, fake: FakeApi) -> None:
+    """After a scale-in, the Deployment of the removed replica still has the previous template."""
+    pod, scaled = deployment_pod(0, 0), deployment(0, updatedReplicas=0)
+    assert is_outdated(pod, scaled)
+    protection = {EVICTABLE_VOLUMES_ANNOTATION: "kept", NO_DISRUPTION_ANNOTATION: "true"}
+    annotations = scaled["spec"]["template"]["metadata"]["annotations"]
+    annotations |= {**protection, ONLY_COPY_ANNOTATION: "true"}
+    store(fake, scaled, deployment(0, 1), pod)
+    update_autoscaler_annotations(discovery := MemberDiscovery(api, "valkey", "sessions"))
+    (pod,) = discovery.pods()
+    assert protection.items() <= pod["metadata"]["annotations"].items()
+    assert not is_outdated(pod, scaled)
     annotations[REVISION_ANNOTATION] = "another"
-    assert is_outdated(pod, changed)
+    assert is_outdated(pod, scaled)
 
 
 def test_pod_that_its_members_deployment_does_not_control_is_ignored(discovery: MemberDiscovery, fake: FakeApi) -> None:

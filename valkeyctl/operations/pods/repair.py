@@ -20,7 +20,16 @@ from valkeyctl.kube.api.objects import Object, annotation_of, path_of
 from valkeyctl.kube.labels import EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION, WorkloadKind
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.pods.workloads import kind_of, name_of, replicas_of, revision_of, scale, shard_of, template_of
+from valkeyctl.kube.pods.workloads import (
+    identity_of,
+    kind_of,
+    name_of,
+    replicas_of,
+    revision_of,
+    scale,
+    shard_of,
+    template_of,
+)
 
 
 def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[CompletedStep]:
@@ -42,12 +51,13 @@ def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[Complete
 
 def update_autoscaler_annotations(discovery: MemberDiscovery) -> None:
     """Give up-to-date Pods their template's annotations for node autoscalers, which follow `replicas`. Idempotent."""
-    templates = {revision_of(template): template for template in map(template_of, discovery.workloads())}
+    templates = {name_of(workload): template_of(workload) for workload in discovery.workloads()}
     keys = (EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION)
     for pod in discovery.pods():
-        template = templates.get(revision_of(pod), pod)
+        template = templates.get(identity.workload, pod) if (identity := identity_of(pod)) else pod
         # A user may protect a single Pod from Karpenter, so that annotation alone is no reason for a change.
-        if annotation_of(pod, EVICTABLE_VOLUMES_ANNOTATION) != annotation_of(template, EVICTABLE_VOLUMES_ANNOTATION):
+        current, desired = (annotation_of(item, EVICTABLE_VOLUMES_ANNOTATION) for item in (pod, template))
+        if current != desired and revision_of(pod) == revision_of(template):
             patch = {"metadata": {"annotations": {key: annotation_of(template, key) or None for key in keys}}}
             with suppress(ApiNotFoundError):
                 discovery.api.merge(path_of("v1", "pods", discovery.namespace, pod["metadata"]["name"]), patch)
