@@ -108,11 +108,11 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 5255ac6df8a90f0d
+        valkeyctl/revision: a9b653cf686b984a
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache
@@ -544,11 +544,11 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 5255ac6df8a90f0d
+        valkeyctl/revision: a9b653cf686b984a
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: cache

@@ -394,11 +394,11 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: e2caf20b4b66d480
-        valkeyctl/revision: 15d50e1d1e3542d9
+        valkeyctl/revision: c75e522a122269db
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: archive

@@ -215,14 +215,14 @@ spec:
               value: /etc/valkey-tls
             - name: STORAGE_URL
               value: s3://backups/$(POD_NAMESPACE)/catalog
-            - name: STORAGE_RCLONE
-              value: /opt/rclone/rclone
-            - name: STORAGE_CA_FILE
-              value: /etc/storage-ca/ca.crt
             - name: RCLONE_S3_PROVIDER
               value: Other
             - name: RCLONE_S3_ENDPOINT
               value: https://s3.example.com
+            - name: STORAGE_RCLONE
+              value: /opt/rclone/rclone
+            - name: STORAGE_CA_FILE
+              value: /etc/storage-ca/ca.crt
             - name: AWS_ACCESS_KEY_ID
               valueFrom:
                 secretKeyRef:
@@ -488,14 +488,14 @@ spec:
               value: StatefulSet
             - name: STORAGE_URL
               value: s3://backups/$(POD_NAMESPACE)/catalog
-            - name: STORAGE_RCLONE
-              value: /opt/rclone/rclone
-            - name: STORAGE_CA_FILE
-              value: /etc/storage-ca/ca.crt
             - name: RCLONE_S3_PROVIDER
               value: Other
             - name: RCLONE_S3_ENDPOINT
               value: https://s3.example.com
+            - name: STORAGE_RCLONE
+              value: /opt/rclone/rclone
+            - name: STORAGE_CA_FILE
+              value: /etc/storage-ca/ca.crt
             - name: AWS_ACCESS_KEY_ID
               valueFrom:
                 secretKeyRef:
@@ -1181,12 +1181,12 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         example.com/owner: payments
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 98382b960fffa8d4
-        valkeyctl/revision: cad87d73a4d14fa6
+        valkeyctl/revision: 99422c8c171f86bc
       labels:
         app.kubernetes.io/component: cluster
         app.kubernetes.io/instance: catalog

@@ -932,11 +932,11 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 9820cdaadd3b3cfe
+        valkeyctl/revision: b95bc353361b1bf7
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts
@@ -1394,11 +1394,11 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: f1f1bd167c185f61
+        valkeyctl/revision: f1f2a9568fc1930b
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: orders

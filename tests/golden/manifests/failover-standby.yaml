@@ -752,11 +752,11 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: e7f4b933974a000c
+        valkeyctl/revision: 3f3a69090ecb05fd
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: carts

@@ -4,6 +4,7 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -13,6 +14,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-cert
   namespace: valkey
 spec:
@@ -39,6 +41,7 @@ spec:
   secretName: queue-cert
   secretTemplate:
     annotations:
+      example.com/owner: payments
       valkeyctl/owner: acme/valkey/dev/queue
     labels:
       app.kubernetes.io/component: failover
@@ -46,6 +49,7 @@ spec:
       app.kubernetes.io/managed-by: pulumi
       app.kubernetes.io/name: valkey
       app.kubernetes.io/part-of: valkey
+      team: payments
   usages:
   - digital signature
   - key encipherment
@@ -118,6 +122,7 @@ data:
 kind: ConfigMap
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -126,6 +131,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-config
   namespace: valkey
 ---
@@ -135,6 +141,7 @@ data:
 kind: ConfigMap
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -145,6 +152,7 @@ metadata:
     app.kubernetes.io/part-of: valkey
     grafana_dashboard: '1'
     release: prometheus
+    team: payments
   name: queue-dashboard
   namespace: valkey
 ---
@@ -152,6 +160,7 @@ apiVersion: batch/v1
 kind: CronJob
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -160,6 +169,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-bootstrap
   namespace: valkey
 spec:
@@ -167,12 +177,15 @@ spec:
   failedJobsHistoryLimit: 1
   jobTemplate:
     metadata:
+      annotations:
+        example.com/owner: payments
       labels:
         app.kubernetes.io/component: backup
         app.kubernetes.io/instance: queue
         app.kubernetes.io/managed-by: pulumi
         app.kubernetes.io/name: valkey-backup
         app.kubernetes.io/part-of: valkey
+        team: payments
     spec:
       backoffLimit: 2
       podFailurePolicy:
@@ -186,6 +199,7 @@ spec:
       template:
         metadata:
           annotations:
+            example.com/owner: payments
             linkerd.io/inject: disabled
           labels:
             app.kubernetes.io/component: backup
@@ -195,6 +209,7 @@ spec:
             app.kubernetes.io/part-of: valkey
             istio.io/dataplane-mode: none
             sidecar.istio.io/inject: 'false'
+            team: payments
         spec:
           automountServiceAccountToken: false
           containers:
@@ -365,6 +380,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -373,6 +389,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue
   namespace: valkey
 spec:
@@ -458,6 +475,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -466,6 +484,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-backup
   namespace: valkey
 spec:
@@ -515,6 +534,7 @@ apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -523,6 +543,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey-sentinel
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-sentinel
   namespace: valkey
 spec:
@@ -595,6 +616,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -606,6 +628,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
     valkeyctl/shard: '0'
   name: data-queue-s0-0
   namespace: valkey
@@ -620,6 +643,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -631,6 +655,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
     valkeyctl/shard: '0'
   name: data-queue-s0-1
   namespace: valkey
@@ -645,6 +670,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -656,6 +682,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
     valkeyctl/shard: '0'
   name: data-queue-s0-2
   namespace: valkey
@@ -670,6 +697,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -681,6 +709,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey-sentinel
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: data-queue-sentinel-0
   namespace: valkey
 spec:
@@ -694,6 +723,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -705,6 +735,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey-sentinel
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: data-queue-sentinel-1
   namespace: valkey
 spec:
@@ -718,6 +749,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -729,6 +761,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey-sentinel
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: data-queue-sentinel-2
   namespace: valkey
 spec:
@@ -742,6 +775,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -750,6 +784,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue
   namespace: valkey
 spec:
@@ -764,6 +799,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -772,6 +808,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey-sentinel
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-sentinel
   namespace: valkey
 spec:
@@ -786,6 +823,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -795,6 +833,7 @@ metadata:
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
     release: prometheus
+    team: payments
   name: queue
   namespace: valkey
 spec:
@@ -830,6 +869,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -839,6 +879,7 @@ metadata:
     app.kubernetes.io/name: valkey-sentinel
     app.kubernetes.io/part-of: valkey
     release: prometheus
+    team: payments
   name: queue-sentinel
   namespace: valkey
 spec:
@@ -863,6 +904,7 @@ apiVersion: monitoring.coreos.com/v1
 kind: PrometheusRule
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -872,6 +914,7 @@ metadata:
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
     release: prometheus
+    team: payments
   name: queue
   namespace: valkey
 spec:
@@ -1059,6 +1102,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -1067,6 +1111,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-agent
   namespace: valkey
 rules:
@@ -1207,6 +1252,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -1215,6 +1261,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-backup
   namespace: valkey
 rules:
@@ -1250,6 +1297,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -1258,6 +1306,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-agent
   namespace: valkey
 roleRef:
@@ -1273,6 +1322,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -1281,6 +1331,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-backup
   namespace: valkey
 roleRef:
@@ -1296,6 +1347,7 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1305,6 +1357,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue
   namespace: valkey
 spec:
@@ -1322,6 +1375,7 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1331,6 +1385,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-headless
   namespace: valkey
 spec:
@@ -1350,6 +1405,7 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1359,6 +1415,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-ro
   namespace: valkey
 spec:
@@ -1373,6 +1430,7 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1382,6 +1440,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-rw
   namespace: valkey
 spec:
@@ -1396,6 +1455,7 @@ apiVersion: v1
 kind: Service
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1405,6 +1465,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey-sentinel
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-sentinel
   namespace: valkey
 spec:
@@ -1425,6 +1486,7 @@ automountServiceAccountToken: false
 kind: ServiceAccount
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -1433,6 +1495,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-agent
   namespace: valkey
 ---
@@ -1441,6 +1504,7 @@ automountServiceAccountToken: false
 kind: ServiceAccount
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
   labels:
@@ -1449,6 +1513,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-backup
   namespace: valkey
 ---
@@ -1456,6 +1521,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1466,6 +1532,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey
     app.kubernetes.io/part-of: valkey
+    team: payments
     valkeyctl/shard: '0'
   name: queue-s0
   namespace: valkey
@@ -1482,11 +1549,11 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: b41bcade08111ddd
-        valkeyctl/revision: ab1868db5383290f
+        valkeyctl/revision: 601ddcd57e2d7f68
       labels:
         app.kubernetes.io/component: failover
         app.kubernetes.io/instance: queue
@@ -1963,6 +2030,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   annotations:
+    example.com/owner: payments
     pulumi.com/patchForce: 'true'
     pulumi.com/skipAwait: 'true'
     valkeyctl/owner: acme/valkey/dev/queue
@@ -1973,6 +2041,7 @@ metadata:
     app.kubernetes.io/managed-by: pulumi
     app.kubernetes.io/name: valkey-sentinel
     app.kubernetes.io/part-of: valkey
+    team: payments
   name: queue-sentinel
   namespace: valkey
 spec:

@@ -747,11 +747,11 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 9149601c9e0e3013
+        valkeyctl/revision: ca3cdd959067c6f8
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: carts

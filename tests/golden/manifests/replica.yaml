@@ -961,12 +961,12 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
         valkeyctl/restart: first
-        valkeyctl/revision: f8060639845e7134
+        valkeyctl/revision: 15d39fc2000da8ed
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: cache

@@ -167,10 +167,10 @@ spec:
               value: /etc/valkey-system
             - name: STORAGE_URL
               value: s3://imports
-            - name: STORAGE_RCLONE
-              value: /opt/rclone/rclone
             - name: RCLONE_S3_PROVIDER
               value: AWS
+            - name: STORAGE_RCLONE
+              value: /opt/rclone/rclone
             - name: AWS_ACCESS_KEY_ID
               valueFrom:
                 secretKeyRef:
@@ -831,11 +831,11 @@ spec:
   template:
     metadata:
       annotations:
-        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: kept,data
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
         valkeyctl/config: 44ec694c985cfadf
-        valkeyctl/revision: 6ae65a277f7b0b12
+        valkeyctl/revision: b33f77e9183b6dd5
       labels:
         app.kubernetes.io/component: replica
         app.kubernetes.io/instance: scratch
