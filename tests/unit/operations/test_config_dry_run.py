@@ -94,7 +94,7 @@ def test_job_is_deleted_when_update_is_interrupted(api: Api, fake: FakeApi) -> N
 
 
 def test_temporary_jobs_are_deleted_after_an_error_and_their_pods_stay_visible(api: Api, fake: FakeApi) -> None:
-    jobs = TemporaryJobs(api, "valkey", "sessions", "owner")
+    jobs = TemporaryJobs(api, "valkey", "sessions", "owner", {})
     with suppress(ZeroDivisionError), jobs:
         names = [jobs.create("trial", {}) for _ in range(2)]
         for name in (*names, "foreign"):
