@@ -304,7 +304,10 @@ _MISTAKES: Mapping[str, tuple[type[StorageError], str]] = {
         StorageError,
         "Set `credentialsSecret`, or check the workload identity of the Jobs.",
     ),
-    "decode account key|processing credentials": (StorageDeniedError, "Correct the key in `credentialsSecret`."),
+    "decode account key|InvalidAuthenticationInfo|processing credentials": (
+        StorageDeniedError,
+        "Correct the key in `credentialsSecret`.",
+    ),
 }
 #: The parts of rclone's messages that only hide the cause.
 _NOISE = re.compile(
