@@ -62,10 +62,10 @@ PROGRAM_ONLY = {
 
 #: Instance keys without a default. They are required unless `valkey:defaults` can supply them.
 REQUIRED = ("size", "name", "afterSeconds", "token", "zones", "certificate", "destination")
-REQUIRED += ("path", "bucket", "claimName", "file", "host", "source")
+REQUIRED += ("path", "bucket", "account", "container", "file", "host", "source")
 #: Keys that have one of those names, but a default.
 OPTIONAL = ("/$defs/UserPasswords.name", "/$defs/BootstrapBackup.name", "/$defs/Pvc.path", "/$defs/S3.path")
-OPTIONAL += ("/$defs/Bootstrap.source",)
+OPTIONAL += ("/$defs/Bootstrap.source", "/$defs/Azure.path", "/$defs/Gcs.path", "/$defs/Pvc.size")
 
 
 def valid(instance: Any) -> bool:
