@@ -253,11 +253,14 @@ def test_instance_being_destroyed_is_not_healed(formed: LeaderEnv) -> None:
     mark_destroying(formed.api, "valkey", "sessions", OWNER)
     formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     assert formed.agent().reconcile_once().outcome is Outcome.NO_DESIRED_STATE
-    formed.publish_state(FORMED)
+    formed.publish_state(replace(FORMED, formed=False))
     result = formed.agent().reconcile_once()
     assert result.outcome is Outcome.DESTROYING
     assert formed.status["destroying"] == "true"
     assert not ready(formed)
+    # Any Pod can set the mark, so it does not stop the repairs of an instance that has its desired state.
+    formed.publish_state(FORMED)
+    assert formed.agent().reconcile_once().outcome is not Outcome.DESTROYING
 
 
 def test_paused_instance_is_not_healed(formed: LeaderEnv) -> None:

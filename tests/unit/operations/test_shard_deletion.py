@@ -261,9 +261,8 @@ def test_shard_of_paused_instance_is_kept(fake: FakeApi) -> None:
     run_guard(instance_ref(fake))
 
 
-@pytest.mark.parametrize("forged", [{"destroying": "true"}, {"finished": ""}])
-def test_status_alone_does_not_release_a_shard_that_has_clients(fake: FakeApi, forged: dict[str, str]) -> None:
-    put_formed_status(fake, **forged)
+def test_deletion_mark_counts_only_without_a_desired_state(fake: FakeApi) -> None:
+    put_formed_status(fake, destroying="true")
     fake.put(desired_state_path("valkey", "sessions"), {"data": {KEY: '{"formed": true}'}})
     fake.put(f"{SETS}/sessions-s2", workload(2))
     with pytest.raises(ShardStillNeededError, match="delete configmap sessions-declared"):

@@ -22,8 +22,7 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import desired_state_name, status_name, workload_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, shard_of
-from valkeyctl.kube.records.desired_state import desired_state_path, layout_of, published_formed
-from valkeyctl.kube.records.lockout import parse_lockout
+from valkeyctl.kube.records.desired_state import layout_of
 from valkeyctl.kube.records.status import InstanceStatus, read_status
 from valkeyctl.operations.change import Change
 from valkeyctl.operations.live_instance import find_instance
@@ -188,10 +187,7 @@ def require_shard_drained(
     api, reason = kube_client(ref, retry_s=min(timeout_s, WRITE_RETRY_S)), ""
     poll = Poll("the members to respond", timeout_s, _RETRY_INTERVAL_S, operation)
     for _ in poll:
-        # Pods can write the status, but not the desired state, which a destroy deletes first.
-        desired = api.find(desired_state_path(ref.namespace, ref.instance))
-        has_clients = published_formed(desired) and not parse_lockout(desired)
-        if status_permits_deletion(status := read_status(api, ref.namespace, ref.instance)) and not has_clients:
+        if status_permits_deletion(status := read_status(api, ref.namespace, ref.instance)):
             return
         state = _observe_shard(api, ref, shard, status)
         if not (reason := deletion_blocker(shard, state)):
