@@ -30,6 +30,7 @@ from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import ApiConflictError
 from valkeyctl.kube.api.objects import path_of
@@ -303,8 +304,9 @@ class GroupPods(Pods):
         return {name: value for name, _, value in pairs}
 
     def primaries(self) -> list[Member]:
-        """Return the running members that report the primary role."""
-        return [m for m, pod in self.pods.items() if not pod.stopped and self.info(m)["role"] == "master"]
+        """Return the running members that report the primary role, without being fenced by a switchover."""
+        servers = {member: ServerInfo(self.info(member)) for member, pod in self.pods.items() if not pod.stopped}
+        return [member for member, server in servers.items() if server.is_primary and not server.is_fenced]
 
     def settled(self, primary: Member | None = None) -> bool:
         """Return whether there is one primary, all replicas are linked to it, and both Services route correctly.

@@ -316,6 +316,12 @@ class LeaseGroup:
         self.relays.append(Relay(at, to))
         return self.relays[-1]
 
+    def let_agent_reach_servers(self, member: Member) -> None:
+        """Relay the connections of a member's agent to the other servers, which a switchover needs."""
+        for (source, other), relay in self.to_agent.items():
+            if source == member:
+                self._relay((relay.at[0], PORT), (self.pods[other].address, PORT)).cut = relay.cut
+
     def isolate(self, member: Member) -> None:
         """Partition a member from the other members and the API server. Direct clients still reach its server."""
         for relay in self._relays_of(member):

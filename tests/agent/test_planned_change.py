@@ -168,6 +168,21 @@ def test_agent_that_is_killed_in_a_switchover_demotes_its_server_after_its_resta
                 assert_nothing_lost(pods, primary, client, name)
 
 
+@pytest.mark.parametrize("lost", ["server", "Pod"])
+def test_data_survives_the_loss_of_the_target_that_a_sentinel_has_selected(lost: str) -> None:
+    """The Sentinel would wait a minute for the target, and promote it even if it came back empty."""
+    with (
+        sentinel_group("9.1", replicas=1, failover_timeout_ms=60_000) as (pods, sentinels),
+        ThreadPoolExecutor(1) as pool,
+    ):
+        keys = pods.fill()
+        pool.submit(run_prestop, pods, FIRST)
+        eventually(lambda: any("+selected-slave" in sentinels.log(ordinal) for ordinal in range(3)), pods)
+        pods.pods[SECOND].kill_server() if lost == "server" else pods.kill_pod(SECOND)
+        eventually(pods.settled, pods, 45)
+        assert pods.has_keys(pods.primaries()[0], keys), pods.logs()
+
+
 @core_on("8.1")
 def test_blocked_cluster_clients_are_redirected(version: str) -> None:
     with Pods(cluster.SPEC, version) as pods, ExitStack() as stack:

@@ -235,7 +235,7 @@ class ReplicationGroup:
                 planned_since = {step: planned_since.get(step, now) for step in next_plan.actions}
                 due = [step for step in next_plan.actions if now - planned_since[step] >= step.confirm_after_s]
                 if due:
-                    assert not reconciler.apply(due[:1])
+                    assert not (failed := reconciler.apply(due[:1])), [str(error) for error in failed.values()]
                     taken += 1
                 else:
                     time.sleep(0.05)

@@ -46,6 +46,7 @@ def await_failover(group: LeaseGroup, writers: MemberWriters, since: float) -> f
 def test_requested_switchover_loses_no_writes(version: str) -> None:
     with LeaseGroup(version) as group, MemberWriters(group) as writers:
         group.eventually(lambda: writers.primary_history() == [ZERO])
+        group.let_agent_reach_servers(ZERO)
         started, api = time.monotonic(), connect(group.api.kubeconfig, None)
 
         def moved() -> bool:

@@ -196,7 +196,9 @@ class ConfigSync:
                     connect_at = time.monotonic() + RECONNECT_S
                     watches = self._connect()
                 state = self._local.monitor.state
-                if state.serving and not state.is_fenced:  # A switchover suspends `min-replicas-to-write`.
+                if state.is_fenced:
+                    self._process = None  # A switchover suspends `min-replicas-to-write`. Restore it as after a start.
+                elif state.serving:
                     self._sync()
                 if self._api is not None:
                     self._connection_secrets.sync(self._api)

@@ -75,6 +75,7 @@ class SwitchoverDriver:
     clock: Clock = CLOCK
     may_have_promoted: bool = field(default=False, init=False)
     _owns_fence: bool = field(default=True, init=False)
+    _stream: str = field(default="", init=False)
     _ends_at: float = field(default=0.0, init=False)
 
     def run(self, catch_up_s: float = CATCH_UP_S) -> None:
@@ -87,6 +88,7 @@ class SwitchoverDriver:
         old = self.servers[self.primary]
         if not (first := self._info(self.primary)).is_primary or first.failing_over:
             return
+        self._stream = first.fields["master_replid"]
         min_replicas = int(cast("list[bytes]", old.call(GET_MIN_REPLICAS)[0])[1])
         restore: Command = ("CONFIG", "SET", "min-replicas-to-write", min_replicas)
         offset, upstream = self._catch_up(first, min(catch_up_s, CATCH_UP_S)), NO_PRIMARY
@@ -101,7 +103,7 @@ class SwitchoverDriver:
             if not (self._owns_fence and self._info(self.primary).is_fenced):
                 old.call(restore)
             elif self.may_have_promoted:
-                demote(old, upstream, restore, ("CLIENT", "UNPAUSE"))
+                demote(old, upstream if self._can_follow_target() else NO_PRIMARY, restore, ("CLIENT", "UNPAUSE"))
             else:
                 transaction(old, ("FAILOVER", "ABORT"), restore)
 
@@ -119,8 +121,7 @@ class SwitchoverDriver:
 
     def _target_has(self, primary: ServerInfo) -> bool:
         target = self._info(self.target)
-        same_stream = target.fields["master_replid"] == primary.fields["master_replid"]
-        return target.is_replica and same_stream and target.offset >= primary.offset
+        return target.is_replica and target.fields["master_replid"] == self._stream and target.offset >= primary.offset
 
     def _fence(self, offset: int) -> None:
         """Fence the old primary, and check that its offset is still `offset`. Raises ValkeyctlError."""
@@ -147,6 +148,13 @@ class SwitchoverDriver:
     def _promote(self) -> None:
         """Promote the target. Raises ValkeyctlError."""
         self.servers[self.target].call(("REPLICAOF", "NO", "ONE"))
+
+    def _can_follow_target(self) -> bool:
+        """Return whether the old primary should follow the promoted target. Without Sentinels, it does even if lost.
+
+        Its upstream then keeps the agents from promoting it while the target may still accept writes.
+        """
+        return True
 
     def _await_discovery(self) -> None:
         """Wait for the ways other than the Service by which clients find the primary. Never raises."""

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import cast
 
-from valkeyctl.dataplane.errors import ReplyError, ReplyTimeoutError, UnreachableError, ValkeyctlError
+from valkeyctl.dataplane.errors import ReplyError, ReplyTimeoutError, ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.clients import Server
 from valkeyctl.dataplane.replication.switchover import CATCH_UP_S, POLL_S, SwitchoverDriver
@@ -59,11 +59,15 @@ class SentinelSwitchoverDriver(SwitchoverDriver):
             self.may_have_promoted = "INPROG" in error.problem
             if not self.may_have_promoted:
                 raise
-        for _ in Poll("the promotion", self._remaining_s, POLL_S):
-            with suppress(UnreachableError):  # The Sentinel closes the connections of the server that it promotes.
-                if self._info(self.target).is_primary:
-                    return
-        raise ReplyTimeoutError(f"{self.leader} did not promote {self.target} in time")
+        if not Poll("the promotion", self._remaining_s, POLL_S).until(self._can_follow_target):
+            raise ReplyTimeoutError(f"{self.leader} did not promote {self.target} in time")
+
+    def _can_follow_target(self) -> bool:
+        """Return whether the target is a primary that continues the old one's stream, and so has not restarted."""
+        with suppress(ValkeyctlError):  # The Sentinel closes the connections of the server that it promotes.
+            target = self._info(self.target)
+            return target.is_primary and target.fields["master_replid2"] == self._stream
+        return False
 
     def _await_discovery(self) -> None:
         """Wait until the other Sentinels list the target as the primary.

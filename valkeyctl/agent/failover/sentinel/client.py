@@ -109,6 +109,11 @@ class SentinelQuorum:
         return next((replica.address.host for replica in self.replies[leaders[0]].replicas if replica.promoted), None)
 
     @property
+    def selected_is_down(self) -> bool:
+        """Return whether the leader of a failover flags the replica that it is promoting as down."""
+        return any(replica.promoted and replica.down for reply in self.replies.values() for replica in reply.replicas)
+
+    @property
     def silent_s(self) -> float:
         """Return the longest time, in seconds, for which a Sentinel has had no valid reply from the primary."""
         return max((view.ping_age_ms for view in self.monitoring.values()), default=0) / 1000
@@ -269,7 +274,7 @@ class StuckFailovers:
             setting = ("SENTINEL", "SET", name, "failover-timeout")
             self._send(
                 at,
-                "aborting a stuck failover: no server is running",
+                "aborting a stuck failover: the selected replica is down",
                 (*setting, ABORT_TIMEOUT_MS),
                 (*setting, timeout_ms),
             )

@@ -126,10 +126,12 @@ class SentinelMode(FailoverMode):
         if self._lacks_external_address:
             return StartAs("this new member has no external address yet")
         state = self.sentinels.startup_state(me, peers, waited_s, self.sentinels.query())
-        if (spec := self.sentinels.spec) is not None:
-            stuck = is_failover_stuck(state)
-            self._failovers.abort_if_stuck(spec.name, state.quorum, spec.failover_timeout_ms, stuck=stuck)
+        self._abort_if_stuck(state.quorum, stuck=is_failover_stuck(state))
         return start_as(state)
+
+    def _abort_if_stuck(self, quorum: SentinelQuorum, *, stuck: bool) -> None:
+        if (spec := self.sentinels.spec) is not None:
+            self._failovers.abort_if_stuck(spec.name, quorum, spec.failover_timeout_ms, stuck=stuck)
 
     def on_exit(self) -> None:
         """Force a failover if the server was the primary and exited without its preStop hook."""
@@ -263,10 +265,12 @@ class SentinelMode(FailoverMode):
             self._failovers.start_if_overdue(self.sentinels.name, quorum, lambda: self._may_replace(quorum))
         elif self._may_replace(quorum):
             self._allow_promotion("the primary is down, and no peer reports newer data")
-        if not quorum.has_majority or quorum.failing_over:
-            return
         env, upstream = self._env, server.upstream
         reported = self.sentinels.reported_primary(quorum)
+        # The target of a switchover from this server may be lost together with its agent.
+        self._abort_if_stuck(quorum, stuck=reported == env.member and quorum.selected_is_down)
+        if not quorum.has_majority or quorum.failing_over:
+            return
         if reported is None or upstream is None:
             return
         if reported != env.member:

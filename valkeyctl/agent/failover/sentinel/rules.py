@@ -48,6 +48,7 @@ class StartupState:
         persistent: Whether the members' volumes outlive their Pods.
         waited_s: Seconds waited so far.
         down_after_s: The Sentinels' `down-after-milliseconds`, in seconds.
+        selected: The replica that a Sentinel is about to promote, if any.
     """
 
     me: MemberStatus
@@ -59,6 +60,7 @@ class StartupState:
     persistent: bool = False
     waited_s: float = 0.0
     down_after_s: float = 5.0
+    selected: Member | None = None
 
     @property
     def timeouts(self) -> Timeouts:
@@ -72,13 +74,20 @@ def start_as(state: StartupState) -> StartAs | DelayStart:
         return StartAs("the first primary has not been chosen yet")
     if state.quorum.has_majority and state.reported_primary == state.me.member:
         return _start_as_primary(state)
+    if _died_after_selection(state):
+        return DelayStart("a Sentinel would promote this member without its data", state.timeouts.stuck_s)
     if state.quorum.has_majority and state.reported_primary is not None:
         return _start_as_replica(state, state.reported_primary)
     return _start_without_quorum(state)
 
 
+def _died_after_selection(state: StartupState) -> bool:
+    """Return whether a Sentinel waits for this stopped server. It does not check the replica's priority again."""
+    return state.selected == state.me.member != state.reported_primary and not state.me.running
+
+
 def is_failover_stuck(state: StartupState) -> bool:
-    """Return whether the Sentinels are failing over from this member while no server is running.
+    """Return whether the Sentinels are failing over to this stopped member, or from it while no server is running.
 
     They selected a replica that died at that moment, and would wait for it until `failoverTimeout`.
     """
@@ -88,7 +97,7 @@ def is_failover_stuck(state: StartupState) -> bool:
         and others <= set(state.peers)
         and not any(status.running for status in state.peers.values())
     )
-    return (
+    return _died_after_selection(state) or (
         state.quorum.has_majority
         and state.reported_primary == state.me.member
         and state.quorum.failing_over

@@ -114,6 +114,7 @@ class SentinelSet:
             formed=desired is not None and desired.formed,
             persistent=desired is not None and desired.persistent,
             waited_s=waited_s,
+            selected=self._desired.member_at(quorum.selected_host),
             **timing,
         )
 
