@@ -97,7 +97,8 @@ class SwitchoverDriver:
             self.may_have_promoted = True
             self._promote()
             upstream = self.address
-            self._move_clients(offset, min_replicas)
+            with suppress(UnreachableError):  # A Sentinel may close the connection. The demotion closes the clients.
+                self._move_clients(offset, min_replicas)
         finally:
             # If the server is not fenced, its agent may have demoted and promoted it, or its `FAILOVER` has completed.
             if not (self._owns_fence and self._info(self.primary).is_fenced):
