@@ -15,7 +15,7 @@ from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, GroupPods, eventually, group_pods, run_prestop
 from tests.agent.group_sentinels import NAME, SENTINEL_PORT, Sentinels, sentinel_group
 from tests.agent.pods import NAMESPACE, PASSWORD, Pods
-from tests.agent.test_lease_failover import LEASE_STATE, form
+from tests.agent.test_lease_failover import form
 from tests.agent.test_metrics import promotions
 from tests.agent.test_prestop import run_prestop_hook
 from tests.core import core_on
@@ -39,7 +39,7 @@ def running(mode: str, version: str) -> Generator[tuple[GroupPods, Sentinels | N
         with sentinel_group(version, down_after_ms=5000, min_replicas_to_write="1") as started:
             yield started
         return
-    state = LEASE_STATE if mode == "lease" else group_state(OWNER, INSTANCE, "replica", 2, port=PORT)
+    state = group_state(OWNER, INSTANCE, "replica", 2, port=PORT, automatic_failover_s=10 if mode == "lease" else None)
     with group_pods(version, state, min_replicas_to_write="1") as pods:
         if mode == "lease":
             form(pods)
