@@ -31,6 +31,8 @@ class Loss:
     percent: int
     keep_dns: bool = False
     """Whether DNS traffic is exempt."""
+    only_dns: bool = False
+    """Whether all other traffic is exempt."""
 
 
 def stop_kubelet(cluster: Cluster, node: Node) -> None:
@@ -114,6 +116,11 @@ def cut(cluster: Cluster, source: str, target: str, *, percent: int = 100, one_w
     _save_and_apply(cluster, [*kept, *new])
 
 
+def cut_dns(cluster: Cluster) -> None:
+    """Drop the DNS queries of all nodes and Pods, so that lookups time out. Replaces all other cuts. Idempotent."""
+    _save_and_apply(cluster, [Loss(node.name, CONTROL_PLANE, 100, only_dns=True) for node in cluster.layout.nodes])
+
+
 def heal(cluster: Cluster, source: str, target: str) -> None:
     """Remove the cuts between two machines, in both directions. Idempotent."""
     healed = {frozenset(pair[:2]) for pair in resolve_pairs(cluster.layout, source, target)}
@@ -150,7 +157,8 @@ def iptables_rules(layout: Layout, receiver: str, all_losses: Iterable[Loss]) ->
                     for protocol in ("udp", "tcp")
                 ]
             share = f" -m statistic --mode random --probability {loss.percent / 100}" if loss.percent < 100 else ""
-            lines.append(f"-A {_CHAIN} -s {source_network}{share} -j DROP")
+            matches = (" -p udp --dport 53", " -p tcp --dport 53") if loss.only_dns else ("",)
+            lines += [f"-A {_CHAIN} -s {source_network}{match}{share} -j DROP" for match in matches]
     return "\n".join([*lines, "COMMIT", ""])
 
 

@@ -26,6 +26,7 @@ from valkeyctl.dataplane.wait import Poll
 HOLD_S = 15
 #: Long enough for Kubernetes to mark every node NotReady.
 API_OUTAGE_S = 40
+ASSERT_DNS_TIMES_OUT = "timeout 2 getent hosts kubernetes.default; [ $? = 124 ]"
 #: The product is the memory limit of the servers.
 BALLAST_VALUES, BALLAST_BYTES = 256, 512 * 1024
 
@@ -148,6 +149,16 @@ class Actions:
         assert all(server.alive for server in before.values()), "a server has restarted"
         for name in (FAILOVER, REPLICA):
             assert self._instances.primaries[name] == [self._victims[name]], f"{name} has failed over"
+
+    def dns_outage(self) -> None:
+        """Delete the primaries' Pods without DNS, and then their successors', which needs the new Pods as replicas."""
+        self._undo.callback(faults.heal_all, self._cluster)
+        faults.cut_dns(self._cluster)
+        self._kube.kubectl(self._namespace, "exec", self._victims[REPLICA], "--", "sh", "-c", ASSERT_DNS_TIMES_OUT)
+        for _ in range(2):
+            primaries, shard = self._instances.primaries, self._outcome.step.shard
+            delete_pods(self._kube, self._namespace, [primaries[n][shard if n == CLUSTER else 0] for n in INSTANCES])
+            self._instances.wait_until_ready()
 
     def settings(self) -> None:
         """Change a directive that needs no restart."""

@@ -27,6 +27,7 @@ class Action(StrEnum):
     ISOLATE_NODE = "isolate-node"
     PARTITION_PODS = "partition-pods"
     API_OUTAGE = "api-outage"
+    DNS_OUTAGE = "dns-outage"
     SETTINGS = "settings"
     SWITCHOVER = "switchover"
     SCALE = "scale"
