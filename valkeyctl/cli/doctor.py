@@ -43,11 +43,15 @@ DEPLOYER_PERMISSIONS: Mapping[str, Sequence[str]] = {
 #: The further verbs that a feature needs, by feature and resource.
 _OPTIONAL_PERMISSIONS: Mapping[str, Mapping[str, Sequence[str]]] = {
     "the dry run of the Pods": {"pods": ("create",)},
+    "the replacement of an agent's rejected token": {"serviceaccounts/token": ("create",)},
     "`workloadType: Deployment`": {"deployments.apps": _MANAGE, "replicasets.apps": ("list",)},
     "`backup` or `bootstrap`": {"cronjobs.batch": _MANAGE, "jobs.batch": ("get", "list"), "pods/log": ("get",)},
     "`issuerRef`": {"certificates.cert-manager.io": _MANAGE},
     "`monitoring.podMonitor`": {"podmonitors.monitoring.coreos.com": _MANAGE},
     "`monitoring.prometheusRule`": {"prometheusrules.monitoring.coreos.com": _MANAGE},
+}
+_OPENSHIFT_PERMISSIONS: Mapping[str, Mapping[str, Sequence[str]]] = {
+    "on OpenShift, `replica` or `failover`": {"endpointslices.discovery.k8s.io/restricted": ("create",)}
 }
 #: The optional custom resources: API version, kind, the spec key that needs it, and the project that provides it.
 _CUSTOM_RESOURCES = (
@@ -128,7 +132,8 @@ def _permissions(api: Api, namespace: str) -> Iterator[Finding]:
         yield Finding(Level.ERROR, "RBAC", detail, "Bind the Role in docs/how-to/grant-permissions.md to this user.")
         return
     yield Finding(Level.OK, "RBAC", f"all required permissions of a deployer in namespace {namespace}")
-    for feature, permissions in _OPTIONAL_PERMISSIONS.items():
+    is_openshift = api.find("/apis/security.openshift.io") is not None
+    for feature, permissions in {**_OPTIONAL_PERMISSIONS, **(_OPENSHIFT_PERMISSIONS if is_openshift else {})}.items():
         for line in _missing_permissions(api, namespace, permissions):
             yield Finding(Level.NOTE, "RBAC", f"{feature} needs {line}")
 

@@ -137,6 +137,16 @@ def test_doctor_notes_missing_optional_permissions(api: Api, monkeypatch: pytest
     assert "`workloadType: Deployment` needs deployments.apps: get, list" in optional.detail
 
 
+@pytest.mark.parametrize("served", ["/version", "/apis/security.openshift.io"])
+def test_doctor_checks_the_permission_of_openshift_only_there(
+    api: Api, monkeypatch: pytest.MonkeyPatch, served: str
+) -> None:
+    get, known = Api.get, ("/version", served)
+    monkeypatch.setattr(Api, "get", lambda self, path, *rest: {} if path in known else get(self, path, *rest))
+    monkeypatch.setattr(doctor, "_is_allowed", lambda _api, _namespace, resource, _verb: "/restricted" not in resource)
+    assert any("/restricted: create" in one.detail for one in diagnose(api, "valkey")) == ("openshift" in served)
+
+
 def test_doctor_stops_if_the_api_server_rejects_the_kubeconfig(api: Api, fake: FakeApi) -> None:
     fake.fault = lambda _method, _path: 401
     assert [(one.level, one.check) for one in diagnose(api, "valkey")] == [(Level.ERROR, "kubeconfig")]
