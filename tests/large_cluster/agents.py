@@ -99,7 +99,7 @@ def status_events(instance: Instance) -> Traffic:
     watch = mock.Mock(return_value=None)
     for member in instance.spec.members:
         local = fake_local(environment=instance.environment(member))
-        list(AgentCollector(local, SimpleNamespace(held_since=None), SimpleNamespace(current=watch)).collect())
+        list(AgentCollector(local, mock.Mock(held_since=None), mock.Mock(current=watch), mock.Mock()).collect())
     status = instance.fake.objects[path_of("v1", "configmaps", NAMESPACE, status_name(INSTANCE))]
     return Traffic(watch.call_count, watch.call_count * len(json.dumps(status)))
 

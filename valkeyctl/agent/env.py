@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 AGENT_PORT = 9379
 """The HTTP port for kubelet probes and the peer API."""
+SELF_CHECK_PATH = "/self-check"
+"""The path on that port at which the agent reports whether it could do its part in a failover."""
 METRICS_PORT = 9380
 """The HTTP port for Prometheus."""
 EXPORTER_PORT = 9121

@@ -11,12 +11,13 @@ import os
 import sys
 import threading
 import time
+from collections.abc import Callable
 from functools import cache
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from valkeyctl.agent import connectivity
 from valkeyctl.agent.config.users import initialize_users
-from valkeyctl.agent.env import Environment, read_environment
+from valkeyctl.agent.env import SELF_CHECK_PATH, Environment, read_environment
 from valkeyctl.agent.http import AgentHttpServer, Request, Response, probe
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import Log
@@ -31,6 +32,7 @@ from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 if TYPE_CHECKING:
     from valkeyctl.agent.metrics.collector import AgentCollector
+    from valkeyctl.agent.selfcheck import SelfCheck
 
 LONG_HOLD_S = 1.0
 """Seconds after which a held start loads the Kubernetes client, because the gate may need new peer addresses."""
@@ -46,6 +48,8 @@ FAILURE_CHECK_S = 1.0
 """Seconds between checks for a failed thread, which ends the process."""
 LEASE_RELEASE_S = 2.0
 """Seconds for the reconcile loop to release its Lease at exit. Other threads are not joined, to keep rollouts fast."""
+
+Part = TypeVar("Part")
 
 
 class Readiness:
@@ -110,6 +114,8 @@ class Agent:
         checks = {"/started": readiness.started, "/ready": readiness.ready, "/alive": self._threads.alive}
         probes = {path: probe(check) for path, check in checks.items()}
         routes, address = {**probes, **self._topology.routes()}, environment.address
+        self._self_check = created_once(self._create_self_check)
+        routes[SELF_CHECK_PATH] = lambda request: self._self_check().respond(request)
         if "KUBERNETES_SERVICE_HOST" in os.environ:
             routes[connectivity.PATH] = connectivity.connectivity_route(os.environ, environment.agent_port)
             # A port-forward connects to the Pod's loopback address.
@@ -162,8 +168,13 @@ class Agent:
 
         MemoryGuard(self._topology).run(worker)
 
+    def _create_self_check(self) -> SelfCheck:
+        from valkeyctl.agent.selfcheck import SelfCheck
+
+        return SelfCheck(self._local, self._topology.peers, self._threads, self._topology.mode)
+
     def _start_metrics(self) -> None:
-        if (server := metrics_server(self._local, self._topology.gate)) is not None:
+        if (server := metrics_server(self._local, self._topology.gate, self._self_check)) is not None:
             self._threads.start("metrics", HEARTBEAT_S, server.run)
 
     def _start_config_sync(self) -> None:
@@ -213,25 +224,36 @@ def create_topology(environment: Environment, log: Log) -> AgentTopology:
     return ReplicationTopology(environment, log, ManualMode)
 
 
-def metrics_server(local: LocalMember, gate: StartupGate) -> AgentHttpServer | None:
+def created_once(create: Callable[[], Part]) -> Callable[[], Part]:
+    """Return a function that calls `create` on first use, and returns that result from then on. Thread-safe."""
+    cached, lock = cache(create), threading.Lock()
+
+    def get() -> Part:
+        with lock:
+            return cached()
+
+    return get
+
+
+def metrics_server(
+    local: LocalMember, gate: StartupGate, self_check: Callable[[], SelfCheck]
+) -> AgentHttpServer | None:
     """Return a server for the metrics, or None if the port is taken, which must not stop the agent.
 
     It has its own port and connection limit. The NetworkPolicy can therefore admit scrapers without exposing the peer
     API, and scrapers cannot use up the connections of the kubelet's probes. The first scrape imports prometheus_client,
     so that the server's start does not wait for it.
     """
-    environment, log, lock = local.environment, local.log, threading.Lock()
+    environment, log = local.environment, local.log
 
-    @cache
+    @created_once
     def collector() -> AgentCollector:
         from valkeyctl.agent.metrics.collector import AgentCollector, StatusWatch
 
-        return AgentCollector(local, gate, StatusWatch(local))
+        return AgentCollector(local, gate, StatusWatch(local), self_check())
 
     def scrape(request: Request) -> Response:
-        with lock:  # Concurrent first scrapes must not start two watches.
-            shared = collector()
-        return shared.respond(request)
+        return collector().respond(request)
 
     try:
         return AgentHttpServer(environment.address, environment.metrics_port, {"/metrics": scrape}, log)

@@ -35,8 +35,9 @@ from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError, WaitRe
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pluralize
 from valkeyctl.dataplane.reconcile.plan import PlanLine, lines_of
 from valkeyctl.dataplane.replication.conditions import GroupReport
+from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import Sentinel
-from valkeyctl.dataplane.view import Condition, Phase, Status
+from valkeyctl.dataplane.view import Condition, NodeView, Phase, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, DesiredStateError, KubeError
 from valkeyctl.kube.api.objects import Object, path_of
@@ -84,6 +85,7 @@ from valkeyctl.kube.secrets import mounted_credentials, read_credentials
 from valkeyctl.kube.sentinels import sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.advisories import advisory_warnings
 from valkeyctl.operations.memory.limits import PodLimits, read_limits
+from valkeyctl.operations.pods.agents import check_agents
 from valkeyctl.operations.pods.code import code_conditions
 from valkeyctl.operations.topology.source.reports import request_report
 
@@ -278,6 +280,7 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
             check = ToleranceCheck(api, found.namespace, found.desired, zones)
             tolerance = check.conditions(result.phase, observation.report.primaries, observation.pods)
             result = replace(result, conditions=(*result.conditions, *guard, *tolerance))
+            result = _with_agent_checks(api, found, result, observation)
     if (source := found.desired.source) is not None:
         observed = None
         with suppress(ValkeyctlError):  # `problem` has the cause.
@@ -356,6 +359,17 @@ def _current(
         server_version=observation.report.server_version,
         observed_at="",
     )
+
+
+def _with_agent_checks(api: Api, found: FoundInstance, current: Overview, observation: _Observation) -> Overview:
+    """Add the condition `FailoverReady`. An instance that would not fail over is Degraded."""
+    desired, is_ready = found.desired, current.phase == Phase.READY
+    pods = [one.endpoint.pod for one in observation.outcomes.values() if isinstance(one, NodeView | ServerView)]
+    is_manual = found.architecture == REPLICA and desired.automatic_failover_s is None
+    can_fail_over = desired.is_redundant and not is_manual and desired.source is None
+    added = check_agents(api, found.namespace, pods).conditions(is_ready=is_ready, can_fail_over=can_fail_over)
+    phase = str(Phase.DEGRADED) if is_ready and unhealthy_conditions(added) else current.phase
+    return replace(current, phase=phase, conditions=(*current.conditions, *added))
 
 
 def _unreachable(

@@ -15,6 +15,7 @@ from pulumi import dynamic
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, describe_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.placement.tolerance import tolerance_warning
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.records.compatibility import refuse_newer
@@ -96,6 +97,7 @@ class AssignmentProvider(Provider):
             *preview.describe_access_changes(olds, news),
         ):
             engine().log_planned(line)
+        has_rejected_tokens = _preview_agents(olds, news)
         spec_changed = bool(changed(olds, news, input_keys()))
         allow_data_loss = bool(news.get("allow_data_loss"))
         moving = self.moving_slots(olds, news) if spec_changed else EMPTY
@@ -114,7 +116,8 @@ class AssignmentProvider(Provider):
             engine().warn(risk)
         if not (observed.published or observed.problem or spec_changed):
             engine().log_planned("publish the desired state to the agents")
-        return dynamic.DiffResult(changes=spec_changed or observed.needs_update(olds), replaces=replaces)
+        has_drifted = has_rejected_tokens or observed.needs_update(olds)
+        return dynamic.DiffResult(changes=spec_changed or has_drifted, replaces=replaces)
 
     def _observe(self, olds: Props, news: Props, moving: SlotSet, *, spec_changed: bool) -> Observation | None:
         """Compare the instance with `news`. Return None if an update follows, and its inputs show all its steps."""
@@ -163,6 +166,23 @@ def _read_status(props: Props) -> InstanceStatus | None:
         with contextlib.suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
             return kube().records.status.read_status(client_of(props), ref.namespace, ref.instance)
     return None
+
+
+def _preview_agents(olds: Props, news: Props) -> bool:
+    """Warn if a failover would not work, and return whether the update has tokens to replace."""
+    if engine().in_refresh or not _is_formed(olds) or news.get("paused"):
+        return False
+    ref = instance_ref_of(news)
+    with contextlib.suppress(ValkeyctlError):  # Preflight reports an unreachable API server.
+        api = client_of(news)
+        endpoints = kube().pods.discovery.MemberDiscovery(api, ref.namespace, ref.instance)().values()
+        checks = operations().pods.agents.check_agents(api, ref.namespace, [endpoint.pod for endpoint in endpoints])
+        for condition in checks.conditions(is_ready=_is_ready(olds)):
+            engine().warn(f"{condition.message}.")
+        if checks.rejected:
+            engine().log_planned(f"replace the rejected tokens of {pluralize(len(checks.rejected), 'agent')}")
+        return bool(checks.rejected)
+    return False
 
 
 def _warn_of_lost_data(olds: Props, news: Props) -> None:

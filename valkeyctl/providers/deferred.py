@@ -21,6 +21,7 @@ def operations():
     import valkeyctl.operations.drift
     import valkeyctl.operations.memory.stall
     import valkeyctl.operations.namespaces
+    import valkeyctl.operations.pods.agents
     import valkeyctl.operations.pods.code
     import valkeyctl.operations.preflight.chain
     import valkeyctl.operations.preflight.conflicts

@@ -11,7 +11,14 @@ from typing import NamedTuple
 
 from tests.e2e.chaos.plan import INSTANCES, REPLICA, SPEC_CHANGES, Action, Step
 
-LOSSLESS = {*SPEC_CHANGES, Action.DELETE_POD, Action.DRAIN, Action.API_OUTAGE, Action.DNS_OUTAGE, Action.MEMORY_PRESSURE}
+LOSSLESS = {
+    *SPEC_CHANGES,
+    Action.DELETE_POD,
+    Action.DRAIN,
+    Action.API_OUTAGE,
+    Action.DNS_OUTAGE,
+    Action.MEMORY_PRESSURE,
+}
 UNINTERRUPTED = {Action.SETTINGS, Action.API_OUTAGE}
 #: The longest write gaps that pass. They allow for a busy machine; `bench/` measures the real ones.
 RESUME_TIMEOUT_S, UNINTERRUPTED_TIMEOUT_S = 60, 10

@@ -73,7 +73,7 @@ def test_first_up(deployment: Deployment[Cluster], cluster: Cluster) -> None:
     assert {member["pod"]: member["role"] for member in status["members"]} == roles
     assert all(0 < member["usedMemory"] < member["maxMemory"] for member in status["members"])
     assert status["lastFailover"] is None
-    assert "FaultTolerant" in {condition["type"] for condition in status["conditions"]}
+    assert {"FaultTolerant", "FailoverReady"} <= {condition["type"] for condition in status["conditions"]}
     assert status["backup"]["name"] == "", "neither the first `up` nor a missing schedule takes a backup"
 
 

@@ -976,6 +976,17 @@ spec:
         namespace: valkey
         severity: warning
         valkey_instance: queue
+    - alert: ValkeyNotFailoverReady
+      annotations:
+        description: 'valkey/queue: {{ $value }} agents could not do their part in a failover; `valkeyctl status` shows the cause.'
+        runbook_url: docs/runbook.md#valkeynotfailoverready
+        summary: A failover may not work.
+      expr: count(valkey_agent_failover_ready{namespace="valkey", valkey_instance="queue", shard!=""} == 0)
+      for: 5m
+      labels:
+        namespace: valkey
+        severity: warning
+        valkey_instance: queue
     - alert: ValkeyMemoryNearMaxmemory
       annotations:
         description: 'valkey/queue: {{ $labels.pod }} uses {{ $value | humanizePercentage }} of maxmemory.'

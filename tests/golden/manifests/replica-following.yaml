@@ -293,6 +293,17 @@ spec:
         namespace: valkey
         severity: warning
         valkey_instance: carts
+    - alert: ValkeyNotFailoverReady
+      annotations:
+        description: 'valkey/carts: {{ $value }} agents could not do their part in a failover; `valkeyctl status` shows the cause.'
+        runbook_url: docs/runbook.md#valkeynotfailoverready
+        summary: A failover may not work.
+      expr: count(valkey_agent_failover_ready{namespace="valkey", valkey_instance="carts", shard!=""} == 0)
+      for: 5m
+      labels:
+        namespace: valkey
+        severity: warning
+        valkey_instance: carts
     - alert: ValkeyMemoryNearMaxmemory
       annotations:
         description: 'valkey/carts: {{ $labels.pod }} uses {{ $value | humanizePercentage }} of maxmemory.'

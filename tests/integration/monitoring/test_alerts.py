@@ -34,6 +34,7 @@ DRILLED = replace(REPLICA, has_backup=True, max_drill_age_s=600)
 BACKED_UP = replace(REPLICA, max_backup_age_s=600)
 AT_RISK = 'valkey_agent_instance_condition condition="FaultTolerant",status="false"'
 QUORUM = 'valkey_agent_instance_condition condition="Quorum",status="true"'
+READY = "valkey_agent_failover_ready"
 STANDBY = replace(FAILOVER, has_source=True)
 LINK, SOURCE_LAG = "valkey_agent_source_link_up", "valkey_agent_source_lag_seconds"
 LINKED = {PRIMARY: 0, "valkey_agent_replica_in_sync": 1, LINK: 1, SOURCE_LAG: 1}
@@ -121,6 +122,8 @@ CASES = {
     "replica lagging": Case(REPLICA, {"0-0": {OFFSET: rising(500 * MIB)}}, {"ValkeyReplicaLagging": "carts-s0-0"}),
     "primaries colocated": Case(CLUSTER, {"*": {AT_RISK: 1}}, {"ValkeyNotFaultTolerant": "shop/carts"}),
     "primaries colocated briefly": Case(CLUSTER, {"*": {AT_RISK: "0x30 1x9"}}),
+    "token rejected": Case(REPLICA, {"*": {READY: 0}}, {"ValkeyNotFailoverReady": "2 agents"}),
+    "token rejected briefly": Case(REPLICA, {"0-0": {READY: "1x33 0x6"}, "0-1": {READY: 1}}),
     "one Sentinel isolated": Case(FAILOVER, {}, sentinels=(0, 1, 1)),
     "one Sentinel left": Case(FAILOVER, {}, {"ValkeySentinelQuorumLost": "shop/carts"}, sentinels=(0,)),
     "Sentinels not scraped": Case(FAILOVER, {}, sentinels=()),

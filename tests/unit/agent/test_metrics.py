@@ -37,6 +37,7 @@ from valkeyctl.kube.records.status import InstanceStatus, LastBackup
 ENVIRONMENT = Environment("s-s0-0", "n", "s", "127.0.0.1", "s-s0-0.s-headless.n.svc", Member(0, 0))
 DOWN = ServerState(0, ServerPhase.DOWN, 0, 0)
 HOUR_S = 3600
+SELF_CHECK = Mock(is_ready=lambda: True)
 
 
 def poll(at: float = 0, nodes: str = "", **fields: object) -> ServerState:
@@ -67,7 +68,7 @@ def collector(
     tls: Path | None = None,
 ) -> AgentCollector:
     local = fake_local(environment=replace(ENVIRONMENT, tls=tls), monitor=FakeMonitor(state))
-    return AgentCollector(local, Mock(held_since=held_since), Mock(current=lambda: status))
+    return AgentCollector(local, Mock(held_since=held_since), Mock(current=lambda: status), SELF_CHECK)
 
 
 def gauges(*args: object, **options: object) -> Scrape:
@@ -188,14 +189,14 @@ def test_occupied_metrics_port_does_not_stop_the_agent() -> None:
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]
         local = fake_local(environment=replace(ENVIRONMENT, metrics_port=port), log=Log(to=log))
-        assert metrics_server(local, Mock()) is None
+        assert metrics_server(local, Mock(), Mock()) is None
     assert str(port) in log.getvalue()
 
 
 def test_reference_lists_exactly_the_served_metrics(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     local = fake_local(environment=replace(ENVIRONMENT, metrics_port=0, tls=tmp_path))
     monkeypatch.setattr(StatusWatch, "current", lambda _self: InstanceStatus(""))
-    server = metrics_server(local, Mock(held_since=None))
+    server = metrics_server(local, Mock(held_since=None), lambda: SELF_CHECK)
     assert server is not None
     with server:
         text = server.dispatch(Request("GET", "/metrics")).body.decode()

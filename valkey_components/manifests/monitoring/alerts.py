@@ -29,6 +29,7 @@ ALERT_NAMES = (
     "ValkeyReplicaDown",
     "ValkeyReplicaLagging",
     "ValkeyNotFaultTolerant",
+    "ValkeyNotFailoverReady",
     "ValkeyMemoryNearMaxmemory",
     "ValkeyMemoryNearLimit",
     "ValkeyWritesThrottled",
@@ -202,6 +203,14 @@ def _source(scope: AlertScope) -> Iterator[_Alert]:
 
 
 def _agent(scope: AlertScope) -> Iterator[_Alert]:
+    yield _Alert(
+        "ValkeyNotFailoverReady",
+        "warning",
+        f"count({scope.series('valkey_agent_failover_ready')} == 0)",
+        "5m",
+        "A failover may not work.",
+        "{{ $value }} agents could not do their part in a failover; `valkeyctl status` shows the cause.",
+    )
     yield _Alert(
         "ValkeyAgentCannotRepair",
         "warning",

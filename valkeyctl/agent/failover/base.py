@@ -127,6 +127,10 @@ class FailoverMode(ABC):
         """Return for how many seconds the local replica's primary has been silent. See `promotions.Silence`."""
         return link_silence_s(state)
 
+    def failover_problem(self) -> str:
+        """Return why the Sentinels, if there are any, could not fail over with this agent, or "". Never raises."""
+        return ""
+
     def on_poll(self, state: ServerState) -> None:
         """Handle a poll of the local server."""
 

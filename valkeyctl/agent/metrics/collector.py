@@ -16,6 +16,7 @@ from valkeyctl.agent.config.users import AppliedUsers
 from valkeyctl.agent.counters import counters
 from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.selfcheck import SelfCheck
 from valkeyctl.agent.server.state import ServerState, is_unattached_primary
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, validity_periods
@@ -69,11 +70,11 @@ class StatusWatch:
 
 
 class AgentCollector(Collector):
-    """The collector of all metrics. It sends no request to the server, so a hung server cannot delay a scrape."""
+    """The collector of all metrics. It waits for no request, so a hung server cannot delay a scrape."""
 
-    def __init__(self, local: LocalMember, gate: StartupGate, status: StatusWatch) -> None:
+    def __init__(self, local: LocalMember, gate: StartupGate, status: StatusWatch, self_check: SelfCheck) -> None:
         self._environment, self._monitor = local.environment, local.monitor
-        self._gate, self._status = gate, status
+        self._gate, self._status, self._self_check = gate, status, self_check
 
     def respond(self, request: Request) -> Response:
         """Respond to a scrape with the metrics of the process and of this collector."""
@@ -104,6 +105,11 @@ class AgentCollector(Collector):
             "valkey_agent_replica_in_sync",
             "Whether the local server is a replica that is linked to its primary and has finished its full sync.",
             state.is_replica and not state.not_ready_reason and not state.primary_unreachable,
+        )
+        yield GaugeMetricFamily(
+            "valkey_agent_failover_ready",
+            "Whether the agent could do its part in a failover, according to its own check.",
+            self._self_check.is_ready(),
         )
         yield GaugeMetricFamily(
             "valkey_agent_clients_locked_out",

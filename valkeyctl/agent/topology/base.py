@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from valkeyctl.agent import http
 from valkeyctl.agent.local_member import LocalMember
@@ -12,6 +12,9 @@ from valkeyctl.agent.server import client
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.threads import Threads
 
+if TYPE_CHECKING:
+    from valkeyctl.agent.failover.base import FailoverMode
+
 
 class AgentTopology(Protocol):
     """The topology-specific parts of an agent."""
@@ -19,6 +22,11 @@ class AgentTopology(Protocol):
     local: LocalMember
     peers: Peers
     gate: StartupGate
+
+    @property
+    def mode(self) -> FailoverMode | None:
+        """Return the failover mode of a replication group, or None in a cluster."""
+        ...
 
     def connect_to_upstream(self) -> client.ServerConnection:
         """Return an authenticated connection to the member that the local server replicates. Raises OSError."""

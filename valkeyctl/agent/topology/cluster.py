@@ -31,6 +31,8 @@ from valkeyctl.agent.threads import API_HEARTBEAT_S, Threads
 class ClusterTopology:
     """The `AgentTopology` of a cluster member. The cluster bus handles failover, assisted by `TakeoverLoop`."""
 
+    mode = None
+
     def __init__(self, environment: Environment, log: Log) -> None:
         self.local = local = LocalMember(environment, log, CLUSTER_POLL)
         self._status = ClusterStatusReporter(local)

@@ -97,6 +97,11 @@ class ReplicationTopology:
             # A new server must not connect to an outdated address from DNS. A previous agent's may be even older.
             write_hosts(environment, None if file.stat().st_size else {})
 
+    @property
+    def mode(self) -> FailoverMode:
+        """Return the failover mode."""
+        return self._mode
+
     def connect_to_upstream(self) -> ServerConnection:
         """Connect to the primary if it is a member."""
         return self._group.connect_to_upstream()

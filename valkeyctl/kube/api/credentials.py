@@ -24,6 +24,8 @@ EXEC_TIMEOUT_S = 30.0
 TOKEN_FILE_TTL_S = 60.0
 # A credential is renewed this long before it expires.
 EXPIRY_MARGIN_S = 30.0
+# The substitute for each rejected token, which all clients of the process share.
+_substitutes: dict[str, str] = {}
 
 
 @dataclass(frozen=True)
@@ -90,12 +92,22 @@ def _with_certificate(user: Mapping[str, Any], where: str, authorization: str | 
     )
 
 
-def _from_token_file(user: Mapping[str, Any], where: str) -> Credential:
+def substitute_token(target: ApiTarget, token: str) -> None:
+    """Use `token` in place of the target's token file, until that file changes. Raises KubeconfigError."""
+    _substitutes[_read_token_file(target.user, target.origin)] = token
+
+
+def _read_token_file(user: Mapping[str, Any], where: str) -> str:
     path = file_of(user, "tokenFile")
     try:
-        token = path.read_text().strip() if path else ""
+        return path.read_text().strip() if path else ""
     except OSError as error:
         raise KubeconfigError(f"{where}: cannot read the token file", cause=str(error)) from error
+
+
+def _from_token_file(user: Mapping[str, Any], where: str) -> Credential:
+    mounted = _read_token_file(user, where)
+    token = _substitutes.get(mounted, mounted)
     return replace(_with_certificate(user, where, f"Bearer {token}"), expires_in_s=TOKEN_FILE_TTL_S + EXPIRY_MARGIN_S)
 
 

@@ -6,11 +6,10 @@ agents test their connections, because NetworkPolicy objects do not show what th
 
 from __future__ import annotations
 
-import json
 import threading
 import time
 from collections.abc import Collection
-from contextlib import closing, suppress
+from contextlib import suppress
 from typing import Self
 
 from valkeyctl.agent import connectivity
@@ -24,6 +23,8 @@ from valkeyctl.kube.api.objects import Object, terminating
 from valkeyctl.kube.api.portforward import open_tunnel
 from valkeyctl.kube.labels import AGENT_CONTAINER
 from valkeyctl.kube.pods.discovery import MemberDiscovery, is_ready
+from valkeyctl.kube.records.serialization import decode
+from valkeyctl.operations.pods.agents import request_agent
 
 #: Seconds before the first test and between tests. Most updates need none.
 EGRESS_TEST_INTERVAL_S = 3.0
@@ -105,16 +106,10 @@ class EgressWatch:
 
 def request_connectivity_test(api: Api, pod: Object, peer_address: str = "") -> set[Destination] | None:
     """Return the destinations that a Pod's agent cannot reach, or None if the agent does not respond."""
-    metadata, response = pod["metadata"], b""
-    request = f"POST {connectivity.PATH} HTTP/1.1\r\nContent-Length: {len(peer_address)}\r\n\r\n{peer_address}"
-    with suppress(OSError, ValueError, TypeError):
+    metadata = pod["metadata"]
+    with suppress(OSError, ValueError):
         tunnel = open_tunnel(api, metadata["namespace"], metadata["name"], AGENT_PORT, _EGRESS_REQUEST_TIMEOUT_S)
-        with closing(tunnel):
-            tunnel.sendall(request.encode())
-            # The body is a flat JSON list, so its closing bracket ends the response.
-            while not response.endswith(b"]") and (chunk := tunnel.recv(4096)):
-                response += chunk
-        return set(map(Destination, json.loads(response.partition(b"\r\n\r\n")[2])))
+        return set(decode(tuple[Destination, ...], request_agent(tunnel, connectivity.PATH, peer_address)))
     return None
 
 

@@ -15,6 +15,7 @@ from valkeyctl.agent.failover.lease.fencing import Timing
 from valkeyctl.agent.failover.lease.state import ObservedLease
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import ChangeLog
+from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.wait import Clock
 from valkeyctl.kube.api.errors import ApiConflictError, ApiInvalidError, KubeError
 from valkeyctl.kube.api.objects import Object, with_added
@@ -122,9 +123,9 @@ class LeaseClient:
         self._work.set()
         return True
 
-    def run(self, stopping: threading.Event) -> None:
-        """Send queued writes, and poll the Lease when the watch is quiet, until `stopping` is set."""
-        while not stopping.is_set():
+    def run(self, worker: Worker) -> None:
+        """Send queued writes, and poll the Lease when the watch is quiet, until the agent stops."""
+        while worker.keep_running():
             self.step()
             self._work.wait(max(0.01, min(POLL_S, self._next_poll_at() - self._now())))
             self._work.clear()
@@ -143,12 +144,12 @@ class LeaseClient:
         elif self._now() >= self._next_poll_at():
             self._poll()
 
-    def follow(self, stopping: threading.Event) -> None:
-        """Watch the Lease until `stopping` is set. Raises RuntimeError if the watch thread dies."""
+    def follow(self, worker: Worker) -> None:
+        """Watch the Lease until the agent stops. Raises RuntimeError if the watch thread dies."""
         from valkeyctl.kube.api.watch import ObjectWatch  # noqa: PLC0415 - urllib3, after the server has started
 
         while (api := self._connected()) is None:
-            if stopping.wait(POLL_S):
+            if not worker.keep_running(POLL_S):
                 return
         env = self._env
         watch = ObjectWatch(
@@ -161,7 +162,7 @@ class LeaseClient:
         )
         thread = threading.Thread(target=watch.run, name="lease-watch", daemon=True)
         thread.start()
-        while not stopping.wait(1.0):
+        while worker.keep_running(1.0):
             if not thread.is_alive():
                 raise RuntimeError("the Lease watch thread exited")
         watch.stop()

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import threading
 import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
@@ -186,17 +185,17 @@ class LeaseFailover(FailoverMode):
                     link.send(REQUEST_ACK)
 
     def start(self, threads: Threads) -> None:
-        """Start the HA loop and its helper threads, which have no heartbeat."""
+        """Start the HA loop and its helper threads. That for DNS has no heartbeat, because an outage blocks it."""
         threads.start("lease-dns", math.inf, lambda worker: self._peers.resolve_names(worker.stopping))
-        threads.start("lease-fence", math.inf, self._enforce_deadline)
-        threads.start("lease-client", math.inf, partial(self._after_server_start, self._lease_client.run))
-        threads.start("lease-follow", math.inf, partial(self._after_server_start, self._lease_client.follow))
+        threads.start("lease-fence", 30.0, self._enforce_deadline)
+        threads.start("lease-client", 30.0, partial(self._after_server_start, self._lease_client.run))
+        threads.start("lease-follow", 30.0, partial(self._after_server_start, self._lease_client.follow))
         threads.start("failover", 30.0, self._run)
 
-    def _after_server_start(self, run: Callable[[threading.Event], None], worker: Worker) -> None:
+    def _after_server_start(self, run: Callable[[Worker], None], worker: Worker) -> None:
         self._local.await_server_start()
         if worker.keep_running():
-            run(worker.stopping)
+            run(worker)
 
     def _run(self, worker: Worker) -> None:
         while worker.keep_running():

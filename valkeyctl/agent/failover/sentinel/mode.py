@@ -153,6 +153,16 @@ class SentinelMode(FailoverMode):
         """Return the idle time of the replication link if the Sentinels' hello messages are overdue."""
         return link_silence_s(state, overdue_s=HELLO_OVERDUE_S)
 
+    def failover_problem(self) -> str:
+        """Query the Sentinels, to test the passwords of this agent and those that they use for the servers."""
+        if self._desired.has_source:
+            return ""
+        quorum = self.sentinels.query()
+        if not quorum.has_majority:
+            return "no majority of the Sentinels accepts the agent's password and monitors the instance"
+        is_rejected = any(reply.is_rejected for reply in quorum.replies.values())
+        return "a replica or another Sentinel rejects a Sentinel's password" if is_rejected else ""
+
     def start(self, threads: Threads) -> None:
         """Start the threads that follow the Sentinels and maintain their ACL user."""
         threads.start("failover", 30.0, self._run)

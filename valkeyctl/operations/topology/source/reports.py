@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import json
 import time
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import suppress
 from functools import partial
 
 from valkeyctl.agent.env import AGENT_PORT
@@ -18,13 +17,13 @@ from valkeyctl.kube.api.portforward import DIRECT, SocketLike, open_tunnel
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import SourceConfig, read_desired_state
 from valkeyctl.kube.records.serialization import decode
+from valkeyctl.operations.pods.agents import request_agent
 from valkeyctl.operations.props import InstanceRef
 
 PROBLEM_TIMEOUT_S = 10.0
 """Seconds for which a problem must persist before the update fails. A new Role or NetworkPolicy takes effect later."""
 _REQUEST_TIMEOUT_S = 3.0
 _REQUEST_INTERVAL_S = 0.3
-_MAX_RESPONSE_BYTES = 1 << 16
 
 
 def current_source(api: Api, ref: InstanceRef, recorded: SourceConfig | None) -> SourceConfig | None:
@@ -61,13 +60,8 @@ def _request(discovery: MemberDiscovery, endpoint: Endpoint, transport: str) -> 
     if transport == DIRECT:
         openers.append(partial(open_tcp, endpoint.address, AGENT_PORT, _REQUEST_TIMEOUT_S))
     for open_stream in openers:
-        with suppress(OSError, LookupError, ValueError, KubeError), closing(open_stream()) as stream:
-            stream.sendall(f"GET {PATH} HTTP/1.1\r\n\r\n".encode())
-            response = body = b""
-            while not body.endswith(b"\n") and len(response) < _MAX_RESPONSE_BYTES and (chunk := stream.recv(4096)):
-                response += chunk
-                body = response.partition(b"\r\n\r\n")[2]
-            document = json.loads(body)
+        with suppress(OSError, LookupError, ValueError, KubeError):
+            document = request_agent(open_stream(), PATH)
             return None if document is None else decode(SourceReport, document)
     return None
 

@@ -82,3 +82,12 @@ def test_queries_of_other_threads_do_not_starve_the_failover_loop(monkeypatch: p
     assert mode._query_if_due(2.0) is None
     now += 1.0
     assert mode._query_if_due(2.0) is not None
+
+
+@pytest.mark.parametrize(
+    ("replies", "rejected", "fact"), [(3, False, ""), (2, False, ""), (1, False, "no majority"), (3, True, "rejects")]
+)
+def test_failover_needs_a_majority_of_authenticated_sentinels(replies: int, fact: str, *, rejected: bool) -> None:
+    mode = SentinelMode(Mock(), Mock(), Mock(desired=Mock(has_source=False)))
+    mode.sentinels = Mock(query=lambda: quorum_from(*[Mock(is_rejected=rejected)] * replies, size=3))
+    assert fact in mode.failover_problem() if fact else not mode.failover_problem()

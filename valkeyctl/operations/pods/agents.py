@@ -1,0 +1,134 @@
+"""Requests to the agents: the condition `FailoverReady`, and the replacement of rejected tokens (ADR 11).
+
+The condition is not recorded in the status ConfigMap, because an agent that fails its check may be unable to write it.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from collections.abc import Collection, Mapping
+from contextlib import closing, suppress
+from dataclasses import dataclass
+
+from valkeyctl.agent.env import AGENT_PORT, SELF_CHECK_PATH
+from valkeyctl.agent.selfcheck import Problem
+from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, fan_out
+from valkeyctl.dataplane.errors import BlockedError
+from valkeyctl.dataplane.model import join_names
+from valkeyctl.dataplane.view import Condition, Status, join_truncated
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
+from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.api.portforward import SocketLike, open_tunnel
+from valkeyctl.kube.labels import agent_name
+from valkeyctl.kube.records.serialization import decode
+
+FAILOVER_READY = "FailoverReady"
+CHECK_TIMEOUT_S = 8.0
+"""Seconds for an agent to respond with the result of its check."""
+CONFIRM_AFTER_S = 1.0
+"""Seconds before a failed check is repeated. Only a second failure is reported."""
+TOKEN_LIFETIME_S = 7200
+"""The lifetime of a replacement token in seconds. The kubelet renews the mounted one within an hour."""
+_MAX_RESPONSE_BYTES = 1 << 16
+
+
+def request_agent(stream: SocketLike, path: str, body: str = "") -> object:
+    """Send a request to an agent, close the stream, and return the JSON response. Raises OSError or ValueError."""
+    response = b""
+    with closing(stream):
+        stream.sendall(f"POST {path} HTTP/1.1\r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
+        while len(response) < _MAX_RESPONSE_BYTES and (chunk := stream.recv(4096)):
+            response += chunk
+            head, has_head, document = response.partition(b"\r\n\r\n")
+            if has_head and not head.startswith(b"HTTP/1.1 200"):
+                break
+            with suppress(ValueError):  # A complete document ends the response, even if the stream stays open.
+                return json.loads(document)
+    raise ValueError("the agent did not respond with JSON")
+
+
+@dataclass(frozen=True)
+class AgentChecks:
+    """The results of the agents' checks. `problems` has the description of each `Problem`, by Pod.
+
+    It lacks the Pods that cannot be reached by port-forward, and those whose agent is older than the check.
+    """
+
+    problems: Mapping[str, Mapping[str, str]]
+
+    @property
+    def rejected(self) -> list[str]:
+        """The Pods whose token the API server rejects."""
+        return [pod for pod, problems in self.problems.items() if Problem.TOKEN in problems]
+
+    def conditions(self, *, is_ready: bool, can_fail_over: bool = False) -> tuple[Condition, ...]:
+        """Return `FailoverReady`, or () if it does not apply. Pure.
+
+        Unless the instance `is_ready`, missing members explain all problems but those with the API server. The
+        condition is True only if the spec `can_fail_over`.
+        """
+        pods_by_problem: dict[tuple[str, str], list[str]] = {}
+        for pod, problems in self.problems.items():
+            for reason, text in problems.items():
+                if is_ready or reason in (Problem.TOKEN, Problem.PERMISSION, Problem.API):
+                    pods_by_problem.setdefault((reason, text), []).append(pod)
+        if pods_by_problem:
+            message = join_truncated(f"{join_names(pods, 3)}: {text}" for (_, text), pods in pods_by_problem.items())
+            message = f"a failover may not work: {message}. See docs/runbook.md#valkeynotfailoverready"
+            return (Condition(FAILOVER_READY, Status.FALSE, next(iter(pods_by_problem))[0], message),)
+        is_known = is_ready and can_fail_over and self.problems
+        return (Condition(FAILOVER_READY, Status.TRUE, "AgentsReady"),) if is_known else ()
+
+
+def check_agents(api: Api, namespace: str, pods: Collection[str]) -> AgentChecks:
+    """Let the agents of these Pods check whether they could do their part in a failover. Read-only. Never raises."""
+
+    def check(pods: Collection[str]) -> Mapping[str, Mapping[str, str] | None]:
+        return fan_out(
+            pods,
+            lambda pod: _request_check(api, namespace, pod),
+            max_parallel=MAX_PARALLEL,
+            timeout_s=2 * CHECK_TIMEOUT_S,
+            on_timeout=lambda _pod: None,
+        )
+
+    results = check(sorted(pods))
+    if failed := [pod for pod, problems in results.items() if problems]:
+        time.sleep(CONFIRM_AFTER_S)
+        results = {**results, **check(failed)}
+    return AgentChecks({pod: problems for pod, problems in results.items() if problems is not None})
+
+
+def _request_check(api: Api, namespace: str, pod: str, token: str = "") -> Mapping[str, str] | None:
+    with suppress(OSError, ValueError):
+        tunnel = open_tunnel(api, namespace, pod, AGENT_PORT, CHECK_TIMEOUT_S)
+        try:
+            return decode(Mapping[str, str], request_agent(tunnel, SELF_CHECK_PATH, token))
+        except TimeoutError:
+            return {Problem.HUNG: f"the agent did not respond within {CHECK_TIMEOUT_S:g} s"}
+    return None
+
+
+def replace_token(api: Api, namespace: str, instance: str, pod: str) -> None:
+    """Request a token that is bound to `pod`, and pass it to the agent in place of its rejected one. Idempotent.
+
+    Replacing the Pod would not be safe: a primary that cannot renew its Lease stops accepting writes as soon as one
+    replica is missing. Raises BlockedError or KubeError.
+    """
+    account, what = agent_name(instance), f"cannot replace the rejected token of Pod {pod}"
+    wait = "Alternatively, wait until the kubelet renews the token, within an hour. Delete no Pod until then."
+    spec = {"expirationSeconds": TOKEN_LIFETIME_S, "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": pod}}
+    request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec}
+    try:
+        token = api.create(f"{path_of('v1', 'serviceaccounts', namespace, account)}/token", request)["status"]["token"]
+    except ApiForbiddenError as error:
+        remedy = f"Grant `create` on `serviceaccounts/token`, and run `pulumi up` again. {wait}"
+        raise BlockedError(what, where=instance, cause=error.cause, remedy=remedy) from error
+    except ApiNotFoundError as error:
+        raise BlockedError(what, where=instance, cause=error.cause, remedy="Run `pulumi up --refresh`.") from error
+    problems = _request_check(api, namespace, pod, token)
+    if problems is None or Problem.TOKEN in problems:
+        remedy = f"Check the agent's log, and run `pulumi up` again. {wait}"
+        raise BlockedError(what, where=instance, cause="the agent did not accept a new token", remedy=remedy)
