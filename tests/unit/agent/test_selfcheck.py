@@ -139,8 +139,12 @@ def test_metric_ignores_a_brief_outage_and_checks_rarely(agent: Agent, monkeypat
     assert scrape_for(30, None)[-1]
 
 
+def deployer_with(token: str) -> Mock:
+    return Mock(create=Mock(return_value={"status": {"token": token}}))
+
+
 def test_rejected_token_is_replaced_until_the_kubelet_renews_it(agent: Agent) -> None:
-    deployer = Mock(create=Mock(return_value={"status": {"token": "new"}}))
+    deployer = deployer_with("new")
     agent.revoke_token()
     assert check_agents(agent.api, "valkey", [POD]).rejected == [POD]
     replace_token(deployer, "valkey", "sessions", POD)
@@ -157,8 +161,14 @@ def test_token_is_refused_if_it_is_not_needed_or_does_not_work(agent: Agent) -> 
     assert "Bearer foreign" not in {headers["authorization"] for headers in agent.fake.headers}
     agent.revoke_token()
     agent.fake.revoked_tokens.add("foreign")
-    with pytest.raises(BlockedError, match="did not accept"):
-        replace_token(Mock(create=lambda *_: {"status": {"token": "foreign"}}), "valkey", "sessions", POD)
+    with pytest.raises(BlockedError, match="did not confirm"):
+        replace_token(deployer_with("foreign"), "valkey", "sessions", POD)
+
+
+def test_replacement_is_not_assumed_while_the_api_server_fails(agent: Agent) -> None:
+    failing("GET", "", 503)(agent)
+    with pytest.raises(BlockedError, match="did not confirm"):
+        replace_token(deployer_with("new"), "valkey", "sessions", POD)
 
 
 def test_missing_permission_of_the_deployer_is_named(agent: Agent) -> None:

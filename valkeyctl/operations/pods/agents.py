@@ -31,6 +31,7 @@ CONFIRM_AFTER_S = 1.0
 """Seconds before a failed check is repeated. Only a second failure is reported."""
 TOKEN_LIFETIME_S = 7200
 """The lifetime of a replacement token in seconds. The kubelet renews the mounted one within an hour."""
+_TOKEN_ATTEMPTS = 3
 _MAX_RESPONSE_BYTES = 1 << 16
 
 
@@ -128,7 +129,10 @@ def replace_token(api: Api, namespace: str, instance: str, pod: str) -> None:
         raise BlockedError(what, where=instance, cause=error.cause, remedy=remedy) from error
     except ApiNotFoundError as error:
         raise BlockedError(what, where=instance, cause=error.cause, remedy="Run `pulumi up --refresh`.") from error
-    problems = _request_check(api, namespace, pod, token)
-    if problems is None or Problem.TOKEN in problems:
-        remedy = f"Check the agent's log, and run `pulumi up` again. {wait}"
-        raise BlockedError(what, where=instance, cause="the agent did not accept a new token", remedy=remedy)
+    for _ in range(_TOKEN_ATTEMPTS):
+        problems = _request_check(api, namespace, pod, token)
+        # After a timeout of the agent or of its own requests, it is unknown whether it has the token.
+        if problems is not None and problems.keys().isdisjoint((Problem.TOKEN, Problem.API, Problem.HUNG)):
+            return
+    remedy = f"Check the agent's log, and run `pulumi up` again. {wait}"
+    raise BlockedError(what, where=instance, cause="the agent did not confirm a new token", remedy=remedy)

@@ -264,7 +264,7 @@ class LeaseClient:
         return self._api
 
     def _failed(self, error: KubeError) -> None:
-        self._changes.write(f"cannot read or write the Lease: {error}", warning=True)
+        self._changes.write(f"cannot read or write the Lease: {error.cause or error.what}", warning=True)
 
 
 def _is_newer(version: str, than: str) -> bool:
