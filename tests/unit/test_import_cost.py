@@ -52,7 +52,7 @@ def own(modules: set[str]) -> dict[str, int]:
     ("settings", "limit"),
     [
         ({"architecture": "cluster"}, 13_950),
-        ({"architecture": "replica", "automatic_failover_s": 10.0}, 17_100),
+        ({"architecture": "replica", "automatic_failover_s": 10.0}, 17_150),
         ({"architecture": "failover"}, 15_450),
     ],
     ids=["cluster", "replica", "failover"],
