@@ -51,7 +51,7 @@ from valkeyctl.operations.memory.eviction import prepare_lower_limit
 from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health, ProgressReporter, UpdateFailedError
-from valkeyctl.operations.pods.agents import check_agents, replace_token
+from valkeyctl.operations.pods.agents import replace_rejected_tokens
 from valkeyctl.operations.pods.code import CodeStore
 from valkeyctl.operations.pods.egress import EgressWatch
 from valkeyctl.operations.pods.repair import (
@@ -127,8 +127,8 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
             outputs = _pause(topology, context, discovery)
             secret_distribution.write(desired, api, engine)
         else:
-            if formed_before:
-                _replace_rejected_tokens(context, discovery)
+            if formed_before and (replaced := replace_rejected_tokens(discovery, context)):
+                engine.info(f"replaced the rejected tokens of {pluralize(replaced, 'agent')}")
             _pass_through_interim_spec(topology, context, discovery)
             outputs = _reconcile(topology, context)
         # Only now have the members stopped redirecting clients to these ports.
@@ -136,16 +136,6 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
     for family in (agent_name(ref.instance), backup_name(ref.instance)):
         CodeStore(api, ref.namespace, family, [ref.owner]).delete_unused(engine)
     return outputs
-
-
-def _replace_rejected_tokens(context: UpdateContext, discovery: MemberDiscovery) -> None:
-    """Restore the agents' access to the API server, which every later step relies on."""
-    rejected = check_agents(context.api, discovery.namespace, [one.pod for one in discovery().values()]).rejected
-    for pod in rejected:
-        context.check_interrupted()
-        replace_token(context.api, discovery.namespace, discovery.instance, pod)
-    if rejected:
-        context.engine.info(f"replaced the rejected tokens of {pluralize(len(rejected), 'agent')}")
 
 
 def _publish(desired: AssignmentInputs, api: Api, *, formed: bool, rolled_out: bool = False) -> str:

@@ -26,9 +26,10 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.endpointslices import slice_path
 from valkeyctl.kube.leases.primary import primary_lease_path
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import write_desired_state
 from valkeyctl.operations.pods import agents
-from valkeyctl.operations.pods.agents import check_agents, replace_token
+from valkeyctl.operations.pods.agents import check_agents, replace_rejected_tokens
 
 POD, PEER = "sessions-s0-0", Member(0, 1)
 ENVIRONMENT = Environment(POD, "valkey", "sessions", "", "", Member(0, 0), architecture="replica")
@@ -39,7 +40,7 @@ class Agent:
     """The self-check of a healthy agent with Lease failover, behind its HTTP route. Tests break its collaborators."""
 
     def __init__(self, token_file: Path) -> None:
-        self.fake, self.token_file = FakeApi(), token_file
+        self.fake, self.token_file, self.operation = FakeApi(), token_file, Mock()
         self.api = connect(self.fake.kubeconfig, None)
         token_file.write_text(str(token_file))
         write_desired_state(self.api, "valkey", group_state("owner", "sessions", "replica", 1))
@@ -57,6 +58,11 @@ class Agent:
     def revoke_token(self) -> None:
         self.fake.revoked_tokens.add(self.token_file.read_text())
 
+    def repair(self, token: str) -> int:
+        """Replace the rejected tokens as `pulumi up` does, if the API server issues `token`."""
+        api = Mock(items=self.api.items, create=lambda *_: {"status": {"token": token}})
+        return replace_rejected_tokens(MemberDiscovery(api, "valkey", "sessions"), self.operation)
+
     def reason(self, *, is_ready: bool = True) -> str:
         """Return the reason of `FailoverReady`, or "" if the condition is absent."""
         found = check_agents(self.api, "valkey", [POD]).conditions(is_ready=is_ready, can_fail_over=True)
@@ -68,7 +74,8 @@ def agent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Agent]:
     agent, stopping = Agent(tmp_path / "token"), threading.Event()
     threading.Thread(target=agent.server.run, args=(Worker(stopping),), daemon=True).start()
     monkeypatch.setattr(agents, "open_tunnel", lambda *_: socket.create_connection(agent.server.server_address))
-    monkeypatch.setattr(agents, "CONFIRM_AFTER_S", 0)
+    monkeypatch.setattr(agents, "CONFIRM_AFTER_S", 0.05)
+    monkeypatch.setattr(agents, "REPLACE_TIMEOUT_S", 2)
     monkeypatch.setattr(selfcheck, "REUSE_S", 0)
     yield agent
     stopping.set()
@@ -139,21 +146,15 @@ def test_metric_ignores_a_brief_outage_and_checks_rarely(agent: Agent, monkeypat
     assert scrape_for(30, None)[-1]
 
 
-def deployer_with(token: str) -> Mock:
-    return Mock(create=Mock(return_value={"status": {"token": token}}))
-
-
 def test_rejected_token_is_replaced_until_the_kubelet_renews_it(agent: Agent) -> None:
-    deployer = deployer_with("new")
+    assert agent.repair("unused") == 0
     agent.revoke_token()
-    assert check_agents(agent.api, "valkey", [POD]).rejected == [POD]
-    replace_token(deployer, "valkey", "sessions", POD)
-    assert agent.fake.headers[-1]["authorization"] == "Bearer new"
-    assert deployer.create.call_args.args[1]["spec"]["boundObjectRef"]["name"] == POD
+    assert agent.repair("new") > 0
+    assert (agent.reason(), agent.fake.headers[-1]["authorization"]) == ("AgentsReady", "Bearer new")
     agent.fake.revoked_tokens.add("new")
     agent.token_file.write_text("renewed")
-    assert agent.reason() == "AgentsReady"
-    assert agent.fake.headers[-1]["authorization"] == "Bearer renewed"
+    assert (agent.reason(), agent.fake.headers[-1]["authorization"]) == ("AgentsReady", "Bearer renewed")
+    agent.operation.warn.assert_not_called()
 
 
 def test_token_is_refused_if_it_is_not_needed_or_does_not_work(agent: Agent) -> None:
@@ -161,18 +162,24 @@ def test_token_is_refused_if_it_is_not_needed_or_does_not_work(agent: Agent) -> 
     assert "Bearer foreign" not in {headers["authorization"] for headers in agent.fake.headers}
     agent.revoke_token()
     agent.fake.revoked_tokens.add("foreign")
-    with pytest.raises(BlockedError, match="did not confirm"):
-        replace_token(deployer_with("foreign"), "valkey", "sessions", POD)
+    with pytest.raises(BlockedError, match="still rejects"):
+        agent.repair("foreign")
 
 
-def test_replacement_is_not_assumed_while_the_api_server_fails(agent: Agent) -> None:
-    failing("GET", "", 503)(agent)
-    with pytest.raises(BlockedError, match="did not confirm"):
-        replace_token(deployer_with("new"), "valkey", "sessions", POD)
+def test_silent_agent_is_named_if_another_token_was_rejected(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> None:
+    def open_tunnel(_api: Api, _namespace: str, name: str, *_: object) -> socket.socket:
+        return socket.create_connection(agent.server.server_address if name == POD else ("127.0.0.1", 1))
+
+    monkeypatch.setattr(agents, "open_tunnel", open_tunnel)
+    assert agent.repair("unused") == 0
+    agent.revoke_token()
+    assert agent.repair("new") == 1
+    assert ["sessions-s0-1" in call.args[0] for call in agent.operation.warn.call_args_list] == [True]
 
 
 def test_missing_permission_of_the_deployer_is_named(agent: Agent) -> None:
+    agent.revoke_token()
     failing("POST", "/token", 403)(agent)
     with pytest.raises(BlockedError) as error:
-        replace_token(agent.api, "valkey", "sessions", POD)
+        replace_rejected_tokens(MemberDiscovery(agent.api, "valkey", "sessions"), agent.operation)
     assert "serviceaccounts/token" in error.value.remedy

@@ -16,12 +16,16 @@ from valkeyctl.agent.selfcheck import Problem
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, fan_out
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import join_names
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.view import Condition, Status, join_truncated
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
-from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.api.objects import path_of, terminating
 from valkeyctl.kube.api.portforward import SocketLike, open_tunnel
 from valkeyctl.kube.labels import agent_name
+from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.workloads import name_of
 from valkeyctl.kube.records.serialization import decode
 
 FAILOVER_READY = "FailoverReady"
@@ -31,7 +35,9 @@ CONFIRM_AFTER_S = 1.0
 """Seconds before a failed check is repeated. Only a second failure is reported."""
 TOKEN_LIFETIME_S = 7200
 """The lifetime of a replacement token in seconds. The kubelet renews the mounted one within an hour."""
-_TOKEN_ATTEMPTS = 3
+REPLACE_TIMEOUT_S = 60.0
+"""Seconds for all agents to confirm a valid token, once one was rejected."""
+_WAIT_REMEDY = "Alternatively, wait until the kubelet renews the tokens, within an hour. Delete no Pod until then."
 _MAX_RESPONSE_BYTES = 1 << 16
 
 
@@ -63,6 +69,12 @@ class AgentChecks:
     def rejected(self) -> list[str]:
         """The Pods whose token the API server rejects."""
         return [pod for pod, problems in self.problems.items() if Problem.TOKEN in problems]
+
+    @property
+    def authenticated(self) -> set[str]:
+        """The Pods whose token the API server is known to accept."""
+        doubts = {Problem.TOKEN, Problem.API, Problem.HUNG}
+        return {pod for pod, problems in self.problems.items() if doubts.isdisjoint(problems)}
 
     def conditions(self, *, is_ready: bool, can_fail_over: bool = False) -> tuple[Condition, ...]:
         """Return `FailoverReady`, or () if it does not apply. Pure.
@@ -112,27 +124,48 @@ def _request_check(api: Api, namespace: str, pod: str, token: str = "") -> Mappi
     return None
 
 
-def replace_token(api: Api, namespace: str, instance: str, pod: str) -> None:
-    """Request a token that is bound to `pod`, and pass it to the agent in place of its rejected one. Idempotent.
+def replace_rejected_tokens(discovery: MemberDiscovery, operation: Operation) -> int:
+    """Give each agent whose token is rejected a new one, and return their number. Idempotent.
 
-    Replacing the Pod would not be safe: a primary that cannot renew its Lease stops accepting writes as soon as one
-    replica is missing. Raises BlockedError or KubeError.
+    Replacing the Pods would not be safe: a primary that cannot renew its Lease stops accepting writes as soon as one
+    replica is missing. If one token is rejected, all probably are, so agents that do not report are then awaited.
+
+    Raises BlockedError, KubeError, or the errors of `operation`.
     """
-    account, what = agent_name(instance), f"cannot replace the rejected token of Pod {pod}"
-    wait = "Alternatively, wait until the kubelet renews the token, within an hour. Delete no Pod until then."
+    api, namespace = discovery.api, discovery.namespace
+    replaced, pending, checks = set[str](), set[str](), AgentChecks({})
+    for _ in Poll("the agents to use their new tokens", REPLACE_TIMEOUT_S, CONFIRM_AFTER_S, operation):
+        pods = {name_of(pod) for pod in discovery.pods() if pod.get("status", {}).get("podIP") and not terminating(pod)}
+        checks = check_agents(api, namespace, pods)
+        for pod in checks.rejected:
+            operation.check_interrupted()
+            if (problems := _request_check(api, namespace, pod, _request_token(discovery, pod))) is not None:
+                checks = AgentChecks({**checks.problems, pod: problems})
+            replaced.add(pod)
+        if not (replaced and (pending := pods - checks.authenticated)):
+            return len(replaced)
+    if checks.rejected:
+        raise BlockedError(
+            f"the API server still rejects the tokens of {join_names(checks.rejected)}",
+            where=discovery.instance,
+            remedy=f"Check the agents' logs, and run `pulumi up` again. {_WAIT_REMEDY}",
+        )
+    operation.warn(f"the tokens of {join_names(sorted(pending))} could not be checked; run `pulumi up` again later")
+    return len(replaced)
+
+
+def _request_token(discovery: MemberDiscovery, pod: str) -> str:
+    """Return a new token of the agents' ServiceAccount that is bound to `pod`. Raises BlockedError or KubeError."""
+    account = path_of("v1", "serviceaccounts", discovery.namespace, agent_name(discovery.instance))
     spec = {"expirationSeconds": TOKEN_LIFETIME_S, "boundObjectRef": {"apiVersion": "v1", "kind": "Pod", "name": pod}}
     request = {"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec}
     try:
-        token = api.create(f"{path_of('v1', 'serviceaccounts', namespace, account)}/token", request)["status"]["token"]
-    except ApiForbiddenError as error:
-        remedy = f"Grant `create` on `serviceaccounts/token`, and run `pulumi up` again. {wait}"
-        raise BlockedError(what, where=instance, cause=error.cause, remedy=remedy) from error
-    except ApiNotFoundError as error:
-        raise BlockedError(what, where=instance, cause=error.cause, remedy="Run `pulumi up --refresh`.") from error
-    for _ in range(_TOKEN_ATTEMPTS):
-        problems = _request_check(api, namespace, pod, token)
-        # After a timeout of the agent or of its own requests, it is unknown whether it has the token.
-        if problems is not None and problems.keys().isdisjoint((Problem.TOKEN, Problem.API, Problem.HUNG)):
-            return
-    remedy = f"Check the agent's log, and run `pulumi up` again. {wait}"
-    raise BlockedError(what, where=instance, cause="the agent did not confirm a new token", remedy=remedy)
+        return str(discovery.api.create(f"{account}/token", request)["status"]["token"])
+    except (ApiForbiddenError, ApiNotFoundError) as error:
+        grant = f"Grant `create` on `serviceaccounts/token`, and run `pulumi up` again. {_WAIT_REMEDY}"
+        raise BlockedError(
+            f"cannot replace the rejected token of Pod {pod}",
+            where=discovery.instance,
+            cause=error.cause,
+            remedy=grant if isinstance(error, ApiForbiddenError) else "Run `pulumi up --refresh`.",
+        ) from error
