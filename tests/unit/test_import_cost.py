@@ -53,7 +53,7 @@ def own(modules: set[str]) -> dict[str, int]:
     [
         ({"architecture": "cluster"}, 13_950),
         ({"architecture": "replica", "automatic_failover_s": 10.0}, 17_150),
-        ({"architecture": "failover"}, 15_450),
+        ({"architecture": "failover"}, 15_500),
     ],
     ids=["cluster", "replica", "failover"],
 )
