@@ -7,7 +7,7 @@ apt-get. Their system services are neither started nor left enabled, because the
 import os
 import shutil
 import subprocess
-from collections.abc import Generator, Iterable
+from collections.abc import Generator, Iterable, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -50,13 +50,13 @@ REQUIREMENTS = (
 )
 
 
-def ensure(progress: Progress) -> None:
+def ensure(progress: Progress, requirements: Sequence[Requirement] = REQUIREMENTS) -> None:
     """Install the missing packages. Idempotent; takes milliseconds if none is missing.
 
     Raises PackagesMissingError if apt-get is unavailable or fails, or if this process is not root.
     """
     _remove_leftover_policy()
-    absent = missing()
+    absent = missing(requirements)
     if not absent:
         return
     names = [requirement.package for requirement in absent]
@@ -73,7 +73,7 @@ def ensure(progress: Progress) -> None:
         )
     with progress.step(f"Installing {len(names)} Debian packages: {', '.join(names)}"):
         _install(names)
-    if still_missing := missing():
+    if still_missing := missing(requirements):
         raise PackagesMissingError(
             f"required packages are still missing: {', '.join(item.package for item in still_missing)}",
             cause=f"`{command}` succeeded, but their programs were not found",

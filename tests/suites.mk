@@ -81,8 +81,8 @@ test-versions:
 	TEST_VALKEY_VERSIONS='9.0 8.0' $(PYTEST) -n 4 --dist worksteal -m core tests/integration tests/dataplane tests/agent
 
 # Installs the client libraries that the lock files in tests/clients pin.
-test-clients:
-	$(PYTEST) tests/clients
+test-clients: local-cluster
+	$(E2E) tests/clients tests/e2e/clients
 
 # A journey in the IPv6-only cluster, which runs beside the default one and is removed afterward.
 test-ipv6: export LOCAL_IPV6 = 1

@@ -61,6 +61,18 @@ class Deployment(ExitStack):
         self.entry_points = {"standalone": primary, "sentinel": sentinel, "cluster": self._start_cluster()}
         eventually(lambda: "ok" in str(execute(sentinel, "SENTINEL", "REPLICAS", "primary")))
 
+    def secrets(self) -> dict[str, dict[str, str]]:
+        """Return the data of a connection Secret for each topology."""
+        user = {"username": acl.DEFAULT, "password": PASSWORD, "port": str(PORT)}
+        secrets = {
+            topology: {**user, "host": host, "uri": f"redis://{acl.DEFAULT}:{PASSWORD}@{host}:{PORT}"}
+            for topology, host in self.entry_points.items()
+        }
+        secrets["cluster"]["cluster.nodes"] = f"{self.entry_points['cluster']}:{PORT}"
+        sentinel = {"nodes": f"{self.entry_points['sentinel']}:{PORT}", "master": "primary", "password": PASSWORD}
+        secrets["sentinel"] |= {f"sentinel.{key}": value for key, value in sentinel.items()}
+        return secrets
+
     @contextmanager
     def locked(self) -> Generator[None]:
         """Lock clients out of the servers during the block, as a restore does."""

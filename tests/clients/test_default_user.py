@@ -4,30 +4,34 @@ from __future__ import annotations
 
 import os
 import subprocess
+from collections.abc import Callable
 
 import pytest
 import valkey
 
 from tests.clients.deployment import PASSWORD, Deployment
+from tests.clients.libraries import Command, go, node, python
 from tests.dataplane.servers import PORT
 
 CHECK_TIMEOUT_S = 90
 TOPOLOGIES = ("standalone", "cluster", "sentinel")
-CLIENTS = {
-    "valkey_py": TOPOLOGIES,
-    "valkey_glide": ("standalone", "cluster"),
-    "ioredis_with_bullmq": TOPOLOGIES,
-    "go_redis": TOPOLOGIES,
-}
+CHECKS = (
+    (python, "check_valkey_py.py", TOPOLOGIES),
+    (python, "check_valkey_glide.py", ("standalone", "cluster")),
+    (node, "check.js", TOPOLOGIES),
+    (go, "check/main.go", TOPOLOGIES),
+)
 
 
-@pytest.mark.parametrize(("client", "topology"), [(client, one) for client in CLIENTS for one in CLIENTS[client]])
+@pytest.mark.parametrize(
+    ("install", "program", "topology"), [(install, program, one) for install, program, each in CHECKS for one in each]
+)
 def test_client_works_and_is_denied_nothing(
-    request: pytest.FixtureRequest, deployment: Deployment, client: str, topology: str
+    deployment: Deployment, install: Callable[[str], Command], program: str, topology: str
 ) -> None:
     """Clients ignore some errors and continue without a feature, so `ACL LOG` must be empty too."""
     result = subprocess.run(
-        [*request.getfixturevalue(client), topology, deployment.entry_points[topology], str(PORT)],
+        [*install(program), topology, deployment.entry_points[topology], str(PORT)],
         env={**os.environ, "PASSWORD": PASSWORD},
         capture_output=True,
         text=True,

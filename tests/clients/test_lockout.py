@@ -2,40 +2,35 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
 import time
+from pathlib import Path
 
 import pytest
 
 from tests.agent.config_sync_env import eventually
-from tests.clients.deployment import PASSWORD, Deployment, execute
-from tests.clients.test_default_user import CLIENTS
-from tests.dataplane.servers import PORT
+from tests.clients.deployment import Deployment
+from tests.clients.libraries import LIBRARIES, Library
+from tests.clients.workload import START_TIMEOUT_S, Workload, now_ms, stalled_after
 
 #: Long enough for commands and several reconnects to fail.
 LOCKOUT_S = 5
 
 
-@pytest.mark.parametrize(("client", "topology"), [(client, one) for client in CLIENTS for one in CLIENTS[client]])
-def test_client_reconnects_by_itself(
-    request: pytest.FixtureRequest, deployment: Deployment, client: str, topology: str
+@pytest.mark.parametrize("library", LIBRARIES, ids=lambda library: library.name)
+def test_client_is_denied_nothing_and_reconnects_by_itself(
+    deployment: Deployment, library: Library, tmp_path: Path
 ) -> None:
-    primary = deployment.entry_points["cluster" if topology == "cluster" else "standalone"]
+    def writes_since(since_ms: int) -> set[str]:
+        outcomes = (outcome for target in workload.targets for outcome in workload.outcomes(target))
+        return {one.target for one in outcomes if one.loop == "write" and one.ok and int(one.detail) > since_ms}
 
-    def writes() -> str:
-        return execute(primary, "INFO", "persistence").partition("rdb_changes_since_last_save:")[2].split()[0]
-
-    command = [*request.getfixturevalue(client), topology, deployment.entry_points[topology], str(PORT)]
-    before = writes()
-    with subprocess.Popen(command, env={**os.environ, "PASSWORD": PASSWORD, "COUNT_FOREVER": "{b}count"}) as process:
-        try:
-            eventually(lambda: writes() != before)
-            with deployment.locked():
-                before = writes()
-                time.sleep(LOCKOUT_S)
-                assert writes() == before
-            eventually(lambda: writes() != before)
-        finally:
-            process.kill()
-            deployment.take_denials()
+    deployment.take_denials()
+    with Workload(library, deployment.secrets(), tmp_path) as workload:
+        assert not stalled_after(START_TIMEOUT_S, [workload]), workload.log.read_text()
+        assert deployment.take_denials() == []
+        with deployment.locked():
+            locked_ms = now_ms()
+            time.sleep(LOCKOUT_S)
+            assert not writes_since(locked_ms)
+        eventually(lambda: writes_since(locked_ms) == set(workload.targets), workload.log.read_text)
+    deployment.take_denials()

@@ -5,11 +5,11 @@ from __future__ import annotations
 import os
 import re
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from tests.clients.deployment import PASSWORD, ZONES, Deployment, execute
+from tests.clients.libraries import python
 from tests.clients.test_default_user import CHECK_TIMEOUT_S
 from tests.dataplane.servers import PORT
 
@@ -20,15 +20,13 @@ def reads(address: str) -> int:
 
 @pytest.mark.parametrize("zone", ZONES)
 @pytest.mark.parametrize("topology", ["standalone", "cluster"])
-def test_glide_reads_from_the_replica_in_its_zone(
-    valkey_glide: list[str | Path], deployment: Deployment, topology: str, zone: str
-) -> None:
+def test_glide_reads_from_the_replica_in_its_zone(deployment: Deployment, topology: str, zone: str) -> None:
     replicas = deployment.replicas[topology]
     # A standalone client does not discover replicas.
     hosts = [deployment.entry_points[topology], *(replicas.values() if topology == "standalone" else ())]
     before = {name: reads(address) for name, address in replicas.items()}
     subprocess.run(
-        [*valkey_glide, topology, ",".join(hosts), str(PORT)],
+        [*python("check_valkey_glide.py"), topology, ",".join(hosts), str(PORT)],
         env={**os.environ, "PASSWORD": PASSWORD, "READ_IN_ZONE": zone},
         timeout=CHECK_TIMEOUT_S,
         check=True,

@@ -1,4 +1,4 @@
-module check
+module clients
 
 go 1.26.0
 

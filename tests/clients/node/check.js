@@ -18,10 +18,6 @@ function connect() {
 }
 
 const client = connect();
-while (process.env.COUNT_FOREVER) {
-  await client.incr(process.env.COUNT_FOREVER).catch((error) => console.error(String(error)));
-  await new Promise((resolve) => setTimeout(resolve, 100));
-}
 assert.equal(await client.set("{a}string", "value", "EX", 60), "OK");
 assert.deepEqual((await client.multi().incr("{a}counter").expire("{a}counter", 60).exec())[1], [null, 1]);
 client.defineCommand("read", { numberOfKeys: 1, lua: "return redis.call('get', KEYS[1])" });

@@ -2,7 +2,6 @@
 
 import os
 import sys
-import time
 from typing import Any
 
 import glide_sync as glide
@@ -26,12 +25,6 @@ def connect(*, cluster: bool, hosts: str, port: int) -> Any:
 
 
 def check(client: Any, *, cluster: bool) -> None:
-    while key := os.environ.get("COUNT_FOREVER"):
-        try:
-            client.incr(key)
-        except glide.GlideError as error:
-            sys.stderr.write(f"{error!r}\n")
-        time.sleep(0.1)
     if "READ_IN_ZONE" in os.environ:
         for _ in range(20):
             client.get("{a}string")

@@ -2,7 +2,6 @@
 
 import os
 import sys
-import time
 from typing import Any
 
 import valkey
@@ -22,12 +21,6 @@ def connect(topology: str, host: str, port: int, protocol: int) -> Any:
 
 
 def check(client: Any, *, transactions: bool) -> None:
-    while key := os.environ.get("COUNT_FOREVER"):
-        try:
-            client.incr(key)
-        except (valkey.ConnectionError, valkey.exceptions.ValkeyClusterException) as error:
-            sys.stderr.write(f"{error!r}\n")
-        time.sleep(0.1)
     assert client.set("{a}string", "value", ex=60)
     assert client.hset("{a}hash", mapping={"field": 1}) in (0, 1)
     assert client.pipeline(transaction=transactions).incr("{a}counter").expire("{a}counter", 60).execute()[1]

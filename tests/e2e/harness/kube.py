@@ -133,10 +133,11 @@ class Kube:
             if error.status != 404:
                 raise
 
-    def evict(self, namespace: str, pod: str) -> None:
-        """Evict a Pod as a node drain does. Raises KubeError if a PodDisruptionBudget forbids it."""
+    def evict(self, namespace: str, pod: str, *, uid: str | None = None) -> None:
+        """Evict a Pod as a node drain does. Raises KubeError if a PodDisruptionBudget forbids it or `uid` differs."""
         body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": pod, "namespace": namespace}}
-        self.request("POST", f"{self.path('pods', namespace, pod)}/eviction", body)
+        options = {"deleteOptions": {"preconditions": {"uid": uid}}} if uid else {}
+        self.request("POST", f"{self.path('pods', namespace, pod)}/eviction", body | options)
 
     def namespace(self, name: str) -> Object | None:
         try:

@@ -37,12 +37,6 @@ func main() {
 	client := connect(os.Args[1], net.JoinHostPort(os.Args[2], os.Args[3]), os.Getenv("PASSWORD"))
 	defer client.Close()
 
-	for key := os.Getenv("COUNT_FOREVER"); key != ""; time.Sleep(100 * time.Millisecond) {
-		if err := client.Incr(ctx, key).Err(); err != nil {
-			log.Print(err)
-		}
-	}
-
 	must("SET", client.Set(ctx, "{a}string", "value", time.Minute).Err())
 	must("script", redis.NewScript("return redis.call('get', KEYS[1])").Run(ctx, client, []string{"{a}string"}).Err())
 	must("transaction", client.Watch(ctx, func(tx *redis.Tx) error {

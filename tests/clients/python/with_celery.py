@@ -1,0 +1,46 @@
+"""The loops that `tests/clients/workload.py` describes, with Celery. Each target has a worker process."""
+
+import os
+import sys
+from urllib.parse import quote
+
+from celery import Celery
+from loops import PAUSE_S, TARGETS, Target
+
+
+# begin Celery
+def create_app(secret: dict[str, str]) -> Celery:
+    if "sentinel.nodes" not in secret:
+        return Celery(broker=secret["uri"])
+    user = f"{secret['username']}:{quote(secret['password'], safe='')}"
+    broker = ";".join(f"sentinel://{user}@{node}" for node in secret["sentinel.nodes"].split(","))
+    options = {"master_name": secret["sentinel.master"], "sentinel_kwargs": {"password": secret["sentinel.password"]}}
+    return Celery(broker=broker, broker_transport_options=options)
+    # end
+
+
+def serve(target: Target) -> None:
+    app, name = create_app(target.secret), target.folder.name
+
+    @app.task(name="job")
+    def job(number: int) -> None:
+        target.report("read", f"ok {number}")
+
+    app.worker_main(["--quiet", "worker", "--concurrency=1", f"--queues={name}", f"--hostname=worker@{name}"])
+
+
+def produce(target: Target) -> None:
+    app, name = create_app(target.secret), target.folder.name
+    target.repeat("write", 4 * PAUSE_S, lambda number: app.send_task("job", [number], queue=name))
+    # A worker receives remote control commands through a subscription.
+    target.repeat("subscribe", 20 * PAUSE_S, lambda _: app.control.ping([f"worker@{name}"]) or None)
+
+
+for each in TARGETS:
+    if os.fork() == 0:
+        sys.exit(serve(each))
+for each in TARGETS:
+    produce(each)
+# The program ends when a worker does.
+os.wait()
+os._exit(1)

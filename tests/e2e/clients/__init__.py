@@ -1,0 +1,1 @@
+"""Real client libraries during planned changes and a crash."""

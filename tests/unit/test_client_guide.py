@@ -1,0 +1,15 @@
+"""The guide for clients matches the recorded run of the libraries, and their programs."""
+
+import json
+
+from tests.clients.libraries import LIBRARIES
+from tools.reference import clients
+
+
+def test_page_is_up_to_date() -> None:
+    assert clients.page(clients.PAGE.read_text()) == clients.PAGE.read_text(), "run `make docs`"
+
+
+def test_recorded_run_used_the_pinned_libraries() -> None:
+    recorded = {row["library"]: row["version"] for row in json.loads(clients.RESULTS.read_text())}
+    assert recorded == {library.name: library.version for library in LIBRARIES}, "see CONTRIBUTING.md"
