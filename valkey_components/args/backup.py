@@ -146,7 +146,9 @@ def _port_of(url: str) -> int:
 
 
 def _word(value: str) -> str:
-    return value if re.fullmatch(r"[\w-]+", value, re.ASCII) else fail("must consist of letters, digits and hyphens")
+    if not re.fullmatch(r"[\w-]+", value, re.ASCII):
+        fail("must be only a name, of letters, digits and hyphens; a URL goes into endpoint")
+    return value
 
 
 #: A relative path without `..`. Leading and trailing slashes are removed.
@@ -291,7 +293,8 @@ class Pvc(Model):
         if (self.claim_name is None) == (self.size is None):
             fail("must have either claimName, to use an existing PVC, or size, to create one")
         if self.size is None and self.storage_class_name is not None:
-            raise_problems([Problem(("storageClassName",), self.storage_class_name, "requires size")])
+            reason = "applies only to a PVC that size creates; remove it to use claimName"
+            raise_problems([Problem(("storageClassName",), self.storage_class_name, reason)])
         return self
 
     def claim_of(self, instance: str) -> str:

@@ -43,5 +43,5 @@ def standby_problems(standby: Standby, *, is_cluster: bool, has_bootstrap: bool)
     elif standby.enabled and has_bootstrap:
         yield Problem(("standby",), standby, "takes all data from its source; remove bootstrap")
     elif standby.enabled and standby.promotion_token is not None:
-        reason = "requires enabled: false; remove the token of an earlier promotion"
+        reason = "requires enabled: false, to promote this instance or cancel its switchover; otherwise remove the key"
         yield Problem(("standby", "promotionToken"), standby.promotion_token, reason)

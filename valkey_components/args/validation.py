@@ -27,7 +27,7 @@ _SENSITIVE_KEY = re.compile(r"pass|auth|secret|token|credential|kubeconfig|^user
 _MAX_VALUE_LENGTH = 60
 _DIGITS = re.compile(r"(\d+)")
 #: Words that a user may try for a key whose spelling is too different to be suggested.
-_SYNONYMS = {"handover": "switchover"}
+_SYNONYMS = {"handover": "switchover", "commonLabels": "labels", "commonAnnotations": "annotations"}
 
 _REASONS = {
     "int_type": "must be an integer",

@@ -45,6 +45,7 @@ def pod_of(program: Program, name: str = "sessions-backup") -> dict[str, Any]:
         ({"destination": {"pvc": {"claimName": "a", "storageClassName": "b"}}}, "destination.pvc.storage", "size"),
         ({"destination": bucket()["destination"] | PVC}, "destination", "mutually exclusive"),
         (bucket(bucket="s3://backups/prod"), "destination.s3.bucket", "path"),
+        ({"destination": {"azure": {"account": "a.test", "container": "backups"}}}, "destination.azure", "endpoint"),
         (bucket(path="../other"), "destination.s3.path", "without .."),
         (bucket(path="$(AWS_SECRET_ACCESS_KEY)"), "destination.s3.path", "letters"),
         (bucket(endpoint="minio:9000"), "destination.s3.endpoint", "URL"),

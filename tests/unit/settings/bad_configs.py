@@ -61,6 +61,7 @@ BAD: dict[str, Bad] = {
         {"persistence": {"size": "1Gi", "storageClass": "fast"}},
         '.persistence.storageClass = "fast": unknown key, did you mean storageClassName?',
     ),
+    "key from Helm": _bad({"commonLabels": {"a": "b"}}, ".commonLabels = {…}: unknown key, did you mean labels?"),
     "key with a space": _bad({"my key": 1}, f'["my key"] = 1: {ANY_KEY}'),
     "instance as a string": _bad("three shards", f' = "three shards": {DEFAULTS}'),
     "null instance": _bad(None, f" = null: {DEFAULTS}"),
