@@ -219,10 +219,11 @@ def _roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateCon
     reporter.record_steps(
         restore_selector_labels(context.api, read_pod_states(session.discovery, session.spec.all_members))
     )
-    update_autoscaler_annotations(session.discovery)
+    update_autoscaler_annotations(session.discovery, only_copies=True)
     prepare_lower_limit(session, context)
     zones = record_zones(session, context.previous.zones if context.previous else {})  # For the Pods of a rollout.
     updater.reconcile()
+    update_autoscaler_annotations(session.discovery, only_copies=False)
     updater.apply_zones(record_zones(session, zones))
     return release
 

@@ -51,12 +51,35 @@ def test_only_copy_is_protected_in_place(api: Api, fake: FakeApi) -> None:
     annotations = scaled["spec"]["template"]["metadata"]["annotations"]
     annotations |= {**protection, ONLY_COPY_ANNOTATION: "true"}
     store(fake, scaled, deployment(0, 1), pod)
-    update_autoscaler_annotations(discovery := MemberDiscovery(api, "valkey", "sessions"))
+    update_autoscaler_annotations(discovery := MemberDiscovery(api, "valkey", "sessions"), only_copies=True)
     (pod,) = discovery.pods()
     assert protection.items() <= pod["metadata"]["annotations"].items()
     assert not is_outdated(pod, scaled)
     annotations[REVISION_ANNOTATION] = "another"
     assert is_outdated(pod, scaled)
+
+
+@pytest.mark.parametrize(
+    ("is_only_copy", "revision", "is_protected"),
+    [
+        pytest.param(True, "r2", [True, True], id="last replica is removed together with a rollout"),
+        pytest.param(False, "r1", [True, False], id="first replica is added"),
+        pytest.param(False, "r2", [True, True], id="outdated Pod may still lack the volume of its template"),
+    ],
+)
+def test_protection_starts_before_the_reconcile_and_ends_after_it(
+    api: Api, fake: FakeApi, *, is_only_copy: bool, revision: str, is_protected: list[bool]
+) -> None:
+    protected = {EVICTABLE_VOLUMES_ANNOTATION: "kept", NO_DISRUPTION_ANNOTATION: "true", ONLY_COPY_ANNOTATION: "true"}
+    evictable = {EVICTABLE_VOLUMES_ANNOTATION: "kept,data"}
+    pod, changed = deployment_pod(0, 0), deployment(0, revision=revision)
+    pod["metadata"]["annotations"] |= evictable if is_only_copy else protected
+    changed["spec"]["template"]["metadata"]["annotations"] |= protected if is_only_copy else evictable
+    store(fake, changed, pod)
+    discovery = MemberDiscovery(api, "valkey", "sessions")
+    for only_copies, expected in zip((True, False), is_protected, strict=True):
+        update_autoscaler_annotations(discovery, only_copies=only_copies)
+        assert (NO_DISRUPTION_ANNOTATION in discovery.pods()[0]["metadata"]["annotations"]) == expected
 
 
 def test_pod_that_its_members_deployment_does_not_control_is_ignored(discovery: MemberDiscovery, fake: FakeApi) -> None:

@@ -17,7 +17,12 @@ from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, annotation_of, path_of
-from valkeyctl.kube.labels import EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION, WorkloadKind
+from valkeyctl.kube.labels import (
+    EVICTABLE_VOLUMES_ANNOTATION,
+    NO_DISRUPTION_ANNOTATION,
+    ONLY_COPY_ANNOTATION,
+    WorkloadKind,
+)
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import PodState
 from valkeyctl.kube.pods.workloads import (
@@ -49,15 +54,21 @@ def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[Complete
     return steps
 
 
-def update_autoscaler_annotations(discovery: MemberDiscovery) -> None:
-    """Give up-to-date Pods their template's annotations for node autoscalers, which follow `replicas`. Idempotent."""
+def update_autoscaler_annotations(discovery: MemberDiscovery, *, only_copies: bool) -> None:
+    """Give Pods their template's annotations for node autoscalers, which follow `replicas`. Idempotent.
+
+    With `only_copies`, protect the Pods that have the only copy, even outdated ones. Otherwise release the up-to-date
+    Pods that have a replica, which must be in sync by then.
+    """
     templates = {name_of(workload): template_of(workload) for workload in discovery.workloads()}
     keys = (EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION)
     for pod in discovery.pods():
         template = templates.get(identity.workload, pod) if (identity := identity_of(pod)) else pod
+        is_only_copy = bool(annotation_of(template, ONLY_COPY_ANNOTATION))
+        is_due = is_only_copy if only_copies else revision_of(pod) == revision_of(template)
         # A user may protect a single Pod from Karpenter, so that annotation alone is no reason for a change.
         current, desired = (annotation_of(item, EVICTABLE_VOLUMES_ANNOTATION) for item in (pod, template))
-        if current != desired and revision_of(pod) == revision_of(template):
+        if is_due and current != desired:
             patch = {"metadata": {"annotations": {key: annotation_of(template, key) or None for key in keys}}}
             with suppress(ApiNotFoundError):
                 discovery.api.merge(path_of("v1", "pods", discovery.namespace, pod["metadata"]["name"]), patch)
