@@ -43,9 +43,12 @@ def refuse_growth_beyond_quota(change: Change) -> None:
     sizes = {name: claim.size for name, claim in claims.items()}
     members = [_usage(pod["spec"], sizes.get(claim_name(pod["metadata"]["name"]), "")) for pod in pods]
     wanted = _usage(new.pod_templates[0].template["spec"], new.storage.size if replaces_volumes else "")
+    # A Pod that is smaller than an unchanged template was resized on admission, and its successor will be too.
+    before = [_usage(old.template["spec"], "") for old in change.old.pod_templates[:1]]
+    raised = {name for _, name in wanted if _total(before, name) < _total([wanted], name)}
     # Admission adds what the template lacks, such as the defaults of a LimitRange.
     wanted = {**next(iter(members), {}), **wanted}
-    growing = {name for _, name in wanted if any(_total([one], name) < _total([wanted], name) for one in members)}
+    growing = {name for name in raised if any(_total([one], name) < _total([wanted], name) for one in members)}
     if not growing:
         return
     has_temporary = temporary_replicas(change) or (new.may_add_replica and has_temporary_replica(new.read_status()))

@@ -20,19 +20,20 @@ def containers(memory_mib: int) -> Object:
 
 
 @pytest.mark.parametrize(
-    ("size", "hard", "more", "refusal"),
+    ("sizes", "hard", "more", "refusal"),
     [
-        (200, 350, {"may_add_replica": True}, "needs 450Mi of memory"),
-        (200, 450, {"may_add_replica": True}, ""),
-        (200, 249, {"persistent": True}, "needs 250Mi of memory"),
-        (200, 250, {"persistent": True}, ""),
-        (100, 120, {"persistent": True}, ""),
+        ((100, 200), 350, {"may_add_replica": True}, "needs 450Mi of memory"),
+        ((100, 200), 450, {"may_add_replica": True}, ""),
+        ((100, 200), 249, {"persistent": True}, "needs 250Mi of memory"),
+        ((100, 200), 250, {"persistent": True}, ""),
+        ((50, 100), 120, {"persistent": True}, ""),
+        ((200, 200), 150, {"persistent": True}, ""),  # Admission has lowered the Pod's size.
     ],
 )
 def test_rollout_needs_room_for_its_last_pod(
-    fake: FakeApi, size: int, hard: int, more: dict[str, Any], refusal: str
+    fake: FakeApi, sizes: tuple[int, int], hard: int, more: dict[str, Any], refusal: str
 ) -> None:
-    """The only member has 100Mi, and other Pods have 50Mi."""
+    """The only member has 100Mi, and other Pods have 50Mi. `sizes` are those of the old and new template."""
     pod, workload = pod_builders.pod(0), pod_builders.workload(0, replicas=1)
     pod["spec"] |= containers(100)
     pod_builders.store(fake, pod)
@@ -40,7 +41,8 @@ def test_rollout_needs_room_for_its_last_pod(
     fake.put(STATUS, owned(OWNER, data={"formed": "true"}))
     status = {"hard": {"memory": f"{hard}Mi", "pods": "1"}, "used": {"memory": "150Mi", "pods": "1"}}
     fake.put(f"{NAMESPACE}/resourcequotas/team", {"spec": {}, "status": status})
-    templates = json.dumps([["sessions-s0", "", {"metadata": {}, "spec": containers(size)}]])
-    news = props(fake, objects=[], workload_revision="r2", pod_templates=templates, **more)
+    fake.fault = lambda method, _: 503 if method == "POST" else None  # The dry run of the Pod is skipped.
+    old, new = (json.dumps([["sessions-s0", "", {"metadata": {}, "spec": containers(size)}]]) for size in sizes)
+    news = props(fake, objects=[], workload_revision="r2", pod_templates=new, **more)
     with pytest.raises(ChangeRefusedError, match=refusal) if refusal else nullcontext():
-        chain.run(chain.CHECK, change({**news, "workload_revision": "r1"}, news))
+        chain.run(chain.CHECK, change({**news, "workload_revision": "r1", "pod_templates": old}, news))
