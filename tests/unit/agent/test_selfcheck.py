@@ -46,7 +46,8 @@ class Agent:
         write_desired_state(self.api, "valkey", group_state("owner", "sessions", "replica", 1))
         for path in (LEASE, slice_path("valkey", "sessions-rw"), "/api/v1/namespaces/valkey/secrets/sessions-system"):
             self.fake.put(path, {})
-        store(self.fake, pod(0, 0), pod(0, 1))
+        running = [{"name": "agent", "state": {"running": {}}}]
+        store(self.fake, *(pod(0, ordinal, initContainerStatuses=running) for ordinal in (0, 1)))
         own = Api(replace(self.api.target, user={"tokenFile": str(token_file)}))
         local = fake_local(environment=replace(ENVIRONMENT, automatic_failover_s=10), api=lambda: own)
         local.with_own_api = lambda: local
@@ -164,6 +165,13 @@ def test_token_is_refused_if_it_is_not_needed_or_does_not_work(agent: Agent) -> 
     agent.fake.revoked_tokens.add("foreign")
     with pytest.raises(BlockedError, match="still rejects"):
         agent.repair("foreign")
+
+
+def test_container_that_has_taken_the_port_of_a_stopped_agent_gets_no_token(agent: Agent) -> None:
+    stopped = [{"name": "agent", "state": {"waiting": {"reason": "CrashLoopBackOff"}}}]
+    store(agent.fake, *(pod(0, ordinal, initContainerStatuses=stopped) for ordinal in (0, 1)))
+    agent.revoke_token()
+    assert agent.repair("new") == 0
 
 
 def test_silent_agent_is_named_if_another_token_was_rejected(agent: Agent, monkeypatch: pytest.MonkeyPatch) -> None:

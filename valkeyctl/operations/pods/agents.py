@@ -21,9 +21,9 @@ from valkeyctl.dataplane.view import Condition, Status, join_truncated
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
-from valkeyctl.kube.api.objects import path_of, terminating
+from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.api.portforward import SocketLike, open_tunnel
-from valkeyctl.kube.labels import agent_name
+from valkeyctl.kube.labels import AGENT_CONTAINER, agent_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of
 from valkeyctl.kube.records.serialization import decode
@@ -39,6 +39,14 @@ REPLACE_TIMEOUT_S = 60.0
 """Seconds for all agents to confirm a valid token, once one was rejected."""
 _WAIT_REMEDY = "Alternatively, wait until the kubelet renews the tokens, within an hour. Delete no Pod until then."
 _MAX_RESPONSE_BYTES = 1 << 16
+
+
+def agent_runs(pod: Object) -> bool:
+    """Return whether the Pod has an address, and its status shows the agent container as running."""
+    status: Object = pod.get("status") or {}
+    sidecars: list[Object] = status.get("initContainerStatuses") or []
+    running = any(c.get("name") == AGENT_CONTAINER and "running" in (c.get("state") or {}) for c in sidecars)
+    return running and bool(status.get("podIP"))
 
 
 def request_agent(stream: SocketLike, path: str, body: str = "") -> object:
@@ -135,8 +143,10 @@ def replace_rejected_tokens(discovery: MemberDiscovery, operation: Operation) ->
     api, namespace = discovery.api, discovery.namespace
     replaced, pending, checks = set[str](), set[str](), AgentChecks({})
     for _ in Poll("the agents to use their new tokens", REPLACE_TIMEOUT_S, CONFIRM_AFTER_S, operation):
-        pods = {name_of(pod) for pod in discovery.pods() if pod.get("status", {}).get("podIP") and not terminating(pod)}
-        checks = check_agents(api, namespace, pods)
+        found = [pod for pod in discovery.pods() if pod.get("status", {}).get("podIP") and not terminating(pod)]
+        pods = set(map(name_of, found))
+        # While an agent is down, another container of its Pod can listen on its port and request a token.
+        checks = check_agents(api, namespace, [name_of(pod) for pod in found if agent_runs(pod)])
         for pod in checks.rejected:
             operation.check_interrupted()
             if (problems := _request_check(api, namespace, pod, _request_token(discovery, pod))) is not None:

@@ -21,10 +21,9 @@ from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, terminating
 from valkeyctl.kube.api.portforward import open_tunnel
-from valkeyctl.kube.labels import AGENT_CONTAINER
 from valkeyctl.kube.pods.discovery import MemberDiscovery, is_ready
 from valkeyctl.kube.records.serialization import decode
-from valkeyctl.operations.pods.agents import request_agent
+from valkeyctl.operations.pods.agents import agent_runs, request_agent
 
 #: Seconds before the first test and between tests. Most updates need none.
 EGRESS_TEST_INTERVAL_S = 3.0
@@ -85,7 +84,7 @@ class EgressWatch:
         pods = [
             pod
             for pod in self._discovery.pods()
-            if self._discovery.member_of(pod) in self._members and _agent_runs(pod) and not terminating(pod)
+            if self._discovery.member_of(pod) in self._members and agent_runs(pod) and not terminating(pod)
         ]
         awaited = (pod for pod in pods if not (self._formed and is_ready(pod)))
         pod = next((pod for pod in awaited if pod["metadata"]["uid"] not in self._passed), None)
@@ -111,13 +110,6 @@ def request_connectivity_test(api: Api, pod: Object, peer_address: str = "") -> 
         tunnel = open_tunnel(api, metadata["namespace"], metadata["name"], AGENT_PORT, _EGRESS_REQUEST_TIMEOUT_S)
         return set(decode(tuple[Destination, ...], request_agent(tunnel, connectivity.PATH, peer_address)))
     return None
-
-
-def _agent_runs(pod: Object) -> bool:
-    status: Object = pod.get("status") or {}
-    sidecars: list[Object] = status.get("initContainerStatuses") or []
-    running = any(c.get("name") == AGENT_CONTAINER and "running" in (c.get("state") or {}) for c in sidecars)
-    return running and bool(status.get("podIP"))
 
 
 def _egress_error(pod: Object, unreachable: Collection[Destination]) -> BlockedError:
