@@ -176,10 +176,10 @@ class Provider(dynamic.ResourceProvider):
             try:
                 self.on_delete(props)
             except KubeError as error:
-                if not _may_be_gone(error):
-                    raise
-                advice = f"If the cluster no longer exists, run `{DELETE_UNREACHABLE}=true pulumi destroy`."
-                raise KubeError(error.what, cause=error.cause, remedy=f"{error.remedy} {advice}".lstrip()) from error
+                if _may_be_gone(error):
+                    advice = f"If the cluster no longer exists, run `{DELETE_UNREACHABLE}=true pulumi destroy`."
+                    error.remedy = f"{error.remedy} {advice}".lstrip()
+                raise
 
 
 def _is_abandoned(props: Props) -> bool:
