@@ -159,8 +159,7 @@ def test_replaced_volumes_have_the_label_and_the_last_copy_is_protected(stack: S
     before = servers(kube, stack.namespace)
     stack.merge("sessions", replicas=0)
     stack.merge("orders", persistence={"size": "192Mi", "reclaimPolicy": "Delete"})
-    output = stack.up(timeout_s=UP_TIMEOUT_S).output
-    assert "no team" not in output
+    stack.up(timeout_s=UP_TIMEOUT_S)  # The policy rejects the controller's PVC, and accepts that of the update.
     claim = kube.get("persistentvolumeclaims", stack.namespace, "data-orders-s0-0") or {}
     assert claim["spec"]["resources"]["requests"]["storage"] == "192Mi"
     assert [pod["name"] for uid, pod in servers(kube, stack.namespace).items() if uid in before] == ["sessions-s0-0"]
