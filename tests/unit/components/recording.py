@@ -68,7 +68,8 @@ class Program:
         return matches[0]
 
     def of(self, kind: str) -> list[Registered]:
-        return [resource for resource in self.resources if resource.kind == kind]
+        """Return the resources of a kind by name, because independent ones register in any order."""
+        return sorted((resource for resource in self.resources if resource.kind == kind), key=lambda one: one.name)
 
     def below(self, label: str) -> set[str]:
         """Return the labels of all direct and transitive dependencies of a resource."""
