@@ -37,7 +37,8 @@ def test_switchover_skips_replica_with_failover_disabled(answer: bytes, attempte
         ServerPhase.SERVING,
         info=b"role:master\r\nslave0:ip=127.0.0.1,port=%d,state=online,offset=1,lag=0\r\n" % replica.port,
     )
-    local = fake_local(monitor=monitor, connect_to=partial(ServerConnection, timeout_s=5.0), log=Log(to=log))
+    connect_to = partial(ServerConnection, timeout_s=5.0)
+    local = fake_local(monitor=monitor, connect=None, connect_to=connect_to, log=Log(to=log))
     ClusterShutdown(local).switch_over(deadline=time.monotonic() + 5.0)
     eventually(lambda: bool(replica.received))
     assert (b"FAILOVER" in b"".join(replica.received)) is attempted

@@ -47,7 +47,7 @@ def test_error_explains_manual_installation_without_apt_or_root(
     programs: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(packages, "REQUIREMENTS", (Requirement("socat", ("socat",)),))
-    monkeypatch.setattr(packages, "missing", lambda: [Requirement("socat", ("socat",))])
+    monkeypatch.setattr(packages, "missing", lambda _: [Requirement("socat", ("socat",))])
     with pytest.raises(PackagesMissingError, match="these Debian packages: socat"):
         packages.ensure(Progress())
     _install(programs, "apt-get")

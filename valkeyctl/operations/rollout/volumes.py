@@ -85,8 +85,10 @@ class VolumeReplacer:
         The controller may be faster. But its PVC lacks that metadata, so an admission policy may reject it.
         """
         self._set_templates(pods)
+        if not self._deleted:
+            return
         api, namespace = self.discovery.api, self.discovery.namespace
-        claims = read_claims(api, namespace) if self._deleted else {}
+        claims = read_claims(api, namespace)
         for name, old in list(self._deleted.items()):
             kept = {key: value for key, value in old.annotations.items() if key.startswith(_OWN_ANNOTATIONS)}
             kept.pop(OUTDATED_ANNOTATION, None)
