@@ -32,7 +32,7 @@ from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 if TYPE_CHECKING:
     from valkeyctl.agent.metrics.collector import AgentCollector
-    from valkeyctl.agent.selfcheck import SelfCheck
+    from valkeyctl.agent.metrics.selfcheck import SelfCheck
 
 LONG_HOLD_S = 1.0
 """Seconds after which a held start loads the Kubernetes client, because the gate may need new peer addresses."""
@@ -169,7 +169,7 @@ class Agent:
         MemoryGuard(self._topology).run(worker)
 
     def _create_self_check(self) -> SelfCheck:
-        from valkeyctl.agent.selfcheck import SelfCheck
+        from valkeyctl.agent.metrics.selfcheck import SelfCheck
 
         return SelfCheck(self._local, self._topology.peers, self._threads, self._topology.mode)
 

@@ -15,11 +15,11 @@ from tests.desired_states import group_state
 from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import pod, store
-from valkeyctl.agent import selfcheck
 from valkeyctl.agent.env import SELF_CHECK_PATH, Environment
 from valkeyctl.agent.http import AgentHttpServer, Request
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.selfcheck import Problem, SelfCheck
+from valkeyctl.agent.metrics import selfcheck
+from valkeyctl.agent.metrics.selfcheck import Problem, SelfCheck
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Member

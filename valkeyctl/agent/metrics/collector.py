@@ -16,7 +16,7 @@ from valkeyctl.agent.config.users import AppliedUsers
 from valkeyctl.agent.counters import counters
 from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.selfcheck import SelfCheck
+from valkeyctl.agent.metrics.selfcheck import SelfCheck
 from valkeyctl.agent.server.state import ServerState, is_unattached_primary
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, validity_periods

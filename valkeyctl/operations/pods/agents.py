@@ -12,7 +12,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 
 from valkeyctl.agent.env import AGENT_PORT, SELF_CHECK_PATH
-from valkeyctl.agent.selfcheck import Problem
+from valkeyctl.agent.metrics.selfcheck import Problem
 from valkeyctl.dataplane.connection.pool import MAX_PARALLEL, fan_out
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import join_names
