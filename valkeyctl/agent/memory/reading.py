@@ -9,8 +9,8 @@ from pathlib import Path
 
 from valkeyctl.agent.config.live import config_get
 from valkeyctl.agent.ipc import exchange_line
-from valkeyctl.agent.server.client import ServerConnection, info_fields, listed_clients
-from valkeyctl.dataplane.info import Memory, parse_memory
+from valkeyctl.agent.server.client import ServerConnection, info_fields, string_reply
+from valkeyctl.dataplane.info import Memory, parse_client_list, parse_memory
 from valkeyctl.dataplane.memory_budget import LOAN_DIRECTIVES, MIB, MemoryBudget
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.replication.model import is_relay
@@ -53,7 +53,7 @@ class Reading:
     def query(cls, link: ServerConnection, usage: Usage) -> Reading:
         """Query the server. Raises as `config_get`."""
         info, *lists = link.execute(("INFO", "memory", "persistence", "replication", "stats", "keyspace"), *_LIST_LINKS)
-        links = tuple(listed_clients(lists))
+        links = tuple(parse_client_list(b"".join(map(string_reply, lists))))
         fields, config = info_fields(info), config_get(link, ("save", *LOAN_DIRECTIVES))
         return cls(usage, MemoryBudget(usage.limit), parse_memory(fields) or Memory(0, ""), fields, config, links)
 

@@ -11,7 +11,6 @@ A connection never retries a command and never reconnects. Fencing depends on th
 from __future__ import annotations
 
 import contextlib
-import re
 import select
 import socket
 from collections.abc import Callable, Generator, Iterable, Sequence
@@ -238,12 +237,6 @@ def string_reply(reply: Reply) -> bytes:
 def info_fields(reply: Reply) -> dict[str, str]:
     """Return the fields of a reply to `INFO`. Raises MalformedReplyError if the reply is not a string."""
     return parse_info(string_reply(reply))
-
-
-def listed_clients(replies: Iterable[Reply]) -> list[dict[str, str]]:
-    """Return the fields of each client in replies to `CLIENT LIST`. Raises as `string_reply`."""
-    lines = b"".join(map(string_reply, replies)).decode(errors="replace").splitlines()
-    return [dict(re.findall(r"([\w-]+)=(\S*)", line)) for line in lines]
 
 
 def replication_info(link: ServerConnection) -> ServerInfo:

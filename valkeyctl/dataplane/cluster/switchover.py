@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import re
 from contextlib import suppress
 from typing import TYPE_CHECKING, cast
 
 from valkeyctl.dataplane.cluster.parse import ROLE, is_primary
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
-from valkeyctl.dataplane.info import minor_version_tuple, parse_info
+from valkeyctl.dataplane.info import minor_version_tuple, parse_client_list, parse_info
 from valkeyctl.dataplane.wait import Poll
 
 if TYPE_CHECKING:
@@ -38,8 +37,8 @@ def _close_blocked_clients(primary: Server) -> None:
     if parse_info(primary.call(("INFO", "clients"))[0])["blocked_clients"] == "0":
         return
     listed = primary.call(("CLIENT", "PAUSE", PAUSE_MS, "WRITE"), ("CLIENT", "LIST", "TYPE", "normal"))[1]
-    clients = (dict(re.findall(rb"(\S+?)=(\S*)", line)) for line in cast("bytes", listed).splitlines())
-    blocked = (one[b"id"] for one in clients if b"b" in one[b"flags"] and not one[b"user"].startswith(b"_"))
+    clients = parse_client_list(cast("bytes", listed))
+    blocked = (one["id"] for one in clients if "b" in one["flags"] and not one["user"].startswith("_"))
     # `XREAD` is no write, so only a pause of all commands keeps a client from blocking again.
     primary.call(*(("CLIENT", "KILL", "ID", one) for one in blocked), ("CLIENT", "PAUSE", PAUSE_MS, "ALL"))
 
