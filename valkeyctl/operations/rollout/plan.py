@@ -2,7 +2,7 @@
 
 A rollout moves Pods to the latest template without interrupting service (ADR 17). It first replaces Pods that run no
 server. Then, for each shard, it replaces the replicas one by one, waiting for each to synchronize, switches the primary
-over, and replaces the former primary. A batch of shards takes these steps together. A replication group is a single
+over, and replaces the old primary. A batch of shards takes these steps together. A replication group is a single
 shard with index 0. Pods that get their first volume go in ascending order, with more switchovers (ADR 32). Every step
 is planned from freshly observed state, so a rollout can be interrupted at any point.
 
@@ -77,7 +77,7 @@ def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
     """Return the members whose Pod is outdated and runs no server.
 
     An old template can no longer be fixed, so only a replacement helps these Pods. They hold no data outside their
-    volumes, so all of them can be replaced at once. This is how a corrected configuration reaches them. They keep
+    volumes, so all of them can be replaced together. This is how a corrected configuration reaches them. They keep
     a bound volume, which may have the only copy.
     """
     return tuple(
@@ -90,7 +90,7 @@ def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
 
 
 def _await_new_volumes(pods: Pods, batch: Sequence[_OutdatedShard]) -> Await | None:
-    """Return a wait if a shard is about to give up a volume, and an updated member's own is not complete."""
+    """Return a wait if a shard is about to delete a PVC, and an updated member's own is not complete."""
     for shard, members in batch:
         if any(pods[member].volume_change for member in members):
             for member, server in shard.servers.items():
@@ -179,7 +179,7 @@ def _with_rest_of_batch(
 ) -> tuple[Member, ...]:
     """Return the `unhealthy` members and the next replicas of other partly updated shards, at most `size` in all.
 
-    After a batch's switchovers, only the last former primaries may still be resynchronizing. Replacing those alone
+    After a batch's switchovers, only the last demoted primaries may still be resynchronizing. Replacing those alone
     would split the batch, and add a round of waiting.
     """
     skipped = {member.shard for member in unhealthy}
@@ -341,7 +341,7 @@ def _describe_only_member(
 
 
 def _describe_order(instance: ObservedInstance, shard: ObservedShard, outdated: Sequence[Member]) -> Iterator[str]:
-    """Yield a shard's steps: the replicas, the switchover, the former primary, and any switch back to it."""
+    """Yield a shard's steps: the replicas, the switchover, the old primary, and any switch back to it."""
     primary, desired = shard.primary, shard.desired_primary
     yield from (str(member) for member in outdated if member != primary)
     if primary is None or primary not in outdated:

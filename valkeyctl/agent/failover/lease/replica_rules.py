@@ -85,10 +85,10 @@ def _is_blocked_only_copy(state: LeaseState, peers: PeerStatuses) -> bool:
 
 
 def _await_switchover(state: LeaseState, previous: HolderIdentity) -> Action:
-    """Act as a switchover target: arm the fence and wait for the former holder to promote the local server.
+    """Act as a switchover target: arm the fence and wait for the previous holder to promote the local server.
 
-    This agent must not promote its server while the former holder can accept writes. It clears `stay_primary` only
-    after the former holder's deadline has passed, or after it retires or reports a replica with a disarmed fence.
+    This agent must not promote its server while the old primary can accept writes. It clears `stay_primary` only
+    after the previous holder's deadline has passed, or after it retires or reports a replica with a disarmed fence.
     """
     if previous == state.retired or (
         state.observed is not None
