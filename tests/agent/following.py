@@ -89,6 +89,7 @@ class FollowingPods(GroupPods):
         pod = self.pods[member]
         manifest = pod_builders.pod(0, member.ordinal, revision=self.revision, podIP=pod.address)
         manifest["metadata"] |= {"name": pod.name, "namespace": NAMESPACE, "generateName": f"{INSTANCE}-s0-"}
+        manifest["metadata"]["uid"] = pod.environment["POD_UID"]
         manifest["spec"]["nodeName"] = pod.environment["NODE_NAME"]
         manifest["metadata"]["labels"] |= pod_builders.labels(0, INSTANCE)
         manifest["metadata"]["ownerReferences"][0]["name"] = f"{INSTANCE}-s0"
