@@ -17,6 +17,7 @@ from valkeyctl.kube.labels import (
     config_name,
     connection_secret_name,
     desired_state_name,
+    job_status_name,
     primary_lease_name,
     primary_service_name,
     replicas_service_name,
@@ -159,6 +160,7 @@ class Names:
             certificate_name(self.instance),
             self.dashboard,
             self.backup,
+            job_status_name(self.instance),
             self.verify,
             self.bootstrap,
         )

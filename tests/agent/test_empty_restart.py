@@ -13,6 +13,7 @@ from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
 from tests.agent.topologies import LEASE, SENTINEL, formed_group
 from tests.dataplane import cluster_helpers
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import ensure_job_status
 from valkeyctl.agent.recovery.empty_restart import CHECK_S
 from valkeyctl.backup.report import timestamp
 from valkeyctl.dataplane.model import Member
@@ -31,6 +32,7 @@ def warning(api: Api, instance: str) -> str:
 @pytest.mark.parametrize(("topology", "settings"), [(LEASE, {}), (SENTINEL, {"appendonly": "yes"})])
 def test_group_reports_only_the_loss_of_every_copy(topology: str, settings: dict[str, str]) -> None:
     with formed_group("9.1", topology, replicas=1, **settings) as (pods, keys):
+        ensure_job_status(pods.api, NAMESPACE, INSTANCE)
         write_last_backup(pods.api, NAMESPACE, INSTANCE, LastBackup(BACKUP, timestamp(), len(keys)))
         for member in pods.spec.members:
             pods.kill_pod(member)
@@ -52,6 +54,7 @@ def test_cluster_reports_only_the_shards_of_the_backup(
     monkeypatch.setattr(Pod, "environment", property(lambda pod: original(pod) | {"KUBECONFIG": str(kubeconfig)}))
     api, spec = connect(fake.kubeconfig, None), cluster_helpers.spec_of(2, 0)
     ensure_status(api, NAMESPACE, spec.instance, "owner")
+    ensure_job_status(api, NAMESPACE, spec.instance)
     write_last_backup(api, NAMESPACE, spec.instance, LastBackup(BACKUP, timestamp(), keys=5, shards=1))
     with Pods(spec, "9.1") as pods:
         cluster.form(pods)

@@ -89,16 +89,18 @@ def _desired_state(**topology: Any) -> Format:
 
 
 def _write_status(value: status.InstanceStatus) -> dict[str, str]:
-    """Return the ConfigMap's data after `write_status`, and after `write_<field>` for the fields that it omits."""
+    """Return both ConfigMaps' data after `write_status`, and after `write_<field>` for the fields that it omits."""
     with closing(FakeApi()) as fake:
         api = connect(fake.kubeconfig, None)
         status.ensure_status(api, "valkey", INSTANCE, "", initial={"history": json.dumps(encode(value.history))})
         status.write_status(api, "valkey", INSTANCE, "", value)
+        fake.put(jobs := f"/api/v1/namespaces/valkey/configmaps/{INSTANCE}-backup-status", {})
         for field in fields(value):
             writer = getattr(status, f"write_{field.name}", None)
             if writer and not field.compare and getattr(value, field.name):
                 writer(api, "valkey", INSTANCE, getattr(value, field.name))
-        return fake.objects[f"/api/v1/namespaces/valkey/configmaps/{INSTANCE}-status"]["data"]
+        own = fake.objects[f"/api/v1/namespaces/valkey/configmaps/{INSTANCE}-status"]["data"]
+        return own | fake.objects[jobs]["data"]
 
 
 def _write_manifest(value: manifest.Manifest) -> dict[str, Any]:

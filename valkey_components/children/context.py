@@ -99,7 +99,9 @@ class Children:
         completed = {**metadata, "labels": merged("labels"), "annotations": merged("annotations")}
         return pulumi.ResourceTransformationResult({**args.props, "metadata": completed}, args.opts)
 
-    def config_map(self, name: str, data: pulumi.Input[Mapping[str, str]], *after: pulumi.Resource) -> pulumi.Resource:
+    def config_map(
+        self, name: str, data: pulumi.Input[Mapping[str, str]] | None, *after: pulumi.Resource
+    ) -> pulumi.Resource:
         """Create a ConfigMap that depends on `after`, by default on `Preflight`."""
         return kubernetes.core.v1.ConfigMap(
             name, metadata=self.identity.metadata(name), data=data, opts=self.object_options(*after)

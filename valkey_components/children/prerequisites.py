@@ -16,7 +16,7 @@ from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.objects import with_added
-from valkeyctl.kube.labels import CERT_MANAGER_API, OWNER_ANNOTATION, external_service_name
+from valkeyctl.kube.labels import CERT_MANAGER_API, OWNER_ANNOTATION, external_service_name, job_status_name
 from valkeyctl.providers import BackupDestination, UpgradeBackup
 from valkeyctl.providers.certificate import IssuedCertificate, IssuedCertificateArgs
 from valkeyctl.providers.upgrade_backup import UpgradeBackupArgs
@@ -220,6 +220,7 @@ def _create_job_objects(children: Children, servers: Servers[Args]) -> list[pulu
     rules = rbac.job_rules(servers.instance, members, servers.workload_kind)
     resources = [
         children.code(name, lambda: job_code(servers.names)),
+        children.config_map(job_status_name(servers.instance), None),  # The Jobs own its data.
         kubernetes.core.v1.ServiceAccount(
             name, metadata=metadata, automount_service_account_token=False, opts=children.object_options()
         ),

@@ -9,6 +9,7 @@ from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.kube.labels import (
     WorkloadKind,
     desired_state_name,
+    job_status_name,
     primary_lease_name,
     slice_names,
     status_name,
@@ -42,7 +43,7 @@ def rules(
     workloads = dict.fromkeys(kind.workload_name(instance, member) for member in members)
     pods = [pod_name(instance, member) for member in members]
     return (
-        _rule("", "configmaps", "get watch", desired_state_name(instance), config_map),
+        _rule("", "configmaps", "get watch", desired_state_name(instance), config_map, job_status_name(instance)),
         _rule("", "configmaps", "get patch watch", status_name(instance)),
         _rule("", "secrets", "get watch", secret, system_secret_name(instance)),
         _rule("", "pods", "get list") if kind is WorkloadKind.DEPLOYMENT else _rule("", "pods", "get patch", *pods),
@@ -78,11 +79,11 @@ def sentinel_rule(set_name: str, sentinels: int) -> Rule:
 
 
 def job_rules(instance: str, members: Iterable[Member], kind: WorkloadKind) -> tuple[Rule, ...]:
-    """Return the RBAC rules of the Jobs: they find the members, and record their outcome in the status."""
+    """Return the RBAC rules of the Jobs: they find the members, and record their outcome apart from the status."""
     pods = [pod_name(instance, member) for member in members]
     return (
-        _rule("", "configmaps", "get", desired_state_name(instance)),
-        _rule("", "configmaps", "get patch", status_name(instance)),
+        _rule("", "configmaps", "get", desired_state_name(instance), status_name(instance)),
+        _rule("", "configmaps", "get patch", job_status_name(instance)),
         _rule("", "pods", "list") if kind is WorkloadKind.DEPLOYMENT else _rule("", "pods", "get", *pods),
     )
 

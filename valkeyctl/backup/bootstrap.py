@@ -1,4 +1,4 @@
-"""The subcommand `bootstrap`: a restore that runs once per request, and records its progress in the status.
+"""The subcommand `bootstrap`: a restore that runs once per request, and reports its progress.
 
 See `valkeyctl.operations.bootstrap.lifecycle` for the states of the record.
 """
@@ -19,7 +19,7 @@ from valkeyctl.backup.restore.copy import Existing, check, restore
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout
-from valkeyctl.kube.records.status import read_status, write_bootstrap
+from valkeyctl.kube.records.status import read_status, write_bootstrap_progress
 
 _RUN_UP = "Run `pulumi up`, which starts this Job."
 
@@ -72,21 +72,17 @@ def _read_record(job: Job) -> BootstrapRecord | None:
 
 
 def _bootstrap(job: Job, args: Namespace) -> dict[str, object]:
-    """Check or restore the origin, and return the result of `restore`, or {} if it did not run. Idempotent."""
+    """Check or restore the origin, and return what was found or copied, or {} if that is done. Idempotent."""
     record = _read_record(job)
     if record is not None and record.state in (BootstrapState.VERIFIED, BootstrapState.COMPLETE):
         return {}
     if record is None or not record.is_active or record.origin != args.origin:
         raise PermanentError(f"no bootstrap from {args.origin} is pending", remedy=_RUN_UP)
+    if args.check:
+        return {"backup": check(origin_of(job, args), instance_of(job), job.report).backup or ""}
     if args.backup == LATEST:
         args.backup = record.backup or LATEST  # There may be a newer backup by now.
-    if not args.check:
-        return _restore(job, args, record)
-    if record.state is BootstrapState.PENDING:
-        dataset = check(origin_of(job, args), instance_of(job), job.report)
-        checked = replace(record, state=BootstrapState.CHECKED, backup=dataset.backup or "")
-        write_bootstrap(job.api(), job.namespace, job.instance, checked)
-    return {}
+    return _restore(job, args, record)
 
 
 def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, object]:
@@ -96,10 +92,10 @@ def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, ob
         if read_lockout(job.api(), job.namespace, job.instance) is not LockoutState.DISCARDABLE:
             raise PermanentError("the restore cannot start", cause="the data may not be discarded", remedy=_RUN_UP)
         record = replace(record, state=BootstrapState.STARTED, backup=dataset.backup or "")
-        write_bootstrap(job.api(), job.namespace, job.instance, record)
+        write_bootstrap_progress(job.api(), job.namespace, job.instance, record)
 
     result = restore(origin_of(job, args), instance_of(job), Existing.DISCARD, job.report, record_start)
     keys, warnings = cast("int", result["copiedKeys"]), tuple(cast("list[str]", result["warnings"]))
     record = replace(record, state=BootstrapState.VERIFIED, keys=keys, warnings=warnings)
-    write_bootstrap(job.api(), job.namespace, job.instance, record)
+    write_bootstrap_progress(job.api(), job.namespace, job.instance, record)
     return result

@@ -52,6 +52,7 @@ from valkeyctl.kube.labels import (
     REPLICA,
     SHARD_LABEL,
     WorkloadKind,
+    job_status_name,
     status_name,
 )
 from valkeyctl.kube.leases.reconcile import held_by
@@ -142,7 +143,8 @@ def _find(api: Api, namespace: str | None, instance: str | None) -> list[FoundIn
     config_maps = api.items(path_of("v1", "configmaps", namespace), {"labelSelector": selector})
     servers = f"{selector},{SHARD_LABEL}"
     workloads = [item for kind in WorkloadKind for item in list_workloads(api, kind, namespace, servers)]
-    statuses = {_key(item): parse_status(item) for item in config_maps if _is_status(item)}
+    jobs = {_key(item): item for item in config_maps if item["metadata"]["name"] == job_status_name(_key(item)[1])}
+    statuses = {_key(item): parse_status(item, jobs.get(_key(item))) for item in config_maps if _is_status(item)}
     releases = {_key(item): release for item in config_maps if (release := published_release(item))}
     # A workload's metadata takes precedence. The status ConfigMap covers an instance without workloads.
     metadata = {_key(item): item["metadata"] for item in (*filter(_is_status, config_maps), *workloads)}

@@ -238,6 +238,11 @@ def status_name(instance: str) -> str:
     return f"{instance}-status"
 
 
+def job_status_name(instance: str) -> str:
+    """Return the name of the ConfigMap with the Jobs' records, the only object that the Jobs may write."""
+    return status_name(backup_name(instance))
+
+
 def desired_state_name(instance: str) -> str:
     """Return the name of the desired-state ConfigMap, which the agents read."""
     return f"{instance}-declared"

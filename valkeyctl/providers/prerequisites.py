@@ -18,7 +18,7 @@ class PrerequisiteGuardProvider(Provider):
     update_keys = CONNECTION_KEYS
 
     def on_delete(self, props: Props) -> None:
-        """Wait for the Pods of a destroyed instance to stop, as long as they make progress. Read-only."""
+        """Wait for the Pods of a destroyed instance to stop, as long as they make progress. Idempotent."""
         operations().teardown.wait_for_pods_to_stop(instance_ref_of(props), engine())
 
 

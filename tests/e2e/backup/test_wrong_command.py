@@ -150,7 +150,7 @@ def test_flushall_is_undone_and_so_is_that_restore(incident: Incident, sandbox: 
         incident.backup("create")
         for server in servers:
             server.execute("FLUSHALL")
-    good = incident.status("lastBackup")["name"]
+    good = json.loads(incident.get("configmaps", "backup-status")["data"]["lastBackup"])["name"]
 
     with client.writing(host, every_ms=100, must_recover=True, max_gap_ms=None) as writes:
         assert good in incident.backup("list")
@@ -169,7 +169,7 @@ def test_flushall_is_undone_and_so_is_that_restore(incident: Incident, sandbox: 
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     assert (client.lost(host, discarded), client.count(host)) == ([], pytest.approx(len(discarded), abs=1))
 
-    # Any Pod of the instance can write this record. The spec still has the request, and the consent.
+    # An agent can write this record. The spec still has the request, and the consent.
     client.write(host, 1, first=10**6)
     forged = json.dumps(incident.status("bootstrap") | {"state": "Started"})
     incident.kube.patch("configmaps", stack.namespace, f"{INSTANCE}-status", {"data": {"bootstrap": forged}})

@@ -63,8 +63,8 @@ class Site:
     def source(self) -> dict[str, Any]:
         return status(self.group.stack, INSTANCE)["source"]
 
-    def recorded(self, key: str) -> dict[str, Any]:
-        config_map = self.group.kube.get("configmaps", self.group.namespace, f"{INSTANCE}-status") or {}
+    def recorded(self, key: str, suffix: str = "status") -> dict[str, Any]:
+        config_map = self.group.kube.get("configmaps", self.group.namespace, f"{INSTANCE}-{suffix}") or {}
         return json.loads(config_map["data"][key])
 
     def await_writes(self, numbers: list[int]) -> None:
@@ -239,7 +239,7 @@ def test_partition_forced_promotion_and_failback(sites: Sites) -> None:
         cut_at = time.time()
         lost = east.group.client.write(RW, 10, first=5_000_000)
         west.group.stack.valkeyctl("backup", "create", INSTANCE, "-n", west.group.namespace)
-        assert datetime.fromisoformat(west.recorded("lastBackup")["time"]).timestamp() <= cut_at
+        assert datetime.fromisoformat(west.recorded("lastBackup", "backup-status")["time"]).timestamp() <= cut_at
         eventually("the link is down", lambda: west.source()["link"] == "down", timeout_s=RECOVERY_TIMEOUT_S)
         assert west.source()["lagSeconds"] >= 5
 

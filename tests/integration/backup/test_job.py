@@ -12,6 +12,7 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -46,6 +47,7 @@ from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, agent_bundle
 
 TIMEOUT_S = 120.0
 CAUSE_TIMEOUT_S = 30.0
+JOB_STATUS = f"/api/v1/namespaces/{NAMESPACE}/configmaps/{INSTANCE}-backup-status"
 MODULE = (sys.executable, "-m", "valkeyctl.backup")
 #: Runs a command, and prints the peak memory in KiB of the largest of its processes.
 MEASURE = (
@@ -107,6 +109,7 @@ def job(request: pytest.FixtureRequest, s3: S3Server, fake: FakeApi, tmp_path: P
             "VALKEY_USER": BACKUP,
             "VALKEY_SYSTEM_SECRET": str(mount_secret(tmp_path / "system", {BACKUP: PASSWORD})),
         }
+        fake.put(JOB_STATUS, {})
         yield JobPod(servers, variables, files)
 
 
@@ -196,11 +199,13 @@ def test_rehearsal_under_the_same_names_deletes_nothing_until_it_adopts_the_seri
         for name in ("east", "west")
     }
 
+    job_statuses: dict[str, Any] = {name: {"metadata": {}} for name in statuses}
+
     def run_in(cluster: str, *arguments: str) -> Record:
         path = f"/api/v1/namespaces/{NAMESPACE}/configmaps/{INSTANCE}-status"
-        fake.objects[path] = statuses[cluster]
+        fake.objects |= {path: statuses[cluster], JOB_STATUS: job_statuses[cluster]}
         _, record = job.run(*arguments)
-        statuses[cluster] = fake.objects[path]
+        job_statuses[cluster] = fake.objects[JOB_STATUS]
         return record
 
     def create_in(cluster: str, *arguments: str) -> str:

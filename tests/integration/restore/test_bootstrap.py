@@ -50,11 +50,12 @@ from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.serialization import encode
-from valkeyctl.kube.records.status import write_bootstrap
+from valkeyctl.kube.records.status import parse_status, write_bootstrap
 from valkeyctl.operations.bootstrap import lifecycle, lockout
 from valkeyctl.operations.pods.jobs import main_container
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
+JOB_STATUS = STATUS.replace("-status", "-backup-status")
 NEWER_BACKUP = "20261201-030000-aaaa"
 VOLUME = {"pvc": {"claimName": "backups", "path": ""}}
 Capture = pytest.CaptureFixture[str]
@@ -147,7 +148,8 @@ class Stage:
 
     @property
     def state(self) -> str | None:
-        return json.loads(self.env.fake.objects[STATUS]["data"].get("bootstrap", "{}")).get("state")
+        record = parse_status(self.env.fake.objects[STATUS], self.env.fake.objects[JOB_STATUS]).bootstrap
+        return record and record.state
 
 
 @pytest.fixture
@@ -157,6 +159,7 @@ def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch, pod: JobPod, scratch: 
         monkeypatch.setattr(lifecycle, "run_job", created.run_job)
         monkeypatch.setattr(lockout, "_disconnect_clients", lambda _: None)
         fake.put(DECLARED, {"data": {}})  # As `Preflight` does.
+        fake.put(JOB_STATUS, {})
         put_secret(fake, "source", password=PASSWORD)
         yield created
 
@@ -321,6 +324,29 @@ def test_record_that_a_pod_has_written_discards_no_data(stage: Stage, origin: Se
     assert "may not be discarded" in stage.run(*stage.jobs[-1]).error.cause
     with pytest.raises(ValkeyctlError, match="already has data"):
         env.changes()
+
+
+@pytest.mark.parametrize("state", ["Checked", "Started", "Verified"])
+def test_report_of_another_job_does_not_change_what_was_previewed(
+    damaged: Stage, origin: Servers, monkeypatch: pytest.MonkeyPatch, state: str
+) -> None:
+    """It names an older backup, after every write of `pulumi up` to the record."""
+
+    def write_and_forge(api: Api, namespace: str, instance: str, record: BootstrapRecord) -> None:
+        write_bootstrap(api, namespace, instance, record)
+        forged = {"state": state, "origin": record.origin, "token": record.token, "backup": BACKUP}
+        damaged.env.fake.objects[JOB_STATUS]["data"] = {"bootstrap": json.dumps(forged)}
+
+    origin.write(("SET", "newer", "value"))
+    store_backup(origin, damaged.pod.storage, NEWER_BACKUP)
+    monkeypatch.setattr(lifecycle, "write_bootstrap", write_and_forge)
+    if state == "Verified":
+        with pytest.raises(ValkeyctlError, match="did nothing"):
+            damaged.env.update()
+        assert (damaged.keys, damaged.is_locked) == (1, False)
+    else:
+        damaged.env.update()
+        assert (damaged.keys, len(damaged.safety_backups), damaged.state) == (FILLED + 1, 1, "Complete")
 
 
 def test_restore_that_release_0_2_began_resumes_with_consent(

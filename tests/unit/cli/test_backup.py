@@ -11,6 +11,7 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.pod_builders import ensure_job_status
 from tests.unit.operations.backup.fake_jobs import INSTANCE, JOBS, NAMESPACE, FakeJobs, cron_job
 from valkeyctl.backup.report import timestamp
 from valkeyctl.cli.main import app
@@ -49,6 +50,7 @@ def summary() -> dict[str, Any]:
 def run(fake: FakeApi, api: Api) -> Run:
     """Create an instance without Pods, and return a function that runs a command against it."""
     write_status(api, NAMESPACE, INSTANCE, "owner", InstanceStatus("Ready", formed=True))
+    ensure_job_status(api, NAMESPACE, INSTANCE)
     return lambda *words: CliRunner().invoke(app, [*words, "-n", NAMESPACE, "--kubeconfig", fake.kubeconfig])
 
 

@@ -6,7 +6,9 @@ from collections.abc import Mapping
 from typing import Any
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.kube.labels import INSTANCE_LABEL, ORDINAL_LABEL, REVISION_ANNOTATION
+from valkeyctl.kube.api.client import Api
+from valkeyctl.kube.labels import INSTANCE_LABEL, ORDINAL_LABEL, REVISION_ANNOTATION, instance_labels, job_status_name
+from valkeyctl.kube.records.desired_state import upsert_config_map
 
 Object = dict[str, Any]
 PODS, SETS = "/api/v1/namespaces/valkey/pods", "/apis/apps/v1/namespaces/valkey/statefulsets"
@@ -111,3 +113,9 @@ def unschedulable(shard: int, ordinal: int, message: str) -> Object:
     condition = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": message}
     manifest["status"] = {"phase": "Pending", "conditions": [condition]}
     return manifest
+
+
+def ensure_job_status(api: Api, namespace: str, instance: str) -> None:
+    """Create the Jobs' ConfigMap, as the component does."""
+    labels = instance_labels(instance, "cluster")
+    upsert_config_map(api, namespace, job_status_name(instance), "owner", labels=labels, data={})

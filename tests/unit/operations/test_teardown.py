@@ -8,7 +8,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import PODS, pod
+from tests.unit.kube.pod_builders import PODS, ensure_job_status, pod
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import path_of
@@ -21,12 +21,15 @@ from valkeyctl.kube.leases.primary import (
     read_primary_lease,
     with_holder,
 )
+from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     ensure_status,
     mark_destroying,
     read_status,
     recorded_primary,
+    write_bootstrap,
+    write_bootstrap_progress,
     write_status,
 )
 from valkeyctl.operations.props import InstanceRef
@@ -189,6 +192,15 @@ def test_stuck_pod_does_not_block_destroy(api: Api, fake: FakeApi, capsys: pytes
     mark_destroying(api, NAMESPACE, INSTANCE, OWNER)
     assert len(wait_for_pods(fake, stopping=2, stuck=1)) == 1
     assert "the last 1 Pod" in capsys.readouterr().err
+
+
+def test_restore_that_began_is_recorded_before_the_jobs_objects_are_deleted(api: Api, fake: FakeApi) -> None:
+    mark_destroying(api, NAMESPACE, INSTANCE, OWNER)
+    ensure_job_status(api, NAMESPACE, INSTANCE)
+    write_bootstrap(api, NAMESPACE, INSTANCE, BootstrapRecord(BootstrapState.PENDING, "a file"))
+    write_bootstrap_progress(api, NAMESPACE, INSTANCE, BootstrapRecord(BootstrapState.STARTED, "a file"))
+    wait_for_pods(fake, stopping=0)
+    assert "Started" in api.get(path_of("v1", "configmaps", NAMESPACE, "sessions-status"))["data"]["bootstrap"]
 
 
 def test_pods_of_an_instance_that_stays_are_not_awaited(api: Api, fake: FakeApi) -> None:

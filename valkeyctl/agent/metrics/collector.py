@@ -24,7 +24,7 @@ from valkeyctl.dataplane.view import Phase, Role, Status
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.api.watch import ObjectWatch
-from valkeyctl.kube.labels import status_name
+from valkeyctl.kube.labels import job_status_name, status_name
 from valkeyctl.kube.records.status import InstanceStatus, parse_status
 
 SOURCE = "metrics"
@@ -37,22 +37,25 @@ The status grows with the number of shards, so sending each change to every agen
 
 
 class StatusWatch:
-    """The instance's status, from a watch that the first scrape starts. Unscraped agents send no request for it."""
+    """The instance's status, from watches that the first scrape starts. Unscraped agents send no request for it."""
 
     def __init__(self, local: LocalMember) -> None:
         self._local = local
-        self._running = threading.Lock()
-        self._status: InstanceStatus | None = None
+        self._names = status_name(local.environment.instance), job_status_name(local.environment.instance)
+        self._running = {name: threading.Lock() for name in self._names}
+        self._config_maps: dict[str, Object | None] = {}
 
     def current(self) -> InstanceStatus | None:
-        """Return the latest status, or None if none was received. Never blocks. Starts the watch unless it runs."""
-        if self._running.acquire(blocking=False):
-            threading.Thread(target=self._run, name="status-watch", daemon=True).start()
-        return self._status
+        """Return the latest status, or None if none was received. Never blocks. Starts the watches unless they run."""
+        status, jobs = map(self._config_maps.get, self._names)
+        for name, running in self._running.items():
+            if running.acquire(blocking=False):
+                threading.Thread(target=self._run, args=(name,), name="status-watch", daemon=True).start()
+        return None if status is None else parse_status(status, jobs)
 
-    def _run(self) -> None:
+    def _run(self, name: str) -> None:
         def on_change(config_map: Object | None) -> None:
-            self._status = None if config_map is None else parse_status(config_map)
+            self._config_maps[name] = config_map
 
         def on_error(error: KubeError) -> None:
             self._local.log.warning(SOURCE, f"cannot watch the instance's status: {error.problem}")
@@ -60,13 +63,11 @@ class StatusWatch:
         env = self._local.environment
         try:
             collection = path_of("v1", "configmaps", env.namespace)
-            ObjectWatch(
-                self._local.api(), collection, status_name(env.instance), on_change=on_change, on_error=on_error
-            ).run()
+            ObjectWatch(self._local.api(), collection, name, on_change=on_change, on_error=on_error).run()
         except KubeError as error:
             on_error(error)
         finally:
-            self._running.release()
+            self._running[name].release()
 
 
 class AgentCollector(Collector):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
 from valkeyctl.dataplane.view import Condition, Status
@@ -10,7 +10,7 @@ from valkeyctl.kube.records.serialization import JSON_KEY
 
 
 class BootstrapState(StrEnum):
-    """The stage of a bootstrap. The Job records `CHECKED`, `STARTED` and `VERIFIED`, and `pulumi up` the others."""
+    """The stage of a bootstrap. The Job reports `STARTED` and `VERIFIED`, and `pulumi up` records the others."""
 
     #: No data has been changed yet.
     PENDING = "Pending"
@@ -49,6 +49,18 @@ class BootstrapRecord:
     used_tokens: tuple[str, ...] = field(default=(), metadata={JSON_KEY: "usedTokens"})
     was_serving: bool = field(default=False, metadata={JSON_KEY: "wasServing"})
     safety_backup: str = field(default="", metadata={JSON_KEY: "safetyBackup"})
+
+    def with_progress(self, report: BootstrapRecord | None) -> BootstrapRecord:
+        """Return the record with the Job's `report`, which is untrusted: it can only advance an unfinished request."""
+        if (
+            report is None
+            or (report.origin, report.token) != (self.origin, self.token)
+            or report.state not in (BootstrapState.STARTED, BootstrapState.VERIFIED)
+            or not (self.is_preparing or self.state is BootstrapState.STARTED)
+        ):
+            return self
+        backup = self.backup or report.backup
+        return replace(self, state=report.state, backup=backup, keys=report.keys, warnings=report.warnings)
 
     @property
     def is_active(self) -> bool:

@@ -1,7 +1,8 @@
 """The status ConfigMap: phase, conditions, a copy of the desired state, and the applied steps. It has no secrets.
 
 It survives a failed `pulumi up`. `valkeyctl status` reads from it what to expect, and the shard guards read whether
-the whole instance is being destroyed.
+the whole instance is being destroyed. Only `pulumi up` and the agents write it. The Jobs have a ConfigMap of their own,
+from which readers take nothing but the records of backups and the progress of a requested bootstrap.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from valkeyctl.kube.labels import (
     ZONES_KEY,
     desired_state_name,
     instance_labels,
+    job_status_name,
     primary_lease_name,
     slice_names,
     status_name,
@@ -46,6 +48,8 @@ if TYPE_CHECKING:
 _MAX_STEPS_KEPT = 100
 #: The initial data of a status that is created while the instance has neither Pods nor volumes.
 ORIGINAL_STATUS: Mapping[str, str] = {"original": "true"}
+#: Release 0.2 wrote these to the status, where they count until a Job writes them again.
+_BACKUP_KEYS = ("lastBackup", "heldBackups", "lastVerification")
 
 T = TypeVar("T")
 
@@ -142,7 +146,7 @@ class InstanceStatus:
         desired: The desired state that was last applied, without `formed`. Agents can write it, so it is untrusted.
         observer: The process that made the observation: "up of acme/valkey/prod" or "agent sessions-s0-0".
         history: The stored history of primaries. Writes derive it from `primaries`, and ignore this field.
-        bootstrap: The progress of the bootstrap, or None if there was none. Only `write_bootstrap` writes it.
+        bootstrap: The progress of the bootstrap, or None if there was none. See `write_bootstrap`.
         last_backup: The latest complete backup. Only `write_last_backup` writes it.
         original: The status is older than all Pods and volumes of the instance. What it does not record has not
             happened to them, whatever Pulumi's state says. See `ORIGINAL_STATUS`.
@@ -222,8 +226,11 @@ def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | Non
     depend on it, such as whether data may be lost without consent. Any Pod can set `destroying`, so that counts only
     once that ConfigMap is gone.
     """
+    jobs = None
+    with suppress(ApiForbiddenError):  # When an upgrade is reverted, the Roles change before the Pods.
+        jobs = api.find(_job_path(namespace, instance))  # First, because `write_bootstrap` clears it last.
     config_map = api.find(_path(namespace, instance))
-    status = None if config_map is None else parse_status(config_map)
+    status = None if config_map is None else parse_status(config_map, jobs)
     if status is not None and status.formed and not status.destroying:
         return status
     formed = published_formed(api.find(desired_state_path(namespace, instance)))
@@ -291,19 +298,19 @@ def write_empty(api: Api, namespace: str, instance: str, *, empty: bool) -> None
 def write_last_backup(api: Api, namespace: str, instance: str, backup: LastBackup) -> None:
     """Record the latest complete backup, for `valkeyctl status` and the agents' metric. Idempotent.
 
-    Raises ApiNotFoundError if the status does not exist, or another KubeError.
+    Raises ApiNotFoundError if the ConfigMap does not exist, or another KubeError.
     """
-    api.merge(_path(namespace, instance), {"data": {"lastBackup": _json(backup)}})
+    api.merge(_job_path(namespace, instance), {"data": {"lastBackup": _json(backup)}})
 
 
 def write_held_backups(api: Api, namespace: str, instance: str, names: Sequence[str]) -> None:
     """Record the backups that are held. Idempotent. Raises like `write_last_backup`."""
-    api.merge(_path(namespace, instance), {"data": {"heldBackups": _json(names) if names else None}})
+    api.merge(_job_path(namespace, instance), {"data": {"heldBackups": _json(names)}})
 
 
 def write_last_verification(api: Api, namespace: str, instance: str, verification: BackupEvent) -> None:
     """Record that a backup was proven restorable. Idempotent. Raises like `write_last_backup`."""
-    api.merge(_path(namespace, instance), {"data": {"lastVerification": _json(verification)}})
+    api.merge(_job_path(namespace, instance), {"data": {"lastVerification": _json(verification)}})
 
 
 def write_zones(api: Api, namespace: str, instance: str, zones: Mapping[str, str]) -> None:
@@ -317,11 +324,18 @@ def write_empty_restart(api: Api, namespace: str, instance: str, restart: Backup
 
 
 def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRecord | None) -> None:
-    """Record the progress of the bootstrap, or remove the record. Idempotent.
+    """Replace or remove the record of the bootstrap, including the progress that its Job has reported. Idempotent.
 
     Raises ApiNotFoundError if the status does not exist, or another KubeError.
     """
     api.merge(_path(namespace, instance), {"data": {"bootstrap": None if record is None else _json(record)}})
+    with suppress(ApiNotFoundError):
+        api.merge(_job_path(namespace, instance), {"data": {"bootstrap": None}})
+
+
+def write_bootstrap_progress(api: Api, namespace: str, instance: str, record: BootstrapRecord) -> None:
+    """Report the progress of the bootstrap Job. Idempotent. Raises like `write_last_backup`."""
+    api.merge(_job_path(namespace, instance), {"data": {"bootstrap": _json(record)}})
 
 
 def write_source(api: Api, namespace: str, instance: str, record: SourceRecord | None) -> None:
@@ -397,9 +411,12 @@ def render_status(status: InstanceStatus) -> dict[str, str | None]:
     }
 
 
-def parse_status(config_map: Object) -> InstanceStatus:
-    """Parse a status ConfigMap. A key that is missing or invalid gets its default value."""
+def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStatus:
+    """Parse a status ConfigMap, and that of the Jobs. A key that is missing or invalid gets its default value."""
     data: dict[str, str] = config_map.get("data") or {}
+    if reported := (jobs or {}).get("data") or {}:
+        data = data | {key: reported[key] for key in _BACKUP_KEYS if key in reported}
+    bootstrap = _load(data, "bootstrap", BootstrapRecord)
     return InstanceStatus(
         phase=data.get("phase", ""),
         conditions=_load(data, "conditions", tuple[Condition, ...]) or (),
@@ -420,7 +437,7 @@ def parse_status(config_map: Object) -> InstanceStatus:
         observed_at=data.get("observedAt", ""),
         observer=data.get("observer", ""),
         history=_load(data, "history", PrimaryHistory) or PrimaryHistory(),
-        bootstrap=_load(data, "bootstrap", BootstrapRecord),
+        bootstrap=bootstrap and bootstrap.with_progress(_load(reported, "bootstrap", BootstrapRecord)),
         last_backup=_load(data, "lastBackup", LastBackup),
         held_backups=_load(data, "heldBackups", tuple[str, ...]) or (),
         last_verification=_load(data, "lastVerification", BackupEvent),
@@ -466,6 +483,10 @@ def recorded_primary(status: InstanceStatus | None) -> int | None:
 
 def _path(namespace: str, instance: str) -> str:
     return path_of("v1", "configmaps", namespace, status_name(instance))
+
+
+def _job_path(namespace: str, instance: str) -> str:
+    return path_of("v1", "configmaps", namespace, job_status_name(instance))
 
 
 def _upsert(

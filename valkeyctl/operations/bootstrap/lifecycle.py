@@ -3,18 +3,20 @@
 The record in the status ConfigMap lets the next update resume after any step (ADR 29):
 
 1. The update records `Pending`, which suspends retention, and the backups of a new instance.
-2. For a restore in place, a Job checks the origin while clients are still served, and records `Checked`.
+2. For a restore in place, a Job checks the origin while clients are still served. The update records `Checked`.
 3. The update locks clients out. It takes the safety backup for a restore in place, and otherwise checks that the
    instance is empty. It then marks the data as discardable, in the desired-state ConfigMap.
-4. The Job records `Started`, replaces the data, and records `Verified`, even if `pulumi up` was killed meanwhile.
+4. The Job reports `Started`, replaces the data, and reports `Verified`, even if `pulumi up` was killed meanwhile.
 5. The update waits for the replicas, admits clients, and records `Complete`.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from typing import Any
 
 from valkeyctl.backup.dataset import Dataset, format_keys
 from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
@@ -134,12 +136,13 @@ class BootstrapPhase:
         state of the data, or the errors of `UpdateContext.check_interrupted`, after which a Job keeps running.
         """
         lockout, started_at = Lockout(updater.session, self.context), time.monotonic()
-        record, duration = self._read(), "in an earlier run"
+        # Not the stored record: any Job can report progress, and the preview has shown the planned steps.
+        record, duration = self._record or self._read(), "in an earlier run"
         if record.state is BootstrapState.VERIFIED:
             delete_job(self.context.api, self.desired.namespace, self._job)
         else:
             try:
-                record = self._restore(self._record or record, lockout)
+                record = self._restore(record, lockout)
             except ReconcileInterruptedError:
                 raise
             except ValkeyctlError as error:
@@ -147,6 +150,7 @@ class BootstrapPhase:
                 error.remedy = f"{error.remedy}\n{self._recover()}".strip()
                 raise
             duration = format_duration(time.monotonic() - started_at)
+        self._write(record)  # No Job can withdraw this.
         # The agents could not repair the instance meanwhile, because this update holds the Lease.
         self.context.reporter.deadline.restart()
         updater.reconcile()
@@ -162,8 +166,9 @@ class BootstrapPhase:
         is_resumed, has_consent = state is LockoutState.DISCARDABLE, discards_data(desired, planned, state)
         require_consent(desired, planned, state)
         if has_consent and planned.state is BootstrapState.PENDING:
-            record = self._run_job("the check before the restore", BootstrapState.CHECKED, "--check")
-            self.context.log(f"checked {f'backup {record.backup}' if record.backup else record.origin}")
+            backup = self._run_job("the check before the restore", "--check")["backup"]
+            self._write(planned := replace(planned, state=BootstrapState.CHECKED, backup=backup))
+            self.context.log(f"checked {f'backup {backup}' if backup else planned.origin}")
         lockout.begin(discardable=is_resumed)
         if planned.was_serving:
             self.context.log("locked clients out")
@@ -171,12 +176,14 @@ class BootstrapPhase:
             if not has_consent:
                 lockout.require_empty()
             elif planned.is_preparing and desired.bootstrap is not None and desired.bootstrap.backup_first:
-                self._back_up()
+                self._write(planned := replace(planned, safety_backup=self._back_up()))
             write_lockout(*self._scope, locked=True, discardable=True)
-        return self._run_job("the bootstrap", BootstrapState.VERIFIED)
+        result = self._run_job("the bootstrap")
+        backup, keys, warnings = result["backup"] or "", result["copiedKeys"], tuple(result["warnings"])
+        return replace(planned, state=BootstrapState.VERIFIED, backup=backup, keys=keys, warnings=warnings)
 
-    def _run_job(self, action: str, goal: BootstrapState, *flags: str) -> BootstrapRecord:
-        """Run the Job, or re-attach to that of a killed update, and return the record that it wrote."""
+    def _run_job(self, action: str, *flags: str) -> Mapping[str, Any]:
+        """Run the Job, or re-attach to that of a killed update. Return its result, which no other Job can forge."""
         desired, context = self.desired, self.context
         template = read_template(context.api, desired.namespace, self._job)
         if template is None:
@@ -186,22 +193,23 @@ class BootstrapPhase:
                 remedy="Run `pulumi up --refresh` to create it.",
             )
         job = job_from(template, self._job, [*main_container(template["spec"]["jobTemplate"])["args"], *flags])
-        run_job(
+        result = run_job(
             context.api, job, action=action, operation=context, spec_key="bootstrap", stall_timeout_s=desired.timeout_s
         )
-        if (record := self._read()).state is not goal:
+        if not result:
             raise ValkeyctlError(
                 f"the result of {action} is unknown",
-                cause=f"Job {self._job} succeeded, but ConfigMap {status_name(desired.instance)} has no record of that",
+                cause=f"Job {self._job} did nothing, because another Pod has reported the restore as verified",
+                remedy="Check the data, and run `pulumi up` again to admit clients.",
             )
-        return record
+        return result
 
-    def _back_up(self) -> None:
-        """Take the safety backup. Clients are locked out, so it has every acknowledged write."""
+    def _back_up(self) -> str:
+        """Take the safety backup, and return its name. Clients are locked out, so it has every acknowledged write."""
         alternative = "To restore without that backup, set `bootstrap.inPlace.backupFirst: false`."
         name, message = take_safety_backup(self.desired, self.context, alternative)
-        self._write(replace(self._read(), safety_backup=name))
         self.context.log(message)
+        return name
 
     def _recover(self) -> str:
         """Return an instance to its clients if the failed request has changed no data. Returns a part of the remedy."""
