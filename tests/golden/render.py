@@ -87,7 +87,7 @@ def _abbreviate(manifest: dict[str, Any]) -> dict[str, Any]:
     """
     if manifest["kind"] != "ConfigMap":
         return manifest
-    data = dict(manifest["data"])
+    data = dict(manifest.get("data", {}))
     for key, text in data.items():
         if key == "defaults.json" or "grafana_dashboard" in manifest["metadata"]["labels"]:
             data[key] = f"<sha256:{sha256(text.encode()).hexdigest()[:16]}>"
