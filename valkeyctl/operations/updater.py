@@ -77,7 +77,7 @@ class Observation:
         problem: Why the instance could not be observed, or "".
         rollout: Descriptions of the Pod replacements and switchovers that an update would perform, in order.
         data_loss: The data loss that blocks an update unless `allowDataLoss` is set.
-        promotion: The preview line for a promotion that `todo` does not show, or that may lose data.
+        promotion: The preview lines for the promotions that `todo` does not show, or that may lose data.
         outputs: The resource's outputs.
         tolerance: The condition `FaultTolerant`, if it applies. It is no output, because it changes without drift.
     """

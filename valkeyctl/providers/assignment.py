@@ -107,8 +107,8 @@ class AssignmentProvider(Provider):
             engine().progress(observed.problem)  # Only as progress: Preflight reports it where it matters.
         if loss := observed.describe_data_loss(allowed=allow_data_loss, has_backups=bool(news.get("backup_location"))):
             engine().log_planned(loss, warn=True)
-        if observed.promotion:
-            engine().log_planned(observed.promotion, warn=True)
+        for line in observed.promotion.splitlines():
+            engine().log_planned(line, warn=True)
         # The other repair steps are irrelevant if the spec is about to change.
         self.log_plan(olds, news, observed, (*(() if spec_changed else observed.steps), *observed.rollout))
         # A rollout or a migration is about to change the placement.

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -22,12 +22,19 @@ from valkeyctl.dataplane.cluster.slots.capacity import (
 )
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, describe_layout, union
 from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
-from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.cluster.steps import ClusterSwitchover, MigrateKeys, MigrateSlots
+from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
+from valkeyctl.dataplane.cluster.steps import (
+    AssignSlots,
+    ClusterSwitchover,
+    ForceFailover,
+    MigrateKeys,
+    MigrateSlots,
+    TakeOver,
+)
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
-from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, pluralize
+from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, join_names, pluralize
 from valkeyctl.dataplane.operation import Progress
 from valkeyctl.dataplane.reconcile.plan import Done, PlanLine, Steps
 from valkeyctl.dataplane.reconcile.progress import SlotSizes
@@ -130,6 +137,8 @@ class ClusterTopology(Topology):
         # A misplaced primary is pending work, but does not make the cluster unhealthy.
         health = report(replace(spec, primaries={}), view)
         tolerance = ToleranceCheck(session.api, session.ref.namespace, self.desired)
+        data_loss = data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view))
+        shown = planned.actions if isinstance(planned, Steps) and not query.spec_changed else ()
         return Observation(
             up_to_date=isinstance(planned, Done) and not outdated and not repairs,
             todo=(*_plan_lines(planned, migration), *map(PlanLine, repairs)),
@@ -139,7 +148,8 @@ class ClusterTopology(Topology):
                 self.rollout_options.parallel_shards,
                 adds_replica=self.desired.may_add_replica and query.formed,
             ),
-            data_loss=data_loss_blocker(lambda allowed: plan(replace(spec, accept_data_loss=allowed), view)),
+            data_loss=data_loss,
+            promotion=describe_forced_steps(spec, view, shown, is_loss_shown=data_loss is not None),
             migration=replace(
                 migration,
                 after_rollout=awaits_memory
@@ -161,6 +171,24 @@ class ClusterTopology(Topology):
     def paused_outputs(self, status: InstanceStatus) -> dict[str, Any]:
         """Return the last known layout and primaries."""
         return {"layout": dict(status.layout), "primaries": dict(status.primaries)}
+
+
+def describe_forced_steps(spec: Spec, view: View, shown: Collection[object], *, is_loss_shown: bool) -> str:
+    """Return `Observation.promotion`, assuming that no missing member returns. Pure.
+
+    It has a line for each repair that promotes a replica or gives up the data of slots, except the steps in `shown`.
+    """
+    for_s = max(MISSING_MEMBER_TIMEOUT_S, spec.takeover_after_s or 0)
+    overdue = {member: replace(outcome, for_s=for_s) for member, outcome in view.missing.items()}
+    planned = plan(spec, replace(view, outcomes={**view.outcomes, **overdue}))
+    condition = f"if {join_names([str(member) for member in overdue])} cannot be reached: " if overdue else ""
+    return "\n".join(
+        condition + step.describe()
+        for step in (planned.actions if isinstance(planned, Steps) else ())
+        if isinstance(step, TakeOver | ForceFailover)
+        or (isinstance(step, AssignSlots) and step.lost and not is_loss_shown)
+        if step not in shown
+    )
 
 
 def _plan_lines(planned: ClusterPlan, migration: MigrationEstimate) -> tuple[PlanLine, ...]:

@@ -24,6 +24,7 @@ from tests.unit.dataplane.cluster.views import (
 from valkeyctl.dataplane.cluster.steps import AssignSlots, ForceFailover, TakeOver
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, UnreachableReason, View
+from valkeyctl.operations.topology.cluster import describe_forced_steps
 
 TAKEOVER = replace(SPEC, formed=True, takeover_after_s=30.0)
 
@@ -48,6 +49,28 @@ def test_replicas_take_over_after_configured_delay() -> None:
     assert views.actions(TAKEOVER, view_without(S00, S10)) == (TakeOver(S01), TakeOver(S11))
     reasons = views.waits(TAKEOVER, view_without(S00, S10, for_s=29.0))
     assert "after 30 s it takes over without a majority" in reasons
+
+
+@pytest.mark.parametrize(("lost", "command"), [((S00,), "FAILOVER FORCE"), ((S00, S10), "FAILOVER TAKEOVER")])
+def test_preview_shows_the_promotions_that_follow_the_delay(lost: tuple[Member, ...], command: str) -> None:
+    """A preview has observed the missing members for no time at all."""
+    view = view_without(*lost, for_s=0.0)
+    lines = describe_forced_steps(TAKEOVER, view, (), is_loss_shown=False).splitlines()
+    assert [command in line and line.startswith("if s0-0") for line in lines] == [True] * len(lost)
+    assert describe_forced_steps(SPEC, view, (), is_loss_shown=False) == ""
+    assert (
+        describe_forced_steps(TAKEOVER, view, views.actions(TAKEOVER, view_without(*lost)), is_loss_shown=False) == ""
+    )
+    assert describe_forced_steps(TAKEOVER, formed().view(), (), is_loss_shown=False) == ""
+
+
+def test_preview_shows_the_loss_that_follows_the_wait_for_a_member() -> None:
+    world = formed()
+    for member in SPEC.members:
+        world.recreate(member)
+    view, spec = views.absent(world.view(), S01, for_s=0.0), replace(SPEC, formed=True, persistent=True)
+    assert describe_forced_steps(spec, view, (), is_loss_shown=False) == ""
+    assert "DATA LOSS" in describe_forced_steps(replace(spec, accept_data_loss=True), view, (), is_loss_shown=False)
 
 
 def test_election_is_used_while_majority_is_available() -> None:
