@@ -41,6 +41,7 @@ from valkeyctl.kube.records.status import (
     InstanceStatus,
     read_status,
     record_kubernetes_cluster,
+    write_finished,
     write_status,
 )
 from valkeyctl.operations.auth import secret_distribution
@@ -131,6 +132,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
                 engine.info(f"replaced the rejected tokens of {pluralize(replaced, 'agent')}")
             _pass_through_interim_spec(topology, context, discovery)
             outputs = _reconcile(topology, context)
+        write_finished(api, ref.namespace, ref.instance)
         # Only now have the members stopped redirecting clients to these ports.
         release_node_ports(desired, api)
     for family in (agent_name(ref.instance), backup_name(ref.instance)):

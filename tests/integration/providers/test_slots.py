@@ -400,6 +400,7 @@ def test_shard_guard_blocks_deletion_until_instance_is_destroyed(env: ClusterEnv
     env.publish()
     outs = env.create()
     guard = {key: value for key, value in outs.items() if key != "layout"} | {"shard": 1.0}
+    del env.fake.objects[STATUS]["data"]["finished"]  # As an agent could.
     with pytest.raises(ShardStillNeededError, match=r"shard s1 still holds data: s1-\d owns 5,461 slots"):
         ShardGuardProvider().delete("id", guard)
     SlotAssignmentProvider().delete("valkey/sessions", outs)

@@ -1,10 +1,12 @@
 """Tests of the deletion guard that decides whether a shard may be deleted."""
 
+import copy
 from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 
+from tests.desired_states import group_state
 from tests.operation import ProgressLog
 from tests.unit.dataplane.cluster.test_properties import finish
 from tests.unit.dataplane.cluster.test_rebalance import formed as world_with_keys
@@ -22,10 +24,12 @@ from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import NodeView, Role, View
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiUnreachableError
-from valkeyctl.kube.records.desired_state import KEY, desired_state_path
-from valkeyctl.kube.records.status import InstanceStatus
+from valkeyctl.kube.records.desired_state import KEY, desired_state_path, write_desired_state
+from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, write_finished, write_status
 from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.scale_in.replicas import departing_members
 from valkeyctl.operations.scale_in.shards import (
     ShardState,
     ShardStillNeededError,
@@ -261,12 +265,30 @@ def test_shard_of_paused_instance_is_kept(fake: FakeApi) -> None:
     run_guard(instance_ref(fake))
 
 
-def test_deletion_mark_counts_only_without_a_desired_state(fake: FakeApi) -> None:
-    put_formed_status(fake, destroying="true")
-    fake.put(desired_state_path("valkey", "sessions"), {"data": {KEY: '{"formed": true}'}})
+@pytest.mark.parametrize("forged", [{"destroying": "true"}, {"finished": ""}, {"finished": "", "formed": ""}])
+def test_only_a_destroy_releases_the_guard(api: Api, fake: FakeApi, forged: dict[str, str]) -> None:
+    published = desired_state_path("valkey", "sessions"), {"data": {KEY: '{"formed": true}'}}
+    put_formed_status(fake, **forged)
+    fake.put(*copy.deepcopy(published))
+    write_finished(api, "valkey", "sessions")
     fake.put(f"{SETS}/sessions-s2", workload(2))
     with pytest.raises(ShardStillNeededError, match="delete configmap sessions-declared"):
         run_guard(instance_ref(fake))
+    mark_destroying(api, "valkey", "sessions", "o")
+    run_guard(instance_ref(fake))
+    # The destroy is interrupted, and an update fails. Pulumi's state then has no SlotAssignment to set the mark again.
+    put_formed_status(fake, finished="")
+    fake.put(*published)
+    run_guard(instance_ref(fake))
+
+
+def test_only_a_published_temporary_replica_needs_no_switchover(api: Api, fake: FakeApi) -> None:
+    state = replace(group_state("o", "sessions", "replica", 1), has_temporary_replica=True)
+    write_status(api, "valkey", "sessions", "o", InstanceStatus("Ready", formed=True, desired=state))
+    fake.put(f"{SETS}/sessions-s0", workload(0))
+    assert departing_members(instance_ref(fake), 0) == [Member(0, 1)]
+    write_desired_state(api, "valkey", state)
+    assert not departing_members(instance_ref(fake), 0)
 
 
 def test_deletion_is_allowed_while_instance_is_destroyed(fake: FakeApi) -> None:

@@ -222,19 +222,26 @@ class InstanceStatus:
 def read_status(api: Api, namespace: str, instance: str) -> InstanceStatus | None:
     """Read the instance's status. Returns None if there is none, and raises KubeError if a request fails.
 
-    `formed` is also taken from the desired-state ConfigMap, so it survives the deletion of the status. Safety decisions
-    depend on it, such as whether data may be lost without consent. Any Pod can set `destroying`, so that counts only
-    once that ConfigMap is gone.
+    `formed` and `finished` are also taken from the desired-state ConfigMap, which no Pod can write, and `destroying`
+    counts only once that ConfigMap is gone. Safety decisions depend on them, such as whether a shard may be deleted.
     """
     jobs = None
     with suppress(ApiForbiddenError):  # When an upgrade is reverted, the Roles change before the Pods.
         jobs = api.find(_job_path(namespace, instance))  # First, because `write_bootstrap` clears it last.
     config_map = api.find(_path(namespace, instance))
     status = None if config_map is None else parse_status(config_map, jobs)
-    if status is not None and status.formed and not status.destroying:
+    if status is not None and status.formed and status.finished and not status.destroying:
         return status
-    formed = published_formed(api.find(desired_state_path(namespace, instance)))
-    return replace(status or InstanceStatus(phase=""), formed=True, destroying=False) if formed else status
+    published = api.find(desired_state_path(namespace, instance)) or {}
+    if not published_formed(published):
+        return status
+    status = status or InstanceStatus(phase="")
+    return replace(status, formed=True, finished=status.finished or "finished" in published["data"], destroying=False)
+
+
+def write_finished(api: Api, namespace: str, instance: str) -> None:
+    """Copy `finished` to the desired-state ConfigMap, which a destroy deletes first. Idempotent. Raises KubeError."""
+    api.merge(desired_state_path(namespace, instance), {"data": {"finished": "true"}})
 
 
 def write_status(api: Api, namespace: str, instance: str, owner: str, status: InstanceStatus) -> None:

@@ -17,6 +17,7 @@ from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.labels import SERVER_CONTAINER, VERSION_LABEL, backup_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, replicas_of, shard_of, template_of
+from valkeyctl.kube.records.lockout import LockoutState, read_lockout
 from valkeyctl.kube.records.status import read_status
 from valkeyctl.operations.backup.commands import Backups, describe_contents, require_template
 from valkeyctl.operations.backup.diagnosis import JobError
@@ -75,7 +76,9 @@ def pending_upgrade(api: Api, ref: InstanceRef, target: UpgradeTarget) -> Pendin
     pods, status = discovery.pods(), read_status(api, ref.namespace, ref.instance)
     if any(map(target.is_run_by, pods)) or status is None or not status.formed:
         return None
-    if (bootstrap := status.incomplete_bootstrap) and (not bootstrap.is_preparing or not status.finished):
+    # Pods can write the record of a bootstrap, but not the lockout.
+    is_locked = read_lockout(api, ref.namespace, ref.instance) in (LockoutState.ACTIVE, LockoutState.DISCARDABLE)
+    if is_locked and (bootstrap := status.incomplete_bootstrap) and (not bootstrap.is_preparing or not status.finished):
         return None  # The data is only a partial copy, and its origin may need the newer version.
     identity = " ".join((target.image, *sorted(pod["metadata"]["uid"] for pod in pods)))
     running = frozenset(shard_of(name_of(one), ref.instance) or 0 for one in workloads if replicas_of(one))

@@ -30,7 +30,7 @@ from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import PulumiOperation
-from valkeyctl.operations.pause import holds_data
+from valkeyctl.operations.pause import holds_data, read_published_state
 from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.primary.mode import current_strategy
 from valkeyctl.operations.primary.sentinel import reconcile_sentinels
@@ -57,7 +57,10 @@ def departing_members(ref: InstanceRef, replicas: int, *, api_retry_s: float = 0
     """
     api = kube_client(ref, retry_s=api_retry_s)
     status = read_status(api, ref.namespace, ref.instance)
-    if status is None or not status.formed or status.destroying or has_temporary_replica(status):
+    if status is None or not status.formed or status.destroying:
+        return ()
+    # Agents can write the status, so the published state must agree.
+    if has_temporary_replica(status) and (state := read_published_state(api, ref)) and state.has_temporary_replica:
         return ()
     sizes = shard_sizes(ref, MemberDiscovery(api, ref.namespace, ref.instance))
     return [Member(shard, ordinal) for shard, size in enumerate(sizes) for ordinal in range(1 + replicas, size)]

@@ -12,6 +12,8 @@ from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import SHARD_LABEL, VERSION_LABEL, instance_labels
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
+from valkeyctl.kube.records.desired_state import ensure_desired_state
+from valkeyctl.kube.records.lockout import write_lockout
 from valkeyctl.kube.records.status import InstanceStatus, write_bootstrap, write_status
 from valkeyctl.operations.backup.diagnosis import JobFailedError
 from valkeyctl.providers import upgrade_backup
@@ -177,6 +179,9 @@ def test_upgrade_that_removes_the_pod_of_a_primary_is_refused(instance: Instance
 
 def test_incomplete_bootstrap_needs_no_backup(instance: Instance, jobs: FakeJobs, api: Api) -> None:
     write_bootstrap(api, NAMESPACE, INSTANCE, BootstrapRecord(BootstrapState.PENDING, "a file from a newer server"))
+    assert instance.preview(NEW), "an agent can write that record"
+    ensure_desired_state(api, NAMESPACE, INSTANCE, "owner")
+    write_lockout(api, NAMESPACE, INSTANCE, locked=True)
     assert instance.preview(NEW) == []
     instance.update(NEW)
     assert jobs.created == 0
