@@ -1024,6 +1024,7 @@ rules:
   resourceNames:
   - cache-declared
   - cache-config
+  - cache-backup-status
   resources:
   - configmaps
   verbs:

@@ -201,6 +201,7 @@ rules:
   resourceNames:
   - archive-declared
   - archive-config
+  - archive-backup-status
   resources:
   - configmaps
   verbs:

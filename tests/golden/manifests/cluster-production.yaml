@@ -1,6 +1,22 @@
 # Generated from ../specs/cluster-production.yaml by `make golden`. Do not edit.
 ---
 apiVersion: v1
+data: {}
+kind: ConfigMap
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/catalog
+  labels:
+    app.kubernetes.io/component: cluster
+    app.kubernetes.io/instance: catalog
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: catalog-backup-status
+  namespace: shop
+---
+apiVersion: v1
 data:
   defaults.json: <sha256:85992ee9e0d74c7d>
   has-volume: 'yes'
@@ -886,6 +902,7 @@ rules:
   resourceNames:
   - catalog-declared
   - catalog-config
+  - catalog-backup-status
   resources:
   - configmaps
   verbs:
@@ -995,6 +1012,7 @@ rules:
   - ''
   resourceNames:
   - catalog-declared
+  - catalog-status
   resources:
   - configmaps
   verbs:
@@ -1002,7 +1020,7 @@ rules:
 - apiGroups:
   - ''
   resourceNames:
-  - catalog-status
+  - catalog-backup-status
   resources:
   - configmaps
   verbs:

@@ -152,6 +152,7 @@ rules:
   resourceNames:
   - sessions-declared
   - sessions-config
+  - sessions-backup-status
   resources:
   - configmaps
   verbs:

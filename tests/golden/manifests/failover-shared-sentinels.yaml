@@ -323,6 +323,7 @@ rules:
   resourceNames:
   - carts-declared
   - carts-config
+  - carts-backup-status
   resources:
   - configmaps
   verbs:
@@ -469,6 +470,7 @@ rules:
   resourceNames:
   - orders-declared
   - orders-config
+  - orders-backup-status
   resources:
   - configmaps
   verbs:

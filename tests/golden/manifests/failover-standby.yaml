@@ -392,6 +392,7 @@ rules:
   resourceNames:
   - carts-declared
   - carts-config
+  - carts-backup-status
   resources:
   - configmaps
   verbs:

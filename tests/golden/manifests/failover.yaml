@@ -57,6 +57,24 @@ spec:
   - client auth
 ---
 apiVersion: v1
+data: {}
+kind: ConfigMap
+metadata:
+  annotations:
+    example.com/owner: payments
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/queue
+  labels:
+    app.kubernetes.io/component: failover
+    app.kubernetes.io/instance: queue
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+    team: payments
+  name: queue-backup-status
+  namespace: valkey
+---
+apiVersion: v1
 data:
   defaults.json: <sha256:3fd080fb95f719e1>
   has-volume: 'yes'
@@ -1131,6 +1149,7 @@ rules:
   resourceNames:
   - queue-declared
   - queue-config
+  - queue-backup-status
   resources:
   - configmaps
   verbs:
@@ -1280,6 +1299,7 @@ rules:
   - ''
   resourceNames:
   - queue-declared
+  - queue-status
   resources:
   - configmaps
   verbs:
@@ -1287,7 +1307,7 @@ rules:
 - apiGroups:
   - ''
   resourceNames:
-  - queue-status
+  - queue-backup-status
   resources:
   - configmaps
   verbs:

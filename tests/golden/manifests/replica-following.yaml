@@ -435,6 +435,7 @@ rules:
   resourceNames:
   - carts-declared
   - carts-config
+  - carts-backup-status
   resources:
   - configmaps
   verbs:

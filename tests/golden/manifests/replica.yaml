@@ -1,6 +1,22 @@
 # Generated from ../specs/replica.yaml by `make golden`. Do not edit.
 ---
 apiVersion: v1
+data: {}
+kind: ConfigMap
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/cache
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: cache
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: cache-backup-status
+  namespace: valkey
+---
+apiVersion: v1
 data:
   defaults.json: <sha256:3fd080fb95f719e1>
   live.conf: |
@@ -591,6 +607,7 @@ rules:
   resourceNames:
   - cache-declared
   - cache-config
+  - cache-backup-status
   resources:
   - configmaps
   verbs:
@@ -718,6 +735,7 @@ rules:
   - ''
   resourceNames:
   - cache-declared
+  - cache-status
   resources:
   - configmaps
   verbs:
@@ -725,7 +743,7 @@ rules:
 - apiGroups:
   - ''
   resourceNames:
-  - cache-status
+  - cache-backup-status
   resources:
   - configmaps
   verbs:

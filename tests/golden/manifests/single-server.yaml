@@ -1,6 +1,22 @@
 # Generated from ../specs/single-server.yaml by `make golden`. Do not edit.
 ---
 apiVersion: v1
+data: {}
+kind: ConfigMap
+metadata:
+  annotations:
+    pulumi.com/patchForce: 'true'
+    valkeyctl/owner: acme/valkey/dev/scratch
+  labels:
+    app.kubernetes.io/component: replica
+    app.kubernetes.io/instance: scratch
+    app.kubernetes.io/managed-by: pulumi
+    app.kubernetes.io/name: valkey
+    app.kubernetes.io/part-of: valkey
+  name: scratch-backup-status
+  namespace: valkey
+---
+apiVersion: v1
 data:
   defaults.json: <sha256:3fd080fb95f719e1>
   has-volume: 'yes'
@@ -475,6 +491,7 @@ rules:
   resourceNames:
   - scratch-declared
   - scratch-config
+  - scratch-backup-status
   resources:
   - configmaps
   verbs:
@@ -601,6 +618,7 @@ rules:
   - ''
   resourceNames:
   - scratch-declared
+  - scratch-status
   resources:
   - configmaps
   verbs:
@@ -608,7 +626,7 @@ rules:
 - apiGroups:
   - ''
   resourceNames:
-  - scratch-status
+  - scratch-backup-status
   resources:
   - configmaps
   verbs:
