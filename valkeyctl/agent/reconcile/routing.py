@@ -9,6 +9,7 @@ demotion. An API server outage blocks these tasks but does not affect the server
 from __future__ import annotations
 
 import math
+import socket
 import threading
 import time
 from collections.abc import Sequence
@@ -21,14 +22,16 @@ from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.role_labels import RoleLabels
-from valkeyctl.agent.server.client import ServerLink
+from valkeyctl.agent.server.client import MalformedReplyError, ServerLink, info_fields
 from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replicas, replication_state
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
-from valkeyctl.dataplane.replication.clients import MAX_FENCE_S, Routing, close_clients, demote
+from valkeyctl.dataplane.replication.clients import MAX_FENCE_S, PROXY_SYNC_S, Routing, close_clients, demote
 from valkeyctl.dataplane.replication.model import NO_PRIMARY, is_relay
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.view import Role
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.endpointslices import (
@@ -142,7 +145,7 @@ ENDPOINTS_CHECK_S = 15.0
 """Seconds between checks that the EndpointSlices are still correct."""
 RETRY_S = 1.0
 """Seconds before the next attempt after an error, or while the primary role is unconfirmed."""
-POLL_TIMEOUT_S = 0.5
+POLL_TIMEOUT_S, ROUTE_TEST_TIMEOUT_S = 0.5, 0.2
 MAX_REPLICA_LAG_S = 10.0
 """Seconds without an acknowledgment after which a replica gets no more read traffic.
 
@@ -289,7 +292,7 @@ class ClientRouter(Routing):
         return slices, self._last_observed[1]
 
     def route_to(self, primary: Member, timeout_s: float, /) -> None:
-        """Move the primary Service from this Pod to `primary`, which a switchover has just promoted. Thread-safe."""
+        """Move the primary Service from this Pod to `primary`, and wait until kube-proxy has followed. Thread-safe."""
         writer = threading.Thread(target=self._move_service, args=(primary,), name="switchover", daemon=True)
         writer.start()
         writer.join(timeout_s)
@@ -303,6 +306,24 @@ class ClientRouter(Routing):
                     self._write(slices, DesiredEndpoints(rw=tuple(endpoints)))
         except ValkeyctlError as error:
             self._local.log.warning(SOURCE, f"cannot route clients to {successor}: {error.problem}")
+        with suppress(socket.gaierror):
+            Poll("kube-proxy", PROXY_SYNC_S, MIN_CHECK_S).until(self._service_has_moved)
+
+    def _service_has_moved(self) -> bool:
+        """Return whether a new connection to the primary Service reaches another primary than the fenced local one.
+
+        Raises socket.gaierror if the Service's name does not resolve.
+        """
+        env = self._local.environment
+        host = f"{primary_service_name(env.instance)}.{env.domain.partition('.')[2]}"
+        try:
+            with self._local.connect_to(host, env.client_port, ROUTE_TEST_TIMEOUT_S) as link:
+                server = ServerInfo(info_fields(link.execute(("INFO", "replication"))[0]))
+        except socket.gaierror:
+            raise
+        except (OSError, MalformedReplyError):  # Some networks do not route a Pod's connection back to itself.
+            return False
+        return server.is_primary and not server.is_fenced
 
     def _endpoints_of(self, members: Sequence[Member]) -> list[Endpoint]:
         """Look up the members' endpoints in the API server. Skips Pods to which a scale-in has revoked access."""

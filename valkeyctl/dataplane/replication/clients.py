@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
 MAX_FENCE_S = 5.0
 """Seconds after which a fenced primary counts as abandoned by its switchover, and is demoted."""
+PROXY_SYNC_S = 1.2
+"""Seconds within which kube-proxy applies a change of a Service. Its default `minSyncPeriod` is 1 s."""
 
 
 class Server(Protocol):
@@ -31,7 +33,7 @@ class Routing:
     """The writer of the primary Service's endpoint. This base class is for servers without a Service."""
 
     def route_to(self, primary: Member, timeout_s: float, /) -> None:
-        """Return once the primary Service selects `primary`, or after about `timeout_s` seconds. Never raises."""
+        """Return once new connections should reach `primary`, or after about `timeout_s` seconds. Never raises."""
 
 
 NO_ROUTING = Routing()

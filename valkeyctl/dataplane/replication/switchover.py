@@ -27,6 +27,7 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.clients import (
     MAX_FENCE_S,
     NO_ROUTING,
+    PROXY_SYNC_S,
     Routing,
     Server,
     close_clients,
@@ -48,11 +49,9 @@ FENCE_S = MAX_FENCE_S - 1.0
 """Seconds for steps 3 and 4, so that they end before the fence counts as abandoned."""
 ROUTE_S, ATTACH_S = 2.0, 0.3
 """Seconds to wait for the primary Service to move, and for the replicas that `min-replicas-to-write` requires."""
-ROUNDS_S = (0.1, 0.5, 1.2, 2.0, 3.0)
-"""Seconds from the change of the Service to each closing of the clients."""
-PROXY_SYNC_S = 1.0
-"""The default `minSyncPeriod` of kube-proxy. After it, the first round that finds no client is the last."""
-POLL_S, WATCH_S = 0.005, 0.05
+ROUNDS_S = (0.02, PROXY_SYNC_S, 2.0, 3.0)
+"""Seconds from the change of the route to each closing of the clients. A repetition that finds none is the last."""
+POLL_S, WATCH_S = 0.005, 0.025
 """Seconds between queries while clients wait, and between the rounds."""
 _INFO: Command = ("INFO", "replication")
 
@@ -179,7 +178,7 @@ class SwitchoverDriver:
                 return
             if elapsed_s >= rounds[0]:
                 rounds = tuple(after_s for after_s in rounds if after_s > elapsed_s)
-                if not close_clients(self.servers[self.primary]) and elapsed_s > PROXY_SYNC_S:
+                if not close_clients(self.servers[self.primary]) and elapsed_s >= PROXY_SYNC_S:
                     return
 
     def _needs_replica(self, offset: int, min_replicas: int) -> bool:

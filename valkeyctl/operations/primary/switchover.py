@@ -21,6 +21,7 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationVi
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import Role
+from valkeyctl.dataplane.wait import CLOCK
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
 from valkeyctl.operations.live_instance import LiveGroup
@@ -30,6 +31,8 @@ DECISION_CACHE_S = 0.5
 """Maximum age in seconds of a cached decision on the primary."""
 SWITCHOVER_TIMEOUT_S = 60.0
 """Timeout in seconds for a switchover."""
+IDLE_PROXY_S = 0.1
+"""Seconds in which an idle kube-proxy applies a change of a Service."""
 
 
 GroupPlanner = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
@@ -61,9 +64,9 @@ class GroupLoop(Routing):
         self.on_primary_changed(to)
 
     def route_to(self, primary: Member, _timeout_s: float, /) -> None:
-        """Route the clients in the middle of a switchover."""
-        with suppress(KubeError):
-            self.on_primary_changed(primary)
+        """Route the clients in the middle of a switchover. Unlike an agent, this process cannot test the route."""
+        self.on_primary_changed(primary)
+        CLOCK.sleep(IDLE_PROXY_S)
 
     def on_primary_changed(self, primary: Member) -> None:
         """Point the primary Service at a confirmed new primary. A failure is ignored: the agents write it too."""
