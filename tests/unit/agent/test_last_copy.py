@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from dataclasses import replace
+from itertools import chain, repeat
 from pathlib import Path
 from typing import Any
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
@@ -77,6 +78,7 @@ def with_replica(host: str) -> tuple[str, ...]:
 def kubernetes(monkeypatch: pytest.MonkeyPatch) -> FakeKubernetes:
     monkeypatch.setattr(last_copy, "LAST_COPY_POLL_S", 0.001)
     monkeypatch.setattr(last_copy, "QUERY_S", 0.0)
+    monkeypatch.setattr(last_copy, "QUIET_S", 0.001)
     monkeypatch.setattr(last_copy, "UNRESPONSIVE_S", 0.001)
     return FakeKubernetes()
 
@@ -111,6 +113,22 @@ def test_primary_waits_until_replica_is_in_sync(kubernetes: FakeKubernetes, host
 
 def test_wait_continues_while_server_is_briefly_unresponsive(kubernetes: FakeKubernetes) -> None:
     assert count_polls(kubernetes, NO_REPLICAS, (), (), with_replica("10.0.0.2")) == 4
+
+
+@pytest.mark.parametrize(
+    ("counts", "later", "promoted"),
+    [([0], REPLICA, False), ([4, 4, 5, 9, 9], REPLICA, False), ([4, 4], NO_REPLICAS, True)],
+    ids=["unused", "until no client is redirected", "promoted meanwhile"],
+)
+@pytest.mark.usefixtures("kubernetes")
+def test_replica_waits_while_it_redirects_clients(counts: list[int], later: tuple[str, ...], *, promoted: bool) -> None:
+    first, rest = (ServerState(0, ServerPhase.SERVING, 0, 0, info="\n".join(one).encode()) for one in (REPLICA, later))
+    link = MagicMock()
+    link.__enter__().execute.side_effect = [[b"errorstat_MOVED:count=%d" % count] for count in counts]
+    monitor = Mock(refresh=Mock(side_effect=chain([first], repeat(rest))))
+    local = fake_local(environment=ENV, monitor=monitor, api=FakeKubernetes, connect=lambda: link)
+    assert LastCopyGuard(local, Mock(), Mock()).await_clients() is promoted
+    assert link.__enter__().execute.call_count == len(counts)
 
 
 def test_loading_replica_does_not_end_wait(kubernetes: FakeKubernetes) -> None:

@@ -21,9 +21,11 @@ from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.agent.failover.switchover import SOURCE
 from valkeyctl.agent.ipc import IpcChannel
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.info import redirect_count
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member, pod_name
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiForbiddenError
@@ -44,6 +46,10 @@ QUERY_S = 1.0
 LAST_COPY_POLL_S = 0.25
 UNRESPONSIVE_S = 5.0
 """Seconds to wait initially for an unresponsive server, which may be a primary. A hung server must be let go."""
+QUIET_S = 1.0
+"""Seconds without a redirection after which the clients are assumed to know the new primary."""
+MIN_REDIRECT_S, MAX_REDIRECT_S = 3.0, 30.0
+"""The range of the time limit for that, by the Pod's grace period. go-redis can take 25 s to reload its slot map."""
 
 
 @dataclass(frozen=True)
@@ -75,19 +81,19 @@ UNKNOWN = ShardPods(5.0, replica_expected=True, surviving=None)
 
 
 class LastCopyGuard:
-    """A guard that delays the local server's shutdown while it holds the only copy of the data."""
+    """A guard that delays the local server's shutdown while it holds the only copy, or still redirects clients."""
 
     def __init__(self, local: LocalMember, channel: IpcChannel, worker: Worker) -> None:
         """Create the guard for the preStop request that `worker` has received on `channel`."""
         self._local, self._environment, self._log = local, local.environment, local.log
-        self._channel, self._worker = channel, worker
+        self._channel, self._worker, self._since = channel, worker, time.monotonic()
 
     def wait(self) -> None:
         """Block until a surviving replica is in sync, none can be in time, or the server is not a primary with keys.
 
         Never raises.
         """
-        since, shard_pods, queried_at, annotated = time.monotonic(), UNKNOWN, float("-inf"), False
+        shard_pods, queried_at, annotated = UNKNOWN, float("-inf"), False
         first = self._await_switchover(self._await_response())
         # The time limit is `ShardPods.wait_s`, which may change with each query.
         for state in self._states(first, Poll("an in-sync replica", math.inf, LAST_COPY_POLL_S)):
@@ -98,7 +104,7 @@ class LastCopyGuard:
                 shard_pods, queried_at = self._query_shard(shard_pods), now
             if not shard_pods.replica_expected or shard_pods.has_surviving_replica(state):
                 break
-            if now - since >= shard_pods.wait_s:
+            if now - self._since >= shard_pods.wait_s:
                 self._log.warning(
                     SOURCE, f"stopping without an in-sync replica: none synced within {shard_pods.wait_s:g} s"
                 )
@@ -107,6 +113,35 @@ class LastCopyGuard:
             annotated = annotated or (shard_pods is not UNKNOWN and self._annotate_pod("until a replica is in sync"))
         if annotated:
             self._annotate_pod(None)
+
+    def await_clients(self) -> bool:
+        """Block while the local server is a replica that still replies `MOVED`. Never raises.
+
+        The clients then have an outdated slot map, and a request to a deleted Pod's address ends only by a timeout.
+        Returns whether the server has become a primary meanwhile.
+        """
+        first = self._local.monitor.refresh(QUERY_S)
+        if not (first.is_replica and self._redirects()):
+            return False
+        remaining_s = self._query_shard(UNKNOWN).wait_s - (time.monotonic() - self._since)
+        timeout_s, previous = max(MIN_REDIRECT_S, min(remaining_s, MAX_REDIRECT_S)), 0
+        for state in self._states(first, Poll("the clients to follow the redirection", timeout_s, QUIET_S)):
+            if not state.is_replica:
+                return state.serving
+            if (redirects := self._redirects()) <= previous:
+                break
+            if previous:
+                self._log.info(SOURCE, "delaying shutdown: clients still send commands to this replica, and get MOVED")
+            previous = redirects
+        return False
+
+    def _redirects(self) -> int:
+        """Return the number of `MOVED` replies that the local server has sent, or 0 if it does not respond."""
+        try:
+            with self._local.connect() as link:
+                return redirect_count(info_fields(link.execute(("INFO", "errorstats"))[0]))
+        except (OSError, MalformedReplyError):
+            return 0
 
     def _await_response(self) -> ServerState:
         """Return the server's state once it responds, or after `UNRESPONSIVE_S`."""

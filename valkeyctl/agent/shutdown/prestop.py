@@ -83,11 +83,16 @@ class PreStop:
             if token and self.prepare_if_destroyed():
                 self._channel.answer(token, TEARDOWN_OUTCOME)
             elif token:
-                LastCopyGuard(self._local, self._channel, worker).wait()
-                outcome = self._shutdown.switch_over(time.monotonic() + PRESTOP_SWITCHOVER_S)
-                self._local.log.info(SOURCE, outcome)
-                self._channel.answer(token, outcome)
+                guard = LastCopyGuard(self._local, self._channel, worker)
+                outcome = self._switch_over(guard)
+                self._channel.answer(token, self._switch_over(guard) if guard.await_clients() else outcome)
             self._channel.wait(1.0)
+
+    def _switch_over(self, guard: LastCopyGuard) -> str:
+        guard.wait()
+        outcome = self._shutdown.switch_over(time.monotonic() + PRESTOP_SWITCHOVER_S)
+        self._local.log.info(SOURCE, outcome)
+        return outcome
 
     def prepare_if_destroyed(self) -> bool:
         """Return whether this Pod stops as part of a destroy, and if so prepare the server. Never raises.

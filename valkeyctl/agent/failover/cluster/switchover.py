@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import time
-from contextlib import closing, suppress
+from contextlib import closing
 
 from valkeyctl.agent.failover.switchover import POLL_TIMEOUT_S, SOURCE, ShutdownSwitchover
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, ServerLink, info_fields
+from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, ServerLink
 from valkeyctl.dataplane.cluster.switchover import switch_over
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.info import ListedReplica, redirect_count
+from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.wait import Poll
 
 
@@ -33,10 +33,6 @@ class ClusterShutdown(ShutdownSwitchover):
     _ATTEMPT_S = 5.5
     """Seconds allowed per replica. The server abandons a manual failover after five seconds."""
     _POLL_S = 0.05
-    _QUIET_S = 0.5
-    """Seconds without a redirection after which the clients are assumed to know the new primary."""
-    _REDIRECT_S = 3.0
-    """The time limit, in seconds, of the wait for clients."""
 
     def prepare_teardown(self) -> None:
         """Reset `shutdown-on-sigterm failover`. If the server keeps running, `ConfigSync` reverts that as drift."""
@@ -59,18 +55,6 @@ class ClusterShutdown(ShutdownSwitchover):
             self._log.warning(SOURCE, f"CLUSTER FAILOVER failed on replica {host}: {error}")
             return
         Poll("the switchover", attempt_deadline - time.monotonic(), self._POLL_S).until(self._is_over)
-        if self._monitor.state.is_replica:
-            self._await_clients(min(deadline - time.monotonic(), self._REDIRECT_S))
-
-    def _await_clients(self, timeout_s: float) -> None:
-        """Wait until the server stops sending `MOVED`. A request to a deleted Pod's address ends only by a timeout."""
-        with suppress(OSError, MalformedReplyError), self._local.connect() as link:
-            previous = None
-            for _ in Poll("the clients to follow the redirection", timeout_s, self._QUIET_S):
-                redirects = redirect_count(info_fields(link.execute(("INFO", "errorstats"))[0]))
-                if redirects == previous:
-                    return
-                previous = redirects
 
     def _is_over(self) -> bool:
         state = self._monitor.refresh(POLL_TIMEOUT_S)
