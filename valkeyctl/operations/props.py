@@ -273,9 +273,8 @@ class AssignmentInputs(DesiredState):
 
     @property
     def announces_pod_names(self) -> bool:
-        """Whether Sentinels or cluster nodes send clients to the host names of the Pods."""
-        by_name = self.monitored_by or self.live_settings.get("cluster-preferred-endpoint-type") == "hostname"
-        return bool(by_name) and not self.external_members
+        """Whether clients connect to the Pods' host names. Lettuce and valkey-glide do so in any cluster."""
+        return (self.replication is None or bool(self.monitored_by)) and not self.external_members
 
     @property
     def group(self) -> GroupMembers:

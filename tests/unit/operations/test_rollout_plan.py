@@ -28,7 +28,7 @@ from valkeyctl.operations.rollout.model import (
     RolloutStep,
     SwitchPrimaries,
 )
-from valkeyctl.operations.rollout.plan import plan_rollout, preview_rollout, restart_warning
+from valkeyctl.operations.rollout.plan import plan_meanwhile, plan_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.topology.cluster import ClusterTopology
 
 S00, S01, S10, S11, S20, S21, S30, S31 = spec_of(4, 1).members
@@ -61,6 +61,15 @@ def test_replicas_are_replaced_one_at_a_time() -> None:
         SwitchPrimaries({0: 1}),
         Replace((Member(0, 0),)),
     ]
+
+
+def test_only_replicas_of_later_shards_are_replaced_while_a_switchover_waits() -> None:
+    rollout = simulate_rollout(spec_of(3, 1))
+    instance, pods = ObservedCluster(rollout.spec, rollout.world.view()), dict(rollout.pods)
+    for updated, meanwhile in ((S01, Replace((S11,))), (S11, Replace((S21,))), (S21, None)):
+        pods[updated] = replace(pods[updated], outdated=False)
+        assert plan_rollout(instance, pods, rollout.options) == SwitchPrimaries({0: 1})
+        assert plan_meanwhile(instance, pods, rollout.options) == meanwhile
 
 
 def test_partly_updated_shard_goes_first() -> None:

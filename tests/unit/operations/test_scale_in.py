@@ -11,7 +11,6 @@ import pytest
 
 from tests.unit.dataplane.cluster.views import formed
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.primary.sentinel import SentinelStrategy
@@ -25,7 +24,6 @@ SHARDS = 3
 def test_each_additional_switchover_extends_deadline(leaving: int, extra: int, monkeypatch: pytest.MonkeyPatch) -> None:
     wait = Mock()
     monkeypatch.setattr(DnsExpiry, "wait", wait)
-    monkeypatch.setattr(ConnectionPool, "each", lambda *_: {0: [[b"cluster-preferred-endpoint-type", b"hostname"]]})
     spec = Spec("t", SHARDS, 2, planned_layout(SHARDS), formed=True)
     view = formed(replace(spec, primaries=dict.fromkeys(range(leaving), 2))).view()
     found: Any = SimpleNamespace(api=None, discovery=dict, dialer=None, spec=spec, observe=lambda: view)

@@ -48,7 +48,7 @@ from valkeyctl.operations.rollout.model import (
     rollout_pods,
     serving_primary,
 )
-from valkeyctl.operations.rollout.plan import plan_rollout
+from valkeyctl.operations.rollout.plan import plan_meanwhile, plan_rollout
 from valkeyctl.operations.session import ClusterSession
 
 SpecT = TypeVar("SpecT")
@@ -102,7 +102,10 @@ class Rollout(ABC, Generic[SpecT, ViewT, StepT]):
 
     def _next_step(self, spec: SpecT, view: ViewT) -> RolloutStep:
         replacer = self._replacer
-        step = plan_rollout(self._observed(spec, view), rollout_pods(replacer.pods), self._options)
+        instance, pods = self._observed(spec, view), rollout_pods(replacer.pods)
+        step = plan_rollout(instance, pods, self._options)
+        if isinstance(step, SwitchPrimaries) and replacer.pending_dns(_members(step.primaries)):
+            step = plan_meanwhile(instance, pods, self._options) or step
         disrupts = isinstance(step, SwitchPrimaries) or (isinstance(step, Replace) and not step.not_running)
         if disrupts and (reason := self._sidecars.pending(replacer.pods)):
             replacer.operation.progress(reason)

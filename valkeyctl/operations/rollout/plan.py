@@ -69,6 +69,18 @@ def plan_rollout(instance: ObservedInstance, pods: Pods, options: RolloutOptions
     return refusal or _await_new_volumes(pods, batch) or _next_step(instance, pods, batch)
 
 
+def plan_meanwhile(instance: ObservedInstance, pods: Pods, options: RolloutOptions) -> Replace | None:
+    """Return the next replicas of later shards, to replace while the switchover that `plan_rollout` chose must wait.
+
+    Without that, each batch would wait for DNS caches in turn. Volumes change in one batch at a time.
+    """
+    if any(pod.volume_change for pod in pods.values()):
+        return None
+    queue = _in_rollout_order(instance, [member for member, pod in pods.items() if pod.outdated])
+    later = [entry for entry in queue if _next_replicas([entry])]
+    return Replace(_next_replicas(_next_batch(instance, pods, later, options.parallel_shards))) if later else None
+
+
 def _has_updated_pod(pods: Pods) -> bool:
     return any(pod.exists and not pod.outdated for pod in pods.values())
 

@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_scale_in
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import Member
@@ -44,7 +43,6 @@ from valkeyctl.operations.session import hold_update_lease, kube_client
 
 SCALE_IN_TIMEOUT_S = 60.0
 """Seconds allowed for a remaining member to synchronize and become primary. On timeout, no replica is removed."""
-_ENDPOINT_TYPE = "cluster-preferred-endpoint-type"
 _API_RETRY_S = 20.0
 """Seconds for which requests are retried while the API server is unavailable."""
 
@@ -143,9 +141,8 @@ class _ClusterScaleIn:
 
     def move_primaries(self, operation: Operation) -> None:
         leaving = self.switchovers()
-        if self._announces_names(leaving):
-            remaining = [Member(primary.shard, ordinal) for primary in leaving for ordinal in range(self.keep)]
-            DnsExpiry(Deadline.after(SCALE_IN_TIMEOUT_S)).wait(self.cluster.discovery, remaining, operation)
+        remaining = [Member(primary.shard, ordinal) for primary in leaving for ordinal in range(self.keep)]
+        DnsExpiry(Deadline.after(SCALE_IN_TIMEOUT_S)).wait(self.cluster.discovery, remaining, operation)
         reconcile_cluster(
             self.cluster.spec,
             self.cluster.discovery,
@@ -155,13 +152,6 @@ class _ClusterScaleIn:
             operation=operation,
             planner=lambda spec, view: plan_scale_in(spec, view, keep=self.keep),
         )
-
-    def _announces_names(self, members: Collection[Member]) -> bool:
-        """Return whether these nodes redirect clients to host names."""
-        endpoints = {member: at for member, at in self.cluster.discovery().items() if member in members}
-        with ConnectionPool(self.cluster.dialer, timeout_s=TIMEOUT_S) as pool:
-            replies = pool.each(endpoints, lambda node: node.execute([("CONFIG", "GET", _ENDPOINT_TYPE)]))
-        return [[_ENDPOINT_TYPE.encode(), b"hostname"]] in replies.values()
 
 
 @dataclass(frozen=True)
