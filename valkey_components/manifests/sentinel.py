@@ -114,6 +114,9 @@ def sentinel_id(pod: str, namespace: str) -> str:
 SECRETS_DIR = "/etc/valkey-sentinel"
 #: Default termination grace period in seconds. It is short because a Sentinel saves its state on every change.
 GRACE_S = 10
+#: Seconds for which a terminating Sentinel keeps serving. A drain may evict the primary at the same time, and its
+#: clients then query the Sentinels. One without a connection timeout would hang for two minutes at a deleted Pod.
+LINGER_S = 7
 SERVICE_PORT: ServicePortArgsDict = {
     "name": SENTINEL,
     "port": SENTINEL_PORT,
@@ -229,6 +232,7 @@ def _container(pods: SentinelPods) -> ContainerArgsDict:
         "startup_probe": probe(check, period_s=1, failures=60),
         "readiness_probe": probe(check, period_s=5, failures=2),
         "liveness_probe": probe(check, period_s=10, failures=3),
+        "lifecycle": {"pre_stop": {"exec_": {"command": ["sleep", str(LINGER_S)]}}},
         "volume_mounts": [
             SCRIPT_MOUNT,
             {"name": "secret", "mount_path": SECRETS_DIR, "read_only": True},

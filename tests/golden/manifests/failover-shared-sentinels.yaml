@@ -1858,7 +1858,7 @@ spec:
       annotations:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 6e59391c2f8dbfb9
+        valkeyctl/revision: fd173a71f22cd5a8
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: orders
@@ -1906,6 +1906,12 @@ spec:
           value: $(POD_NAME).orders-sentinel.$(POD_NAMESPACE).svc
         image: valkey/valkey:9.1.5
         imagePullPolicy: IfNotPresent
+        lifecycle:
+          preStop:
+            exec:
+              command:
+              - sleep
+              - '7'
         livenessProbe:
           exec:
             command:

@@ -1226,7 +1226,7 @@ spec:
       annotations:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 54d1d34061460ba7
+        valkeyctl/revision: 70c12975b0bfa066
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: carts
@@ -1274,6 +1274,12 @@ spec:
           value: $(POD_NAME).carts-sentinel.$(POD_NAMESPACE).svc
         image: valkey/valkey:9.1.5
         imagePullPolicy: IfNotPresent
+        lifecycle:
+          preStop:
+            exec:
+              command:
+              - sleep
+              - '7'
         livenessProbe:
           exec:
             command:

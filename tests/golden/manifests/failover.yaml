@@ -2089,7 +2089,7 @@ spec:
       annotations:
         linkerd.io/inject: disabled
         valkeyctl/code: <code-digest>
-        valkeyctl/revision: 8fded3123d529bd7
+        valkeyctl/revision: a125501daf0840eb
       labels:
         app.kubernetes.io/component: sentinel
         app.kubernetes.io/instance: queue
@@ -2141,6 +2141,12 @@ spec:
           value: cluster.local
         image: valkey/valkey:9.1.5
         imagePullPolicy: IfNotPresent
+        lifecycle:
+          preStop:
+            exec:
+              command:
+              - sleep
+              - '7'
         livenessProbe:
           exec:
             command:
