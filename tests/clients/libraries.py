@@ -31,7 +31,7 @@ class Library:
         name: The name in the documentation. A trailing `+` stands for the recommended settings instead of the defaults.
         source: The path of the program, relative to this folder.
         pin: The text that precedes the library's version in its lock file.
-        lacks: The way to connect that the library does not support, `sentinel` or `cluster`.
+        lacks: The way to connect that the library or its settings do not support, `sentinel` or `cluster`.
         jobs: Whether it is a job queue.
     """
 
@@ -57,14 +57,17 @@ LIBRARIES = (
     Library("valkey-py", "python/with_py.py", "\nvalkey=="),
     Library("valkey-py+", "python/with_py.py", "\nvalkey=="),
     Library("redis-py", "python/with_py.py", "\nredis=="),
+    Library("redis-py+", "python/with_py.py", "\nredis=="),
     Library("valkey-glide", "python/with_glide.py", "valkey-glide-sync==", lacks="sentinel"),
     Library("valkey-glide+", "python/with_glide.py", "valkey-glide-sync==", lacks="sentinel"),
     Library("Celery", "python/with_celery.py", "celery==", lacks="cluster", jobs=True),
     Library("ioredis", "node/workload.js", '"ioredis": "'),
     Library("BullMQ", "node/workload.js", '"bullmq": "', jobs=True),
     Library("go-redis", "go/workload/main.go", "go-redis/v9 v"),
+    Library("go-redis+", "go/workload/main.go", "go-redis/v9 v"),
     Library("Lettuce", "java/Workload.java", "lettuce-core-"),
     Library("Jedis", "java/Workload.java", "jedis-"),
+    Library("Jedis+", "java/Workload.java", "jedis-", lacks="cluster"),
 )
 
 

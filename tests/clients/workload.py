@@ -55,7 +55,7 @@ class Workload:
     def __init__(
         self, library: Library, secrets: Mapping[str, Mapping[str, str]], folder: Path, prefix: Sequence[str] = ()
     ) -> None:
-        self.library, self.targets = library, [target for target in secrets if target != library.lacks]
+        self.library, self.targets = library, [one for one in secrets if f"{library.lacks}.nodes" not in secrets[one]]
         self._output, self.log = folder / f"{library.name}.out", folder / f"{library.name}.log"
         for target in self.targets:
             (folder / target).mkdir(exist_ok=True)

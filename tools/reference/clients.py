@@ -19,6 +19,7 @@ RESULTS = PROGRAMS / "results.json"
 
 EVENTS = ("rollout", "drain", "scale-out", "scale-in", "crash")
 TARGETS = {"replica": "`replica`", "failover": "`failover`", "sentinel": "Sentinel", "cluster": "`cluster`"}
+TARGETS["hostnames"] = "`cluster` with `hostnames`"
 LANGUAGES = {".py": "python", ".js": "js", ".go": "go", ".java": "java"}
 _SNIPPET = re.compile(r"(?:#|//) begin (\S+)\n(.*?)\s*(?:#|//) end\n", re.DOTALL)
 

@@ -4,10 +4,13 @@ import io.lettuce.core.pubsub.RedisPubSubAdapter;
 import io.lettuce.core.pubsub.StatefulRedisPubSubConnection;
 import java.io.File;
 import java.nio.file.Files;
+import java.time.Duration;
 import java.util.*;
 import java.util.concurrent.locks.LockSupport;
 import java.util.function.*;
 import redis.clients.jedis.*;
+import redis.clients.jedis.executors.RetryableCommandExecutor;
+import redis.clients.jedis.providers.*;
 
 /** The loops that tests/clients/workload.py describes, with Lettuce or Jedis. */
 public record Workload(String target, String key, Map<String, String> secret) {
@@ -38,6 +41,20 @@ public record Workload(String target, String key, Map<String, String> secret) {
   }
   // end
 
+  // begin Jedis+
+  static UnifiedJedis connectWithRetries(Map<String, String> secret) {
+    var config = DefaultJedisClientConfig.builder().user(secret.get("username")).password(secret.get("password"))
+        .socketTimeoutMillis(5000).build();
+    ConnectionProvider pool = !secret.containsKey("sentinel.nodes")
+        ? new PooledConnectionProvider(HostAndPort.from(secret.get("host") + ":" + secret.get("port")), config)
+        : new SentineledConnectionProvider(secret.get("sentinel.master"), config,
+            Set.copyOf(Arrays.stream(secret.get("sentinel.nodes").split(",")).map(HostAndPort::from).toList()),
+            DefaultJedisClientConfig.builder().password(secret.get("sentinel.password")).build());
+    var retries = new RetryableCommandExecutor(pool, 10, Duration.ofSeconds(15));
+    return RedisClient.builder().connectionProvider(pool).commandExecutor(retries).build();
+  }
+  // end
+
   void lettuce() {
     if (secret.containsKey("cluster.nodes")) {
       var client = io.lettuce.core.cluster.RedisClusterClient.create(uri(secret));
@@ -63,7 +80,7 @@ public record Workload(String target, String key, Map<String, String> secret) {
   }
 
   void jedis() {
-    var client = connect(secret);
+    var client = key.startsWith("Jedis+") ? connectWithRetries(secret) : connect(secret);
     repeat("write", PAUSE_MS, number -> client.sadd(key + ":written:" + number % 16, "" + number));
     repeat("send", 10 * PAUSE_MS, number -> client.rpush(key, "" + number) + client.publish(key, "" + number));
     repeat("read", PAUSE_MS, number -> client.blpop(1, key));

@@ -3,7 +3,8 @@
 import threading
 from typing import Any
 
-import redis
+import redis.backoff
+import redis.retry
 import valkey
 from loops import LIBRARY, PAUSE_S, TARGETS, Target
 from valkey.backoff import ExponentialBackoff
@@ -17,7 +18,8 @@ def connect_valkey(secret: dict[str, str], **options: Any) -> Any:
         return valkey.ValkeyCluster(secret["host"], int(secret["port"]), **options)
     if "sentinel.nodes" in secret:
         nodes = [node.split(":") for node in secret["sentinel.nodes"].split(",")]
-        sentinel = valkey.Sentinel(nodes, sentinel_kwargs={"password": secret["sentinel.password"]})
+        for_sentinels = {"password": secret["sentinel.password"], "socket_timeout": options.get("socket_timeout")}
+        sentinel = valkey.Sentinel(nodes, sentinel_kwargs=for_sentinels)
         return sentinel.master_for(secret["sentinel.master"], **options)
     return valkey.Valkey(secret["host"], int(secret["port"]), **options)
     # end
@@ -34,8 +36,8 @@ CLUSTER_SETTINGS = {"socket_timeout": 5, "dynamic_startup_nodes": False, "cluste
 
 
 # begin redis-py
-def connect_redis(secret: dict[str, str]) -> Any:
-    options = {"username": secret["username"], "password": secret["password"]}
+def connect_redis(secret: dict[str, str], **options: Any) -> Any:
+    options |= {"username": secret["username"], "password": secret["password"]}
     if "cluster.nodes" in secret:
         return redis.RedisCluster(secret["host"], int(secret["port"]), **options)
     if "sentinel.nodes" in secret:
@@ -44,6 +46,11 @@ def connect_redis(secret: dict[str, str]) -> Any:
         return sentinel.master_for(secret["sentinel.master"], **options)
     return redis.Redis(secret["host"], int(secret["port"]), **options)
     # end
+
+
+# begin redis-py+
+REDIS_SETTINGS = {"retry": redis.retry.Retry(redis.backoff.ExponentialBackoff(cap=1), 10)}
+# end
 
 
 def start(target: Target, client: Any) -> None:
@@ -62,7 +69,7 @@ def start(target: Target, client: Any) -> None:
 
 for each in TARGETS:
     if LIBRARY.startswith("redis-py"):
-        start(each, connect_redis(each.secret))
+        start(each, connect_redis(each.secret, **(REDIS_SETTINGS if LIBRARY.endswith("+") else {})))
     else:
         settings = CLUSTER_SETTINGS if "cluster.nodes" in each.secret else SETTINGS
         start(each, connect_valkey(each.secret, **(settings if LIBRARY.endswith("+") else {})))

@@ -26,13 +26,15 @@ from tests.e2e.harness.sandbox import ARTIFACTS, Sandbox, small
 pytestmark = pytest.mark.timeout(2400)
 
 RESULTS = ARTIFACTS.parent / "clients" / "results.json"
-CLUSTER, SENTINEL = "cluster", "sentinel"
+CLUSTER, HOSTNAMES, SENTINEL = "cluster", "hostnames", "sentinel"
+CLUSTERS = (CLUSTER, HOSTNAMES)
 RESOURCES = {"requests": {"cpu": "100m", "memory": "64Mi"}, "limits": {"memory": "128Mi"}}
-#: Each instance is named after its topology. The Sentinels have their default timeouts.
+#: The Sentinels have their default timeouts.
 SPECS = {
     REPLICA: replication.small(REPLICA, resources=RESOURCES),
     FAILOVER: replication.small(FAILOVER, resources=RESOURCES, sentinel={}),
     CLUSTER: small(resources=RESOURCES, shards=2, allowFewShards=True),
+    HOSTNAMES: small(resources=RESOURCES, shards=2, allowFewShards=True, networking={"access": {"hostnames": True}}),
 }
 #: Seconds after an event within which every loop must succeed again. It exceeds the 60 s timeout of Lettuce.
 RESUME_TIMEOUT_S = 75
@@ -72,10 +74,10 @@ class Instances:
         eventually("the Pods are evicted", evicted, timeout_s=ROLLOUT_TIMEOUT_S, pause_s=2)
 
     def scale_out(self) -> None:
-        self._apply({REPLICA: {"replicas": 3}, FAILOVER: {"replicas": 3}, CLUSTER: {"shards": 3}})
+        self._scale(3)
 
     def scale_in(self) -> None:
-        self._apply({REPLICA: {"replicas": 2}, FAILOVER: {"replicas": 2}, CLUSTER: {"shards": 2}})
+        self._scale(2)
 
     def crash(self) -> None:
         names = [primary["metadata"]["name"] for primary, *_ in self.primaries().values()]
@@ -87,8 +89,10 @@ class Instances:
     def primaries(self) -> dict[str, list[Object]]:
         """Wait until all instances are Ready, and return the Pods of their primaries by instance."""
         where, timeout_s, spec = (self.kube, self.namespace), 2 * RECOVERY_TIMEOUT_S, self.stack.spec
-        nodes = probe.eventually_ready(*where, CLUSTER, spec(CLUSTER)["shards"], timeout_s=timeout_s)
-        names = {CLUSTER: [node.pod for node in nodes.values() if node.is_primary]}
+        names: dict[str, list[str]] = {}
+        for name in CLUSTERS:
+            nodes = probe.eventually_ready(*where, name, spec(name)["shards"], timeout_s=timeout_s)
+            names[name] = [node.pod for node in nodes.values() if node.is_primary]
         for name, sentinels in ((REPLICA, 0), (FAILOVER, 3)):
             group = replication_probe.eventually_ready(
                 *where, name, spec(name)["replicas"], sentinels, timeout_s=timeout_s
@@ -100,7 +104,8 @@ class Instances:
     def secrets(self) -> dict[str, dict[str, str]]:
         """Return the connection Secret of each target. `FAILOVER` is the `-rw` Service of that instance."""
         secrets: dict[str, dict[str, str]] = {}
-        for target, name in ((REPLICA, REPLICA), (FAILOVER, FAILOVER), (SENTINEL, FAILOVER), (CLUSTER, CLUSTER)):
+        for target in (REPLICA, FAILOVER, SENTINEL, *CLUSTERS):
+            name = FAILOVER if target == SENTINEL else target
             data = (self.kube.get("secrets", self.namespace, f"{name}-connection") or {})["data"]
             keys = [key for key in data if target == SENTINEL or not key.startswith(SENTINEL)]
             secrets[target] = {key: base64.b64decode(data[key]).decode() for key in keys}
@@ -115,6 +120,9 @@ class Instances:
                     numbers = server.execute("SMEMBERS", key).split()
                     stored.setdefault(key.partition(":written:")[0], set()).update(numbers)
         return stored
+
+    def _scale(self, count: int) -> None:
+        self._apply({name: {"shards" if name in CLUSTERS else "replicas": count} for name in SPECS})
 
     def _apply(self, changes: Mapping[str, Mapping[str, object]]) -> None:
         for name, keys in changes.items():
@@ -240,7 +248,7 @@ def results(module_sandbox: Sandbox, instances: Instances) -> list[Result]:
 
 def test_every_loop_and_worker_still_runs(results: Sequence[Result]) -> None:
     stalled = {(result.library, result.target, loop) for result in results for loop in result.stalled}
-    # By default, a client of ioredis that only subscribes never refreshes the addresses. The guide has the setting.
+    # By default, a client of ioredis that only subscribes never refreshes the addresses. `hostnames` avoids that.
     assert stalled <= {("ioredis", CLUSTER, "subscribe")}
 
 
