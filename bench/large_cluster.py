@@ -13,12 +13,15 @@ from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
+from random import Random
 
 from bench.record import argument_parser, core_ms, print_sample, save
 from bench.table import Row, report
 from tests.large_cluster import agents, planning
 from tests.large_cluster.instance import REPLICAS, simulated_instance
 from tests.large_cluster.process import AgentProcess, running_agent
+from tests.large_cluster.skew import skewed
+from valkeyctl.cli.load.rebalance import propose
 from valkeyctl.dataplane.view import Phase
 
 #: Each size has four times the Pods of the previous one.
@@ -27,6 +30,8 @@ SHARDS = (8, 32, 128)
 CONSTANT, LINEAR, QUADRATIC = 1.0, 5.0, 20.0
 #: The agent with the highest rank makes its first attempt in the seventh minute of a rollout.
 ROLLOUT_MINUTES = 7
+#: The number of shards that each plan of `valkeyctl rebalance` starts from, as a share of its target.
+REBALANCES = {"same shards": 1.0, "scale-out": 0.5}
 IDLE_S = 4.0
 KIB, MIB = 2**10, 2**20
 REQUEST_MIB, LIMIT_MIB = 64.0, 256.0
@@ -45,6 +50,7 @@ METRICS: Mapping[str, Metric] = {
     # Every node lists every node in CLUSTER NODES, so the input of a pass is quadratic.
     **{f"reconcile pass, {name}": Metric("s", QUADRATIC) for name in planning.SCENARIOS},
     "valkeyctl status": Metric("s", QUADRATIC),
+    **{f"valkeyctl rebalance, {name}": Metric("s", LINEAR) for name in REBALANCES},
     "idle agent: watches": Metric("", CONSTANT),
     "idle agent: other API requests": Metric("", at_most=0),
     "idle agent: CPU": Metric("%", at_most=2),
@@ -84,6 +90,11 @@ def measure_planning(shards: int) -> dict[str, float]:
         for name, scenario in planning.SCENARIOS.items():
             passes = planning.run_passes(instance.servers, scenario(shards))
             values[f"reconcile pass, {name}"] = max(one.cpu_s for one in passes)
+    for name, share in REBALANCES.items():
+        measured = skewed(int(shards * share), Random(0))  # noqa: S311 - test data
+        started = time.process_time()
+        propose(measured, "sessions", "cpu", shards)
+        values[f"valkeyctl rebalance, {name}"] = time.process_time() - started
     return values
 
 
@@ -148,7 +159,7 @@ def measure() -> list[Sample]:
 
 def rows(samples: Sequence[Sample]) -> list[Row]:
     """Summarize the samples against the targets."""
-    return [row for name, metric in METRICS.items() for row in _metric_rows(name, metric, samples)]
+    return [row for name in samples[0].values for row in _metric_rows(name, METRICS[name], samples)]
 
 
 def _metric_rows(name: str, metric: Metric, samples: Sequence[Sample]) -> Iterator[Row]:
@@ -156,6 +167,8 @@ def _metric_rows(name: str, metric: Metric, samples: Sequence[Sample]) -> Iterat
     for shards in SHARDS:
         values = [sample.values[name] for sample in samples if sample.shards == shards]
         baseline, growth = (smaller, metric.growth) if smaller and metric.growth else ([], None)
+        if name.startswith("valkeyctl rebalance") and shards == SHARDS[-1]:  # Planning must not outlast observing.
+            baseline, growth = [one.values["valkeyctl status"] for one in samples if one.shards == shards], 1.0
         yield Row(f"{name}: {shards}x{REPLICAS}", metric.unit, values, baseline, metric.at_most, max_ratio=growth)
         smaller = values
 

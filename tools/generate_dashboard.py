@@ -85,11 +85,17 @@ def graph(title: str, unit: str, queries: Mapping[str, str], description: str = 
     return panel
 
 
+def skew(series: str) -> str:
+    """Return the ratio of the highest primary to their mean. `series` has one series for each Pod."""
+    return f"max(({series}) {_OF_PRIMARIES}) / avg(({series}) {_OF_PRIMARIES})"
+
+
 def rows() -> dict[str, list[stat.Panel | timeseries.Panel]]:
     """Return the panels by the title of their row."""
     hits, misses = rate("redis_keyspace_hits_total"), rate("redis_keyspace_misses_total")
     acknowledged = 'min by (pod) (redis_connected_slave_offset_bytes{slave_state="online"})'
     failover_s = "sum(increase(valkey_agent_failover_duration_seconds_{}[$__rate_interval]))"
+    cpu = f"{rate('redis_cpu_user_seconds_total', 'pod')} + {rate('redis_cpu_sys_seconds_total', 'pod')}"
     return {
         "Overview": [
             number("Phase", "max by (phase) (valkey_agent_instance_phase) == 1", label="phase").span(3),
@@ -165,12 +171,7 @@ def rows() -> dict[str, list[stat.Panel | timeseries.Panel]]:
                 {_POD: increase("valkey_agent_children_ended_total", "pod")},
                 "Full syncs, AOF rewrites and snapshots that the agent ended to prevent an OOM kill.",
             ),
-            graph(
-                "CPU",
-                "percentunit",
-                {_POD: f"{rate('redis_cpu_user_seconds_total', 'pod')} + {rate('redis_cpu_sys_seconds_total', 'pod')}"},
-                "Relative to one core.",
-            ),
+            graph("CPU", "percentunit", {_POD: cpu}, "Relative to one core."),
             graph("Keys", "short", {"shard {{shard}}": f"sum by (shard) (redis_db_keys {_OF_PRIMARIES})"}),
             graph(
                 "Removed keys",
@@ -186,6 +187,16 @@ def rows() -> dict[str, list[stat.Panel | timeseries.Panel]]:
                     "RDB save": "sum(1 - redis_rdb_last_bgsave_status)",
                 },
             ),
+            graph(
+                "Skew between shards",
+                "none",
+                {
+                    "memory": skew("redis_memory_used_bytes"),
+                    "CPU": skew(cpu),
+                    "keys": skew("sum by (pod) (redis_db_keys)"),
+                },
+                "The busiest primary relative to the mean, where 1 is even. `valkeyctl rebalance` lowers it.",
+            ).span(24),
         ],
         "Replication and failover": [
             graph("Primaries", "short", {_POD: 'valkey_agent_role{role="primary"} == 1'}),

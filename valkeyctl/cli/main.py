@@ -14,8 +14,9 @@ import sys
 import time
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from dataclasses import asdict
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal, cast
 
 import typer
 from rich.console import Console
@@ -39,13 +40,15 @@ from valkeyctl.cli.options import (
     validate_stack,
 )
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import CLIENT_PORT, DEFAULT_NAMESPACE
+from valkeyctl.dataplane.model import CLIENT_PORT, DEFAULT_NAMESPACE, MAX_SHARDS
 from valkeyctl.version import VERSION
 
 if TYPE_CHECKING:
     from valkeyctl.cli.collect import FoundInstance, Overview
     from valkeyctl.cli.destination import LocalBackups
+    from valkeyctl.dataplane.connection.pool import ConnectionPool
     from valkeyctl.kube.api.client import Api
+    from valkeyctl.kube.pods.discovery import MemberDiscovery
     from valkeyctl.operations.backup.commands import Backups
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
@@ -124,6 +127,92 @@ def status(
         _repeat(lambda: show(api))
     if exit_code:
         raise typer.Exit(exit_code_of(results))
+
+
+@app.command()
+def top(
+    instance: Instance,
+    *,
+    namespace: Namespace = None,
+    once: Annotated[bool, typer.Option("--once", help="Print once. This is the default outside a terminal.")] = False,
+    json_output: Json = False,
+    show_arguments: Annotated[
+        bool, typer.Option("--show-arguments", help="Show the keys and values of slow commands.")
+    ] = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+    transport: Transport = "portForward",
+) -> None:
+    """Show the load of each member, the slowest commands and a cluster's busiest slots, until interrupted."""
+    from valkeyctl.cli.load.top import Top, print_load
+    from valkeyctl.cli.tables import camel_case
+
+    refreshes = sys.stdout.isatty() and not (once or json_output)
+    with _exit_on_error():
+        api = _connect(kubeconfig, context)
+        found = _find_one(api, namespace, instance)
+        with _servers(api, found, transport) as (discovery, pool):
+            samples = Top(found, discovery, pool, arguments=show_arguments)
+            time.sleep(1)
+            load = samples.refresh()
+            if json_output:
+                _print_json(camel_case(asdict(load)))
+            else:
+                print_load(load, clear=refreshes)
+            if refreshes:
+                _repeat(lambda: print_load(samples.refresh(), clear=True))
+
+
+@app.command()
+def rebalance(
+    instance: Instance,
+    *,
+    by: Annotated[Literal["memory", "cpu", "keys"], typer.Option(help="What to even out.")] = "memory",
+    shards: Annotated[
+        int | None, typer.Option(min=3, max=MAX_SHARDS, help="Plan for this number of shards instead.")
+    ] = None,
+    duration: Annotated[
+        int, typer.Option(parser=parse_duration, metavar="DURATION", help="How long to sample for --by cpu.")
+    ] = cast("int", "10s"),
+    set_config: Annotated[
+        bool, typer.Option("--set-config", help="Write the map to the stack config, with `pulumi config`.")
+    ] = False,
+    namespace: Namespace = None,
+    json_output: Json = False,
+    context: Context = None,
+    kubeconfig: Kubeconfig = None,
+    transport: Transport = "portForward",
+) -> None:
+    """Propose a `slots` map that evens out a cluster's load. Nothing changes until `pulumi up` applies it."""
+    from valkeyctl.cli.load.rebalance import measure, print_proposal, propose
+    from valkeyctl.cli.load.stack_config import InstanceConfig
+    from valkeyctl.cli.tables import camel_case
+    from valkeyctl.kube.labels import CLUSTER
+
+    with _exit_on_error():
+        api = _connect(kubeconfig, context)
+        found = _find_one(api, namespace, instance)
+        if found.architecture != CLUSTER:
+            raise ValkeyctlError(
+                f"only a cluster has slots, and the architecture is {found.architecture}",
+                where=instance,
+                remedy=f"Run `valkeyctl top {instance}` to see its load.",
+            )
+        config = InstanceConfig(instance, found.owner) if set_config else None
+        with _servers(api, found, transport) as (discovery, pool):
+            if sys.stderr.isatty():
+                typer.echo(f"Sampling {instance}{f' for {duration} s' if by == 'cpu' else ''}...", err=True)
+            measured = measure(pool, discovery(), instance, found.desired.shards, duration if by == "cpu" else 0)
+        proposal = propose(measured, instance, by, shards or found.desired.shards)
+        if json_output:
+            _print_json(camel_case(asdict(proposal)))
+        else:
+            print_proposal(proposal, instance)
+        if proposal.slots and config:
+            config.set_slots(proposal.slots)
+            typer.echo(f"\nWrote the map to the config of stack {config.stack}. Run `pulumi up` to apply it.", err=True)
+        elif proposal.slots and not json_output:
+            typer.echo("\nPut this into the instance's spec, or pass --set-config. Then run `pulumi up`.", err=True)
 
 
 @app.command("connect")
@@ -395,6 +484,23 @@ def _stored_backups(
         else:
             storage = local.open_destination(destination or "")
         yield local.LocalBackups(storage, output)
+
+
+@contextmanager
+def _servers(api: Api, found: FoundInstance, transport: str) -> Generator[tuple[MemberDiscovery, ConnectionPool]]:
+    """Yield the discovery of an instance's members, and connections to them. Raises ValkeyctlError if it is paused."""
+    from valkeyctl.cli.collect import credentials_of
+    from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
+    from valkeyctl.kube.api.portforward import dialer_for
+    from valkeyctl.kube.pods.discovery import MemberDiscovery
+
+    if found.desired.paused:
+        raise ValkeyctlError(
+            "a paused instance has no servers", where=found.instance, remedy="Remove `paused`, and run `pulumi up`."
+        )
+    dialer = dialer_for(transport, api, found.namespace, credentials_of(api, found))
+    with ConnectionPool(dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
+        yield MemberDiscovery(api, found.namespace, found.instance, found.desired.port), pool
 
 
 def _print_json(result: Mapping[str, Any]) -> None:

@@ -205,16 +205,16 @@ def as_json(overview: Overview) -> Any:
     fields = {**asdict(overview), "todo": [line.text for line in overview.todo]}
     del fields["failure_by_agent"]
     fields["failure_of"] = fields.pop("failed_process")  # The documented key, as in the status ConfigMap.
-    return _camel(fields)
+    return camel_case(fields)
 
 
-def _camel(value: Any) -> Any:
+def camel_case(value: Any) -> Any:
     """Convert dictionary keys to camelCase recursively, to match the stack outputs."""
     if isinstance(value, dict):
         mapping = cast("dict[str, Any]", value)
-        return {re.sub(r"_([a-z])", lambda m: m[1].upper(), key): _camel(part) for key, part in mapping.items()}
+        return {re.sub(r"_([a-z])", lambda m: m[1].upper(), key): camel_case(part) for key, part in mapping.items()}
     if isinstance(value, list | tuple):
-        return [_camel(part) for part in cast("Sequence[Any]", value)]
+        return [camel_case(part) for part in cast("Sequence[Any]", value)]
     return value
 
 

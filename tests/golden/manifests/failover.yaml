@@ -155,7 +155,7 @@ metadata:
 ---
 apiVersion: v1
 data:
-  valkey.valkey.queue.json: <sha256:47125d97a325a13a>
+  valkey.valkey.queue.json: <sha256:f8fb4555049b1136>
 kind: ConfigMap
 metadata:
   annotations:

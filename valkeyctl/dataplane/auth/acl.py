@@ -110,6 +110,7 @@ CLUSTER_COMMANDS = (
     "cluster|failover",
     "cluster|forget",
     "cluster|setslot",
+    "cluster|slot-stats",
     "config|get",
     "config|set",
     "flushall",
@@ -135,6 +136,8 @@ ROLLOUT_COMMANDS = ("bgrewriteaof",)
 """The commands that prepare a rollout to a lower memory limit."""
 PAUSE_COMMANDS = ("client|pause", "client|unpause", "config|set", "info")
 """The commands that prepare a pause."""
+TOP_COMMANDS = ("config|get", "info", "slowlog|get")
+"""The commands of `valkeyctl top` in every topology."""
 NO_EVICT = ("CLIENT", "NO-EVICT", "ON")
 """The command that exempts a connection of `OPERATOR` or `RESTORE` from `maxmemory-clients`."""
 AGENT_COMMANDS = (
@@ -298,7 +301,7 @@ Source: https://valkey.io/topics/sentinel/, "Sentinel and Valkey authentication"
 
 def server_rules(*, cluster: bool) -> Mapping[str, Rules]:
     """Return the rules of `DEFAULT` and the `INSTANCE_USERS` by name, for a cluster or for a replication group."""
-    shared = (*ROLLOUT_COMMANDS, *PAUSE_COMMANDS, *AGENT_COMMANDS)
+    shared = (*ROLLOUT_COMMANDS, *PAUSE_COMMANDS, *TOP_COMMANDS, *AGENT_COMMANDS)
     if cluster:
         operator = ("~*", *_allow_cluster_commands_since_9(CLUSTER_COMMANDS), *_allow(*CLUSTER_COMMANDS, *shared))
     else:
