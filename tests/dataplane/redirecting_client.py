@@ -29,7 +29,6 @@ class RedirectingClient:
         self._seed = next(iter(fleet.directory().values())).address
         self._owners: dict[int, str] = {}
         self._clients: dict[str, valkey.Valkey] = {}
-        self._last_address = self._seed
 
     def execute(self, command: str, key: str, *args: str) -> object:
         """Run a single-key command, following redirections. Raises any other error."""
@@ -38,7 +37,6 @@ class RedirectingClient:
         redirections: list[str] = []
         for _ in range(MAX_REDIRECTIONS):
             try:
-                self._last_address = address
                 return self._execute(address, command, key, *args, asking=asking)
             except valkey.ConnectionError:
                 # The node may have left the cluster while this client still cached it as the slot owner.
@@ -61,10 +59,6 @@ class RedirectingClient:
                 else:
                     raise
         raise AssertionError(f"{MAX_REDIRECTIONS} redirections: {redirections}")
-
-    def execute_on_last_node(self, *args: str) -> object:
-        """Run another command on the connection that replied last."""
-        return self._execute(self._last_address, *args, asking=False)
 
     def _execute(self, address: str, *args: str, asking: bool) -> object:
         if address not in self._clients:

@@ -6,25 +6,21 @@ There is no DNS here, so the IP address serves as the host name. Like a Pod name
 from __future__ import annotations
 
 import itertools
-import shutil
 import tempfile
 import threading
 import time
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
-from types import TracebackType
 from typing import Protocol, Self
 from unittest.mock import patch
 
 import valkey
 
 from tests.dataplane.background import Background
-from tests.dataplane.servers import PORT, READY_S, Server, kill_at_once, new_address
+from tests.dataplane.servers import PORT, Server, ServerSet, eventually, kill_at_once, new_address
 from tests.dataplane.single_step import apply
 from tests.operation import ProgressLog
-from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile import loop
@@ -45,21 +41,8 @@ UNUSED_ADDRESS = "127.0.0.1"
 
 
 @dataclass
-class ReplicationGroup:
-    """The servers of one replication group. As a context manager, it kills them and deletes their files on exit."""
-
-    spec: ReplicationSpec
-    version: str
-    options: Mapping[str, str] = field(default_factory=dict[str, str])
-    password: str | None = None
-    login: Credentials | None = None
-    servers: dict[Member, Server] = field(default_factory=dict[Member, Server])
-    root: Path = field(default_factory=lambda: Path(tempfile.mkdtemp(prefix="valkey-group-")))
-
-    @property
-    def dialer(self) -> DirectDialer:
-        """Return a dialer that authenticates with `login`, or else with `password`."""
-        return DirectDialer(self.login or Credentials(password=self.password))
+class ReplicationGroup(ServerSet[ReplicationSpec]):
+    """The servers of one replication group."""
 
     def directory(self) -> Mapping[Member, Endpoint]:
         """Return the endpoints of the running servers."""
@@ -96,10 +79,6 @@ class ReplicationGroup:
         for member in members:
             self.servers[member].await_ping()
 
-    def client(self, member: Member) -> valkey.Valkey:
-        """Return a new client for the server of `member`."""
-        return self.servers[member].client()
-
     def execute(self, member: Member, *command: str | int) -> object:
         """Run one command on the server of `member`, and return the reply."""
         with self.client(member) as client:
@@ -117,20 +96,13 @@ class ReplicationGroup:
 
     def await_link(self, member: Member, *, to: Member) -> None:
         """Wait until the replication link from `member` to `to` is up."""
-        deadline = time.monotonic() + READY_S
-        while True:
-            info = self.replication_info(member)
-            if info.get("master_link_status") == "up" and info["master_host"] == self.servers[to].host:
-                return
-            assert time.monotonic() < deadline, info
-            time.sleep(0.02)
+        wanted = {"master_link_status": "up", "master_host": self.servers[to].host}
+        eventually(lambda: all(self.replication_info(member).get(name) == value for name, value in wanted.items()))
 
     def await_listing(self, member: Member, replica: Member) -> None:
         """Wait until the primary `member` lists `replica` as online, i.e. the replica has reported its offset."""
-        deadline, host = time.monotonic() + READY_S, self.servers[replica].host
-        while f"ip={host},port={PORT},state=online" not in str(self.raw_replication_info(member)):
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
+        listed = f"ip={self.servers[replica].host},port={PORT},state=online"
+        eventually(lambda: listed in str(self.raw_replication_info(member)))
 
     def raw_replication_info(self, member: Member) -> object:
         """Return the unparsed `INFO replication` of `member`."""
@@ -152,16 +124,6 @@ class ReplicationGroup:
         """Return whether the server of `member` has all `keys` with the given values."""
         with self.client(member) as client:
             return client.mget(list(keys)) == list(keys.values())
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        for server in self.servers.values():
-            server.kill()
-        shutil.rmtree(self.root, ignore_errors=True)
 
 
 def spec_of(replicas: int, **fields: object) -> ReplicationSpec:
@@ -213,15 +175,6 @@ def take_steps(group: ReplicationGroup, count: int, spec: ReplicationSpec | None
         else:
             time.sleep(0.02)
     return taken
-
-
-def expect_blocked(group: ReplicationGroup, spec: ReplicationSpec | None = None) -> errors.BlockedError:
-    """Reconcile, expecting a state that needs manual intervention, and return the `BlockedError`."""
-    try:
-        run(group, spec)
-    except errors.BlockedError as error:
-        return error
-    raise AssertionError("the reconcile was not blocked")
 
 
 def primary_of(group: ReplicationGroup, view: ReplicationView, spec: ReplicationSpec | None = None) -> Member:
@@ -285,10 +238,8 @@ class Writer(Background):
 
     def await_more(self, count: int = 50) -> None:
         """Wait until `count` more writes are acknowledged."""
-        wanted, deadline = len(self.acknowledged) + count, time.monotonic() + READY_S
-        while len(self.acknowledged) < wanted:
-            assert time.monotonic() < deadline, "writes are no longer acknowledged"
-            time.sleep(0.01)
+        wanted = len(self.acknowledged) + count
+        eventually(lambda: len(self.acknowledged) >= wanted)
 
     def _run(self) -> None:
         last = time.monotonic()

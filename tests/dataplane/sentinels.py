@@ -8,24 +8,23 @@ import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import TracebackType
 
 import valkey
 
-from tests.dataplane.servers import PORT, READY_S, VERSIONS, Server, binary, new_address
+from tests.dataplane.servers import PORT, VERSIONS, Server, binary, eventually, new_address
 from tests.operation import ProgressLog
 from valkeyctl.dataplane.auth.acl import GROUP_COMMANDS, RULES_ON_SENTINELS, SENTINEL_RULES_ON_SERVERS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.sentinel.apply import open_reconciler, reconcile_sentinels
+from valkeyctl.dataplane.sentinel.apply import MonitorReconciler, reconcile_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, Sentinel, SentinelSpec, SentinelsView, sentinel
 from valkeyctl.dataplane.sentinel.observe import observe
-from valkeyctl.dataplane.sentinel.plan import plan
 
 NAME = "orders"
 SENTINEL_PORT = 27379
@@ -224,9 +223,13 @@ class ReplicationGroup:
         dialer, taken = DirectDialer(OPERATOR), 0
         deadline, planned_since = time.monotonic() + DEADLINE_S, dict[object, float]()
         while taken < count:
-            with open_reconciler(
-                spec, self.sentinel_directory, self.server_directory, dialer, dialer, monitor_as=WATCHER
-            ) as reconciler:
+            with (
+                ConnectionPool(dialer, timeout_s=TIMEOUT_S) as one,
+                ConnectionPool(dialer, timeout_s=TIMEOUT_S) as other,
+            ):
+                reconciler = MonitorReconciler(
+                    spec, self.sentinel_directory, self.server_directory, (one, other), WATCHER
+                )
                 next_plan = reconciler.plan(reconciler.observe())
                 if not isinstance(next_plan, Steps):
                     break
@@ -240,6 +243,10 @@ class ReplicationGroup:
                 else:
                     time.sleep(0.05)
         return taken
+
+    def client(self, member: Member) -> valkey.Valkey:
+        """Return a new client for a data server."""
+        return self.servers[member].client()
 
     def execute(self, member: Member, *command: str | int) -> object:
         """Run one command on a data server or a Sentinel, and return the unparsed reply."""
@@ -285,7 +292,7 @@ class ReplicationGroup:
         for member in spec.members:
             ordinal = member.ordinal
             # On a loaded machine, a Sentinel may briefly mark a process as down.
-            self.await_(lambda o=ordinal: self.monitored(o)["flags"] == "master" and self.reaches_quorum(o))
+            eventually(lambda o=ordinal: self.monitored(o)["flags"] == "master" and self.reaches_quorum(o))
             monitored = self.monitored(ordinal)
             assert self.named_primary(ordinal) == self.address(primary)
             assert int(monitored["quorum"]) == spec.quorum
@@ -299,19 +306,10 @@ class ReplicationGroup:
         assert self.role(primary) == "master"
         assert {self.role(other) for other in others} <= {"slave"}
 
-    def await_(self, condition: Callable[[], bool]) -> None:
-        """Poll until `condition` returns true. Fails after `READY_S` seconds."""
-        deadline = time.monotonic() + READY_S
-        while not condition():
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
-
     def __enter__(self) -> ReplicationGroup:
         return self
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         for server in (*self.servers.values(), *self.sentinels.values()):
             server.kill()
         shutil.rmtree(self.root, ignore_errors=True)
@@ -320,11 +318,6 @@ class ReplicationGroup:
 def fixed_id(ordinal: int) -> str:
     """Return the deterministic ID of the Sentinel with this ordinal."""
     return hashlib.sha1(f"sentinel-{ordinal}".encode(), usedforsecurity=False).hexdigest()
-
-
-def planned(group: ReplicationGroup, spec: SentinelSpec) -> object:
-    """Return the plan for the current state."""
-    return plan(spec, group.observe_once(spec))
 
 
 def _client(address: str, port: int, password: str | None = None) -> valkey.Valkey:

@@ -15,10 +15,10 @@ import socket
 import subprocess
 import tempfile
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from types import TracebackType
+from typing import Generic, Self, TypeVar
 
 import valkey
 from valkey.crc import key_slot
@@ -27,6 +27,7 @@ from local.toolchain.servers import REDIS as REDIS  # noqa: PLC0414 - imported f
 from local.toolchain.servers import binary
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.labels import bus_port
 
 PORT = 7379
@@ -38,7 +39,13 @@ NEWEST = VERSIONS[0]
 NODE_TIMEOUT_MS = 1500
 READY_S = 60.0
 
+SpecT = TypeVar("SpecT")
 _counter = itertools.count(1)
+
+
+def eventually(condition: Callable[[], object], timeout_s: float = READY_S) -> None:
+    """Wait until `condition` holds, and fail after `timeout_s` seconds."""
+    assert Poll("a condition", timeout_s, 0.02).until(condition), f"timed out after {timeout_s:g} s"
 
 
 def new_address() -> str:
@@ -168,22 +175,40 @@ def kill_at_once(servers: Sequence[Server]) -> None:
 
 
 @dataclass
-class Fleet:
-    """The servers of one cluster. As a context manager, it kills them and deletes their files on exit."""
+class ServerSet(Generic[SpecT]):
+    """The servers of one instance. As a context manager, it kills them and deletes their files on exit."""
 
-    spec: Spec
+    spec: SpecT
     version: str
     options: Mapping[str, str] = field(default_factory=dict[str, str])
     password: str | None = None
     login: Credentials | None = None
     servers: dict[Member, Server] = field(default_factory=dict[Member, Server])
-    namespace: str = "test"
     root: Path = field(default_factory=lambda: Path(tempfile.mkdtemp(prefix="valkey-fleet-")))
 
     @property
     def dialer(self) -> DirectDialer:
         """Return a dialer that authenticates with `login`, or else with `password`."""
         return DirectDialer(self.login or Credentials(password=self.password))
+
+    def client(self, member: Member) -> valkey.Valkey:
+        """Return a new client for the server of `member`."""
+        return self.servers[member].client()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        for server in self.servers.values():
+            server.kill()
+        shutil.rmtree(self.root, ignore_errors=True)
+
+
+@dataclass
+class Fleet(ServerSet[Spec]):
+    """The servers of one cluster."""
+
+    namespace: str = "test"
 
     def directory(self) -> Mapping[Member, Endpoint]:
         """Return the endpoints of the running servers."""
@@ -224,10 +249,6 @@ class Fleet:
         """Kill the servers of `members` simultaneously. They stay down until `resume`."""
         kill_at_once([self.servers[member] for member in members])
 
-    def client(self, member: Member) -> valkey.Valkey:
-        """Return a new client for the server of `member`."""
-        return self.servers[member].client()
-
     def ids(self) -> dict[Member, str]:
         """Return the node ID of each running member."""
         return {member: str(self.execute(member, "CLUSTER", "MYID")) for member in self.directory()}
@@ -249,20 +270,7 @@ class Fleet:
 
     def await_state_ok(self, member: Member) -> None:
         """Wait until `member` reports `cluster_state:ok`."""
-        deadline = time.monotonic() + READY_S
-        while "cluster_state:ok" not in str(self.execute(member, "CLUSTER", "INFO")):
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
-
-    def __enter__(self) -> Fleet:
-        return self
-
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
-    ) -> None:
-        for server in self.servers.values():
-            server.kill()
-        shutil.rmtree(self.root, ignore_errors=True)
+        eventually(lambda: "cluster_state:ok" in str(self.execute(member, "CLUSTER", "INFO")))
 
     def _fresh(self, member: Member) -> Server:
         pod = pod_name(self.spec.instance, member)

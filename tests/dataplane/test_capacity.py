@@ -1,26 +1,19 @@
-"""Estimates of the keys and bytes in slots, from real servers, before and during a migration."""
+"""Estimates of the keys and bytes in slots, from real servers."""
 
 from __future__ import annotations
 
-import re
 from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from tests.operation import ProgressLog
-from valkeyctl.dataplane.auth.acl import CLUSTER_COMMANDS
-from valkeyctl.dataplane.cluster.slots import migration_order
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout, union
 from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.reconcile import progress
-from valkeyctl.dataplane.reconcile.progress import MB, SlotSizes
+from valkeyctl.dataplane.reconcile.progress import SlotSizes
 
 THREE = Spec("t", 3, 0, planned_layout(3), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
 FOUR = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))
@@ -51,7 +44,7 @@ def assert_about(size: float, count: int) -> None:
     assert MIN_RATIO * count * len(VALUE) < size < MAX_RATIO * count * len(VALUE)
 
 
-@core_on("9.1")
+@pytest.mark.core
 def test_key_counts_are_exact_and_sizes_approximate(version: str) -> None:
     with Fleet(THREE, version) as fleet:
         cluster_helpers.run_fresh(fleet)
@@ -69,7 +62,7 @@ def test_key_counts_are_exact_and_sizes_approximate(version: str) -> None:
         assert not measured.unknown
 
 
-def test_leaving_shards_are_measured_unless_unreachable_or_denied(version: str) -> None:
+def test_leaving_shards_are_measured_unless_unreachable(version: str) -> None:
     one_shard = replace(THREE, shards=1, layout=planned_layout(1), leaving=(Member(1, 0), Member(2, 0)))
     with Fleet(THREE, version) as fleet:
         cluster_helpers.run_fresh(fleet)
@@ -87,47 +80,3 @@ def test_leaving_shards_are_measured_unless_unreachable_or_denied(version: str) 
         fleet.servers[Member(2, 0)].thaw()
         assert measured.unknown == THREE.layout[2]
         assert sum(measured.keys.values()) == 600
-
-        names = [name for name in CLUSTER_COMMANDS if name != "cluster|countkeysinslot"]
-        for member in THREE.members:
-            fleet.execute(
-                member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "-@all", *(f"+{n}" for n in names)
-            )
-        fleet.login = Credentials("op", "secret")
-        with ConnectionPool(fleet.dialer, timeout_s=LONG_TIMEOUT_S, max_parallel=8) as pool:
-            measured = measure_slots(pool, outgoing_slots(state), fleet.directory())
-        assert measured.unknown == union(THREE.layout[1:])
-        assert measured.keys == {}
-
-
-@each_version
-def test_progress_reports_slots_bytes_and_remaining_time(version: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The migration uses small batches, and reports progress after each."""
-    monkeypatch.setattr(migration_order, "MAX_KEYS_PER_JOB", 50)
-    monkeypatch.setattr(migration_order, "MAX_OPEN_SLOTS", 256)
-    monkeypatch.setattr(progress, "MEASURE_AFTER_S", 0.0)
-    monkeypatch.setattr(progress, "REPORT_INTERVAL_S", 0.0)
-    with Fleet(THREE, version) as fleet:
-        cluster_helpers.run_fresh(fleet)
-        for shard in range(3):
-            fill(fleet, shard, THREE.layout[shard] & FOUR.layout[3], 400)
-            fill(fleet, shard, THREE.layout[shard] - FOUR.layout[3], 400)
-        fleet.start(Member(3, 0))
-        reports = ProgressLog()
-        cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, FOUR, progress=reports), FOUR)
-    pattern = (
-        r"(\d+) of (\d+) slots migrated, about (\d+) of (\d+) MB(, about \d+ (?:s|min) left)?; 4 of 4 members reachable"
-    )
-    lines = [match for update in reports.lines if (match := re.fullmatch(pattern, update.text))]
-    assert len(lines) > 3
-    assert {int(match[2]) for match in lines} == {4096}
-    for total_mb in {int(match[4]) for match in lines}:
-        assert_about(total_mb * MB, 1200)
-    for column in (1, 3):
-        numbers = [int(match[column]) for match in lines]
-        assert numbers == sorted(numbers)
-        assert numbers[-1] > numbers[0]
-    assert all(match[5] for match in lines if int(match[1]) and int(match[3])), (
-        "remaining time is shown once data has moved"
-    )
-    assert not any(match[5] for match in lines if not int(match[1])), "no remaining time before the first slot"

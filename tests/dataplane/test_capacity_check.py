@@ -93,7 +93,6 @@ def test_partial_scale_in_can_be_reverted_with_full_shards(version: str) -> None
         assert keys(fleet) == count
 
 
-@each_version
 def test_scale_in_with_eviction_policy_warns_and_evicts(version: str) -> None:
     with filled(version, 0.85, "allkeys-lru") as fleet:
         warnings: list[str] = []

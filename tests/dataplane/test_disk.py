@@ -12,7 +12,7 @@ import valkey
 
 from tests.core import each_version
 from tests.dataplane.cluster_helpers import layout_of, observe_once, primaries, run_fresh, spec_of, write
-from tests.dataplane.servers import READY_S, Fleet
+from tests.dataplane.servers import READY_S, Fleet, eventually
 from valkeyctl.agent.failover.cluster.startup_rules import Start, decide
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.server.datadir import read_disk
@@ -34,14 +34,6 @@ def disk_status(fleet: Fleet, member: Member, *, appendonly: bool = False) -> Me
         appendonly=appendonly,
         always=appendonly,
     )
-
-
-def await_known(fleet: Fleet, member: Member, node_id: str) -> None:
-    """Wait until `member` has completed the handshake with `node_id`."""
-    deadline = time.monotonic() + READY_S
-    while f"{node_id} " not in str(fleet.execute(member, "CLUSTER", "NODES")):
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 @pytest.mark.core
@@ -159,10 +151,7 @@ def test_rdb_save_failure_is_reported_only_if_it_blocks_writes(version: str) -> 
         with pytest.raises(valkey.ValkeyError):
             fleet.execute(member, "SAVE")
         fleet.execute(member, "BGSAVE")
-        deadline = time.monotonic() + READY_S
-        while "rdb_last_bgsave_status:err" not in str(fleet.execute(member, "INFO", "persistence")):
-            assert time.monotonic() < deadline
-            time.sleep(0.02)
+        eventually(lambda: "rdb_last_bgsave_status:err" in str(fleet.execute(member, "INFO", "persistence")))
         fleet.execute(member, "SET", "a", "b")
         assert observe_once(fleet).nodes[member].disk_problem == "", "no RDB is needed without save points"
         fleet.execute(member, "CONFIG", "SET", "save", "3600 1")
@@ -183,7 +172,7 @@ def test_server_that_never_synced_has_no_data(version: str, options: Mapping[str
         assert (new.role, bool(new.slots), new.server) == (Role.PRIMARY, False, ProcessState.DOWN)
         assert isinstance(decide(new, {}, 0.0), Start)
         primary_id = fleet.ids()[Member(0, 0)]
-        await_known(fleet, Member(0, 1), primary_id)
+        eventually(lambda: f"{primary_id} " in str(fleet.execute(Member(0, 1), "CLUSTER", "NODES")))
         fleet.servers[Member(0, 0)].freeze()
         fleet.execute(Member(0, 1), "CLUSTER", "REPLICATE", primary_id)
         fleet.stop(Member(0, 1))

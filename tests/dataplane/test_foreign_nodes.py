@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import time
-
 import pytest
 
 from tests.dataplane import cluster_helpers
-from tests.dataplane.servers import BUS_PORT, NODE_TIMEOUT_MS, PORT, Fleet
+from tests.dataplane.servers import BUS_PORT, NODE_TIMEOUT_MS, PORT, Fleet, eventually
 from valkeyctl.dataplane.model import Member
 
 SPEC = cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS)
@@ -20,10 +18,7 @@ def other_cluster(version: str) -> Fleet:
 
 def await_text(fleet: Fleet, member: Member, text: str) -> None:
     """Wait until the `CLUSTER NODES` output of `member` contains `text`."""
-    deadline = time.monotonic() + 15
-    while text not in str(fleet.execute(member, "CLUSTER", "NODES")):
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
+    eventually(lambda: text in str(fleet.execute(member, "CLUSTER", "NODES")))
 
 
 @pytest.mark.core
@@ -60,17 +55,3 @@ def test_new_member_leaves_foreign_cluster(version: str) -> None:
         cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(other))
         cluster_helpers.assert_ready(other, cluster_helpers.run(other))
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
-
-
-def test_empty_node_yields_conflicting_slots_to_node_with_keys(version: str) -> None:
-    spec = cluster_helpers.spec_of(2, 0, node_timeout_ms=NODE_TIMEOUT_MS)
-    with Fleet(spec, version) as fleet:
-        fleet.start()
-        fleet.execute(Member(0, 0), "CLUSTER", "ADDSLOTSRANGE", 0, 8191)
-        fleet.execute(Member(1, 0), "CLUSTER", "ADDSLOTSRANGE", 0, 16383)
-        fleet.await_state_ok(Member(0, 0))
-        keys = cluster_helpers.write(fleet, Member(0, 0), spec.layout[0], 5)
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert cluster_helpers.layout_of(view) == dict(enumerate(spec.layout))
-        assert cluster_helpers.read(fleet, list(keys)) == keys

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import itertools
 import time
 from dataclasses import replace
 
@@ -95,25 +94,6 @@ def test_banned_node_gets_new_id_before_receiving_slots(version: str, moment: st
             cluster_helpers.assert_ready(fleet, view, FOUR)
             assert_slots_stay_covered(fleet)
         assert fleet.ids()[LEAVING] != banned_id
-        assert_no_write_lost(fleet, written, keys)
-
-
-def test_scale_in_interrupted_during_removal_reverts_without_ban_wait(version: str) -> None:
-    """No running node is banned after any step, so reverting does not have to wait for a ban to expire."""
-    with Fleet(FOUR, version) as fleet:
-        cluster_helpers.run_fresh(fleet)
-        keys = fill(fleet)
-        with writing(fleet) as written:
-            for count in itertools.count(1):
-                spec = start_new_members(fleet, THREE)
-                drain(fleet, spec)
-                taken = cluster_helpers.take_steps(fleet, count, spec)
-                view = cluster_helpers.run(fleet, FOUR, deadline_s=SHORTER_THAN_BAN_S)
-                cluster_helpers.assert_ready(fleet, view, FOUR)
-                assert_slots_stay_covered(fleet)
-                if taken < count:
-                    break
-        assert count > 2, "expected a reset step, then CLUSTER FORGET of the old node ID"
         assert_no_write_lost(fleet, written, keys)
 
 

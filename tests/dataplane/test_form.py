@@ -25,21 +25,9 @@ def test_forms_cluster(version: str, shards: int, replicas: int) -> None:
         fleet.start()
         view = cluster_helpers.run(fleet)
         cluster_helpers.assert_ready(fleet, view)
-        assert [len(slots) for slots in cluster_helpers.layout_of(view).values()] == [
-            len(slots) for slots in spec.layout
-        ]
+        assert cluster_helpers.layout_of(view) == dict(enumerate(spec.layout))
         assert cluster_helpers.primaries(view) == {shard: Member(shard, 0) for shard in range(shards)}
         assert {node.version.rpartition(".")[0] for node in view.nodes.values()} == {version}
-
-
-@core_on("8.1")
-def test_explicit_layout_is_applied_exactly(version: str) -> None:
-    layout = parse_layout({0: "0-99,16000-16383", 1: "100-9999", 2: "10000-15999"})
-    with Fleet(Spec("t", 3, 1, layout, explicit=True), version) as fleet:
-        fleet.start()
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert cluster_helpers.layout_of(view) == dict(enumerate(layout))
 
 
 def test_node_timeout_is_shortened_during_formation_and_restored(version: str) -> None:
@@ -58,28 +46,19 @@ def test_node_timeout_is_shortened_during_formation_and_restored(version: str) -
 
 
 @core_on("8.1")
-def test_healthy_cluster_receives_only_reads(version: str) -> None:
-    with Fleet(cluster_helpers.spec_of(3, 1), version) as fleet:
+def test_explicit_layout_is_formed_and_then_receives_only_reads(version: str) -> None:
+    layout, secret = parse_layout({0: "0-99,16000-16383", 1: "100-9999", 2: "10000-15999"}), "pa ss w0rd"
+    with Fleet(Spec("t", 3, 1, layout, explicit=True), version, password=secret) as fleet:
         fleet.start()
-        cluster_helpers.run(fleet)
+        first, second = ProgressLog(), ProgressLog()
+        cluster_helpers.run(fleet, progress=first)
         before = cluster_helpers.commands_counted(fleet)
-        reports = ProgressLog()
-        view = cluster_helpers.run(fleet, progress=reports)
+        view = cluster_helpers.run(fleet, progress=second)
         cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
-        assert reports.done == ()
+        assert second.done == ()
         cluster_helpers.assert_ready(fleet, view)
-
-
-def test_existing_even_layout_is_adopted(version: str) -> None:
-    """An evenly split cluster from another tool is kept, although a different shard has the extra slot."""
-    existing = parse_layout({0: "0-5460", 1: "5461-10922", 2: "10923-16383"})
-    with Fleet(Spec("t", 3, 1, existing, explicit=True), version) as fleet:
-        fleet.start()
-        cluster_helpers.run(fleet)
-        before = cluster_helpers.commands_counted(fleet)
-        view = cluster_helpers.run(fleet, cluster_helpers.spec_of(3, 1))
-        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
-        assert cluster_helpers.layout_of(view) == dict(enumerate(existing))
+        assert cluster_helpers.layout_of(view) == dict(enumerate(layout))
+        assert secret not in repr(first.lines) + repr(view)
 
 
 def required_commands(version: str) -> list[str]:
@@ -105,14 +84,3 @@ def test_required_commands_suffice_to_form_and_repair(version: str) -> None:
         fleet.execute(Member(1, 1), "ACL", "SETUSER", "op", "on", ">secret", "resetkeys", "-@all", *acl_rules)
         cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet))
         assert [fleet.execute(member, "ACL", "LOG") for member in spec.members] == [[]] * 6
-
-
-@pytest.mark.core
-def test_password_is_absent_from_progress_and_reprs(version: str) -> None:
-    secret = "pa ss w0rd"  # noqa: S105
-    with Fleet(cluster_helpers.spec_of(3, 1), version, password=secret) as fleet:
-        fleet.start()
-        reports = ProgressLog()
-        view = cluster_helpers.run(fleet, progress=reports)
-        cluster_helpers.assert_ready(fleet, view)
-        assert secret not in repr(reports.lines) + repr(view) + repr(fleet.dialer) + str(fleet.dialer)

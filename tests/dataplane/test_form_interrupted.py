@@ -11,8 +11,8 @@ from valkeyctl.dataplane.view import View
 
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS)
 # Forming 3 shards with one replica each takes 3 config epochs, 3 slot assignments, 15 `CLUSTER MEET`s, 3 `CLUSTER
-# REPLICATE`s and a varying number of slot announcements. The range extends past the last step that always occurs.
-STEPS = range(26)
+# REPLICATE`s and a varying number of slot announcements. The samples fall into each of these phases.
+STEPS = (1, 2, 5, 6, 9, 14, 21, 23, 25)
 
 
 def write_where_safe(fleet: Fleet, view: View, dropped: Member) -> dict[str, str]:

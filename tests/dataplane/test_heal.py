@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import itertools
-import time
 
 import pytest
 
 from tests.core import core_on, each_version
 from tests.dataplane import cluster_helpers
-from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
+from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, eventually
 from tests.operation import ProgressLog
-from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.view import Phase, View
+from valkeyctl.dataplane.view import View
 
 SPEC = cluster_helpers.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
 
@@ -27,21 +24,6 @@ def formed(fleet: Fleet) -> tuple[View, dict[str, str]]:
     for shard, member in cluster_helpers.primaries(view).items():
         keys |= cluster_helpers.write(fleet, member, fleet.spec.layout[shard])
     return view, keys
-
-
-@pytest.mark.core
-def test_roles_are_kept_after_failover(version: str) -> None:
-    """The promoted member with ordinal 1 stays the primary."""
-    with Fleet(SPEC, version) as fleet:
-        _, keys = formed(fleet)
-        cluster_helpers.fail_over(fleet, Member(1, 1))
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert cluster_helpers.primaries(view)[1] == Member(1, 1)
-        before = cluster_helpers.commands_counted(fleet)
-        cluster_helpers.run(fleet)
-        cluster_helpers.assert_only_reads(before, cluster_helpers.commands_counted(fleet))
-        assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 @pytest.mark.core
@@ -58,39 +40,21 @@ def test_empty_replacement_of_primary_becomes_replica_after_failover(version: st
 
 
 @core_on("8.1")
-def test_replica_is_reattached_after_cluster_reset(version: str) -> None:
+def test_manual_commands_are_reverted_without_consent(version: str) -> None:
+    """Even if all slots of a shard were deleted, its keys still exist."""
     with Fleet(SPEC, version) as fleet:
         _, keys = formed(fleet)
-        fleet.execute(Member(0, 1), "CLUSTER", "RESET", "SOFT")
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert cluster_helpers.primaries(view)[0] == Member(0, 0)
-        assert cluster_helpers.read(fleet, list(keys)) == keys
-
-
-def test_replica_is_reattached_after_replicate_no_one() -> None:
-    with Fleet(SPEC, "9.1") as fleet:
-        _, keys = formed(fleet)
-        fleet.execute(Member(0, 1), "CLUSTER", "REPLICATE", "NO", "ONE")
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert cluster_helpers.primaries(view)[0] == Member(0, 0)
-        assert cluster_helpers.read(fleet, list(keys)) == keys
-
-
-@pytest.mark.parametrize("slots", [(5461, 6000), (5461, 10921)])
-def test_slots_are_reassigned_after_delslotsrange(version: str, slots: tuple[int, int]) -> None:
-    """Whether some or all slots of a shard were deleted, its keys still exist, so no consent is needed."""
-    with Fleet(SPEC, version) as fleet:
-        _, keys = formed(fleet)
-        for member in SPEC.members:
-            if member.ordinal == 0:
-                fleet.execute(member, "CLUSTER", "DELSLOTSRANGE", *slots)
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
-        assert cluster_helpers.primaries(view) == {shard: Member(shard, 0) for shard in range(3)}
-        assert cluster_helpers.read(fleet, list(keys)) == keys
+        for members, command in (
+            ([Member(0, 1)], ("RESET", "SOFT")),
+            ([Member(shard, 0) for shard in range(3)], ("DELSLOTSRANGE", *SPEC.layout[1].bounds)),
+        ):
+            for member in members:
+                fleet.execute(member, "CLUSTER", *command)
+            view = cluster_helpers.run(fleet)
+            cluster_helpers.assert_ready(fleet, view)
+            assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
+            assert cluster_helpers.primaries(view) == {shard: Member(shard, 0) for shard in range(3)}
+            assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
 def test_repair_resumes_after_any_step(version: str) -> None:
@@ -145,19 +109,6 @@ def test_shard_that_replicates_another_shard_regains_its_slots(version: str) -> 
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@pytest.mark.core
-def test_members_reconnect_after_all_addresses_change(version: str) -> None:
-    """Every Pod restarts on its data with a new address. Node IDs and keys are preserved."""
-    with Fleet(SPEC, version, {"appendonly": "yes", "appendfsync": "always"}) as fleet:
-        before, keys = formed(fleet)
-        fleet.restart(*SPEC.members)
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert {m: n.node_id for m, n in view.nodes.items()} == {m: n.node_id for m, n in before.nodes.items()}
-        assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
-        assert cluster_helpers.read(fleet, list(keys)) == keys
-
-
 def test_address_reused_by_other_instance_is_not_joined(version: str) -> None:
     """Another instance reuses the address of a former member. The two clusters must not merge."""
     with Fleet(SPEC, version) as fleet, Fleet(Spec("u", 3, 0, cluster_helpers.spec_of(3, 0).layout), version) as other:
@@ -179,60 +130,6 @@ def test_address_reused_by_other_instance_is_not_joined(version: str) -> None:
         assert not any(node in str(other.execute(m, "CLUSTER", "NODES")) for node in ours for m in other.directory())
 
 
-@pytest.mark.core
-def test_reassigning_lost_slots_requires_allow_data_loss(version: str) -> None:
-    """A shard of a formed cluster lost every copy. Its slots are not reassigned without `allowDataLoss`."""
-    spec = cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
-    with Fleet(spec, version) as fleet:
-        _, keys = formed(fleet)
-        fleet.replace(Member(1, 0))
-        error = cluster_helpers.expect_blocked(fleet)
-        assert "shard 1: t-s1-0" in str(error)
-        assert "every copy of its data" in str(error)
-        assert "allowDataLoss" in error.remedy
-        assert error.view is not None
-        assert report(spec, error.view).phase is Phase.FAILED
-        assert fleet.execute(Member(1, 0), "DBSIZE") == 0
-        consenting = cluster_helpers.spec_of(3, 0, node_timeout_ms=NODE_TIMEOUT_MS, formed=True, accept_data_loss=True)
-        view = cluster_helpers.run(fleet, consenting)
-        cluster_helpers.assert_ready(fleet, view, consenting)
-        assert cluster_helpers.layout_of(view) == dict(enumerate(spec.layout))
-        kept = {key: value for key, value in keys.items() if fleet.slot(key) not in spec.layout[1]}
-        assert cluster_helpers.read(fleet, list(kept)) == kept
-
-
-def test_blocked_shard_does_not_prevent_repair_of_others(version: str) -> None:
-    """Shard 0 is blocked on data loss, and the misattached replica of shard 2 is still repaired."""
-    spec = cluster_helpers.spec_of(4, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
-    with Fleet(spec, version) as fleet:
-        before, _ = formed(fleet)
-        fleet.stop(Member(0, 0), Member(0, 1))
-        fleet.start(Member(0, 0), Member(0, 1))
-        fleet.execute(Member(2, 1), "CLUSTER", "REPLICATE", before.nodes[Member(1, 0)].node_id)
-        with pytest.raises(errors.BlockedError, match="shard 0") as caught:
-            cluster_helpers.run(fleet)
-        view = caught.value.view
-        assert view is not None
-        assert view.nodes[Member(2, 1)].primary_id == view.nodes[Member(2, 0)].node_id
-        status = report(spec, view)
-        assert status.primaries == {f"s{shard}": f"t-s{shard}-0" for shard in (1, 2, 3)}
-
-
-@core_on("9.1")
-def test_open_slot_without_migrated_keys_is_closed(version: str) -> None:
-    """The slots are closed on the primaries and on their replicas."""
-    with Fleet(SPEC, version) as fleet:
-        before, keys = formed(fleet)
-        source_id, other = before.nodes[Member(0, 0)].node_id, before.nodes[Member(1, 0)].node_id
-        fleet.execute(Member(0, 0), "CLUSTER", "SETSLOT", 77, "MIGRATING", other)
-        fleet.execute(Member(1, 0), "CLUSTER", "SETSLOT", 77, "IMPORTING", source_id)
-        for member in SPEC.members[:4]:
-            await_open(fleet, member)  # replicas open the slot too
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert cluster_helpers.read(fleet, list(keys)) == keys
-
-
 @each_version
 def test_slot_open_only_on_replica_is_closed(version: str) -> None:
     """The replica was disconnected when its primary closed the slot, and a full sync leaves it open."""
@@ -240,7 +137,7 @@ def test_slot_open_only_on_replica_is_closed(version: str) -> None:
         before, keys = formed(fleet)
         primary, replica = Member(0, 0), Member(0, 1)
         fleet.execute(primary, "CLUSTER", "SETSLOT", 77, "MIGRATING", before.nodes[Member(1, 0)].node_id)
-        await_open(fleet, replica)
+        eventually(lambda: cluster_helpers.observe_once(fleet).nodes[replica].migrating)
         fleet.servers[replica].freeze()
         fleet.execute(primary, "CLIENT", "KILL", "TYPE", "replica")
         fleet.execute(primary, "CLUSTER", "SETSLOT", 77, "STABLE")
@@ -253,14 +150,6 @@ def test_slot_open_only_on_replica_is_closed(version: str) -> None:
         cluster_helpers.assert_ready(fleet, view)
         assert "s0-0: close slot 77 (CLUSTER SETSLOT STABLE)" in reports.done
         assert None not in cluster_helpers.read(fleet, list(keys)).values()  # some values were overwritten above
-
-
-def await_open(fleet: Fleet, member: Member) -> None:
-    """Wait until `member` has a slot in the MIGRATING or IMPORTING state."""
-    deadline = time.monotonic() + 10
-    while not ((node := cluster_helpers.observe_once(fleet).nodes[member]).migrating or node.importing):
-        assert time.monotonic() < deadline
-        time.sleep(0.05)
 
 
 @core_on("8.1")

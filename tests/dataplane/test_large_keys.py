@@ -17,7 +17,7 @@ import valkey
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet, peak_resident_kb
-from tests.dataplane.test_scale import each_migration_method, formed_spec, meet_all, start_new_members
+from tests.dataplane.test_scale import formed_spec, meet_all, start_new_members
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import reconcile
 from valkeyctl.dataplane.cluster.slots import large_keys
@@ -93,8 +93,8 @@ class ScaleOut:
 
 
 @contextmanager
-def scale_out(version: str, method: str = "auto", *, replicas: int = 1, aof: str = "no") -> Generator[ScaleOut]:
-    first = replace(formed_spec(1, replicas, method=method), node_timeout_ms=NODE_TIMEOUT_MS)
+def scale_out(version: str, *, replicas: int = 1, aof: str = "no") -> Generator[ScaleOut]:
+    first = replace(formed_spec(1, replicas), node_timeout_ms=NODE_TIMEOUT_MS)
     with Fleet(first, version, {"appendonly": aof, "cluster-node-timeout": str(NODE_TIMEOUT_MS)}) as fleet:
         cluster_helpers.run_fresh(fleet)
         spec = start_new_members(fleet, replace(first, shards=2, layout=LAYOUT, explicit=True))
@@ -221,11 +221,11 @@ def test_transfer_that_kills_a_server_is_not_repeated_on_the_last_copy(monkeypat
         assert cluster.keys_on(TARGET) == 1
 
 
-@each_migration_method
+@pytest.mark.parametrize("version", ["9.1", "8.1"], ids=["atomic", "key by key"])
 @pytest.mark.parametrize("paused", [SOURCE, TARGET], ids=["source", "target"])
-def test_migration_outlasts_a_renewed_write_pause(version: str, method: str, paused: Member) -> None:
+def test_migration_outlasts_a_renewed_write_pause(version: str, paused: Member) -> None:
     """The pause begins during the migration, and lasts for twice the node timeout."""
-    with scale_out(version, method) as cluster:
+    with scale_out(version) as cluster:
         fleet = cluster.fleet
         # The memory guard delays writes only on a server that uses much of its limit.
         cluster.set_limit((int(str(cluster.info(TARGET, "used_memory_rss"))) // MIB) * 5 // 2 * MIB)

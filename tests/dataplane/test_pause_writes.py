@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import threading
-import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 
@@ -11,11 +10,10 @@ import pytest
 import valkey
 
 from tests.dataplane import cluster_helpers
-from tests.dataplane.servers import Fleet
-from valkeyctl.dataplane.cluster.pause import disk_problems, pause_writes, plan_pause, set_config, unpause_writes
+from tests.dataplane.servers import Fleet, eventually
+from valkeyctl.dataplane.cluster.pause import disk_problems, pause_writes, plan_pause, set_config
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.view import Role, View
 
@@ -40,10 +38,7 @@ class PrimaryWriter:
                 self.acknowledged += 1
 
     def await_count(self, count: int) -> None:
-        deadline = time.monotonic() + 20
-        while self.acknowledged < count:
-            assert time.monotonic() < deadline
-            time.sleep(0.01)
+        eventually(lambda: self.acknowledged >= count)
 
     def end(self) -> int:
         self._thread.join(20)
@@ -59,13 +54,7 @@ def quiesce(fleet: Fleet, primaries: Collection[Member]) -> View:
     def planner(spec: Spec, view: View) -> ClusterPlan:
         return plan_pause(spec, view, members=spec.members, exactly=True)
 
-    return reconcile_cluster(
-        fleet.spec,
-        fleet.directory,
-        fleet.dialer,
-        deadline_s=20,
-        planner=planner,
-    )
+    return reconcile_cluster(fleet.spec, fleet.directory, fleet.dialer, deadline_s=20, planner=planner)
 
 
 def terminate(fleet: Fleet) -> None:
@@ -131,40 +120,10 @@ def test_replica_disk_alone_has_all_writes_after_pause(version: str) -> None:
         assert fleet.execute(replica, "DBSIZE") == acknowledged
 
 
-def test_writes_resume_after_unpause_or_timeout(version: str) -> None:
+def test_pause_expires_and_a_rejected_directive_is_named(version: str) -> None:
     with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
-        fleet.start()
-        cluster_helpers.run(fleet)
-        member = Member(0, 0)
-        pause_writes(fleet.dialer, fleet.directory(), for_s=60)
-        writer = PrimaryWriter(fleet, member, "a")
-        assert "paused_actions:write" in str(fleet.execute(member, "INFO", "clients"))
-        assert writer.acknowledged == 0
-        assert unpause_writes(fleet.dialer, fleet.directory()) == {}
-        writer.await_count(1)
-        pause_writes(fleet.dialer, fleet.directory(), for_s=0.2)
-        writer.await_count(writer.acknowledged + 10)
-        fleet.servers[member].kill()
-        writer.end()
-
-
-def test_command_is_retried_on_briefly_unresponsive_server(version: str) -> None:
-    with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
-        fleet.start()
-        server = fleet.servers[Member(0, 0)]
-        server.freeze()
-        threading.Timer(1.5 * TIMEOUT_S, server.thaw).start()
-        assert set_config(fleet.dialer, fleet.directory(), SHUTDOWN_DIRECTIVES) == {}
-        server.freeze()
-        try:
-            assert list(pause_writes(fleet.dialer, fleet.directory(), for_s=1)) == [Member(0, 0)]
-        finally:
-            server.thaw()
-
-
-def test_rejected_directive_is_named_in_error(version: str) -> None:
-    with Fleet(cluster_helpers.spec_of(1, 0), version) as fleet:
-        fleet.start()
+        cluster_helpers.run_fresh(fleet)
+        assert pause_writes(fleet.dialer, fleet.directory(), for_s=0.2) == {}
+        assert fleet.execute(Member(0, 0), "SET", "a", "b") == "OK"
         refused = set_config(fleet.dialer, fleet.directory(), {"shutdown-on-sigterm": "never"})
-        assert list(refused) == [Member(0, 0)]
         assert "shutdown-on-sigterm" in str(refused[Member(0, 0)])

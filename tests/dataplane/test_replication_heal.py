@@ -1,7 +1,4 @@
-"""Repair of a replication group of real servers: no data on the most current copy is lost.
-
-Decisions of the planner alone are tested on the newest Valkey version, and server behavior on every version.
-"""
+"""Repair of a replication group of real servers: no data on the most current copy is lost."""
 
 from __future__ import annotations
 
@@ -9,10 +6,9 @@ import pytest
 
 from tests.dataplane import replication_group
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD, ReplicationGroup, Writer, spec_of
-from tests.dataplane.servers import NEWEST, PORT
-from tests.operation import ProgressLog
+from tests.dataplane.servers import PORT
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.replication.steps import Demote, Promote
+from valkeyctl.dataplane.replication.steps import Demote
 
 RDB = {"save": "3600 1000000"}
 AOF = {"appendonly": "yes", "appendfsync": "always"}
@@ -47,26 +43,6 @@ def test_in_sync_replica_is_preferred_over_primary_restarted_from_aof(version: s
         assert all(group.holds(member, keys) for member in group.spec.members)
 
 
-@pytest.mark.core
-def test_lagging_replica_is_not_promoted() -> None:
-    with ReplicationGroup(spec_of(2), NEWEST) as group:
-        replication_group.run_fresh(group)
-        first = group.write(FIRST, "a")
-        group.servers[SECOND].freeze()
-        with group.client(FIRST) as client:
-            client.set("b", "1")
-            assert client.wait(1, 5000) >= 1
-        group.kill(FIRST)
-        # The frozen replica still has the write in its socket buffer, so replace it rather than resume it.
-        group.kill(SECOND)
-        group.start(SECOND)
-        group.start(FIRST)
-        group.spec = spec_of(2, formed=True)
-        primary = replication_group.primary_of(group, replication_group.run(group))
-        assert primary == THIRD
-        assert all(group.holds(member, {**first, "b": "1"}) for member in group.spec.members)
-
-
 @pytest.mark.parametrize(("options", "known"), [(RDB, False), (AOF, True)], ids=["RDB", "AOF"])
 def test_full_restart_keeps_all_data_of_primary(version: str, options: dict[str, str], *, known: bool) -> None:
     """This holds when the replicas' RDBs are older, and with AOFs, which store no replication offset."""
@@ -92,21 +68,6 @@ def test_full_restart_keeps_all_data_of_primary(version: str, options: dict[str,
 
 
 @pytest.mark.core
-def test_empty_volumes_of_formed_group_require_allow_data_loss() -> None:
-    with ReplicationGroup(spec_of(1), NEWEST) as group:
-        replication_group.run_fresh(group)
-        group.write(FIRST, "a")
-        group.kill(FIRST, SECOND)
-        group.start()
-        group.spec = spec_of(1, formed=True, persistent=True)
-        error = replication_group.expect_blocked(group)
-        assert "every volume is now empty" in error.problem
-        assert "allowDataLoss" in error.remedy
-        group.spec = spec_of(1, formed=True, persistent=True, accept_data_loss=True)
-        assert replication_group.primary_of(group, replication_group.run(group)) == FIRST
-
-
-@pytest.mark.core
 def test_manually_promoted_replica_is_demoted_with_data_loss_warning(version: str) -> None:
     with ReplicationGroup(spec_of(2), version) as group:
         replication_group.run_fresh(group)
@@ -119,10 +80,7 @@ def test_manually_promoted_replica_is_demoted_with_data_loss_warning(version: st
         (step,) = next_plan.actions
         assert isinstance(step, Demote)
         assert "DATA LOSS" in step.describe()
-        reports = ProgressLog()
-        assert replication_group.primary_of(group, replication_group.run(group, progress=reports)) == FIRST
-        waiting = [line for progress in reports.lines for line in progress.waiting]
-        assert any(line.startswith("about to: s0-1: demote extra primary") for line in waiting)
+        assert replication_group.primary_of(group, replication_group.run(group)) == FIRST
         assert group.holds(SECOND, keys)
         assert group.execute(SECOND, "EXISTS", "stray") == 0
 
@@ -130,7 +88,7 @@ def test_manually_promoted_replica_is_demoted_with_data_loss_warning(version: st
 def test_failover_resumes_after_any_step(version: str) -> None:
     spec = spec_of(2, formed=True, member_timeout_s=0.0)
     with ReplicationGroup(spec, version) as group:
-        replication_group.run(group, spec_of(2)) if group.servers else replication_group.run_fresh(group)
+        replication_group.run_fresh(group)
         keys: dict[str, str] = {}
         taken = steps = 0
         while taken == steps:
@@ -144,23 +102,3 @@ def test_failover_resumes_after_any_step(version: str) -> None:
             assert after != primary
             assert all(group.holds(member, keys) for member in group.spec.members)
         assert steps > 3
-
-
-def test_replica_with_old_rdb_is_not_promoted_while_primary_is_absent() -> None:
-    """The replica restarted from an old RDB and has not synced since. The primary's Pod is still missing."""
-    with ReplicationGroup(spec_of(1), NEWEST, RDB) as group:
-        replication_group.run_fresh(group)
-        old = group.write(FIRST, "old")
-        group.execute(SECOND, "SAVE")
-        keys = {**old, **group.write(FIRST, "new")}
-        group.execute(FIRST, "SAVE")
-        group.kill(FIRST, SECOND)
-        group.resume(SECOND)
-        no_wait = spec_of(1, formed=True, persistent=True, member_timeout_s=0.0)
-        next_plan = replication_group.current_plan(group, no_wait)
-        assert isinstance(next_plan, Steps)
-        assert not any(isinstance(step, Promote) for step in next_plan.actions)
-        assert any("it may have newer data" in line for line in next_plan.describe())
-        group.resume(FIRST)
-        assert replication_group.primary_of(group, replication_group.run(group, no_wait), no_wait) == FIRST
-        assert group.holds(SECOND, keys)

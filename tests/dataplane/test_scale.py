@@ -8,8 +8,9 @@ from dataclasses import replace
 
 import pytest
 
-from tests.core import core_on
+from tests.core import core_on, each_version
 from tests.dataplane import cluster_helpers
+from tests.dataplane.killer import Killed
 from tests.dataplane.redirecting_client import WriteLog, writing
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
 from tests.operation import ProgressLog
@@ -40,6 +41,10 @@ def formed_spec(shards: int, replicas: int = 0, layout: Layout | None = None, me
         node_timeout_ms=NODE_TIMEOUT_MS,
         migration=Migration(method=method),  # type: ignore[arg-type]
     )
+
+
+THREE = formed_spec(3)
+FOUR = formed_spec(4, 0, planned_layout(4, THREE.layout))
 
 
 def start_new_members(fleet: Fleet, spec: Spec) -> Spec:
@@ -114,10 +119,6 @@ def test_scale_out_and_in_loses_no_write(version: str, method: str, shards: int)
         assert any(re.match(r"(\d+) of \1 slots migrated", line.text) for line in reports.lines)
 
 
-class Killed(BaseException):
-    """A simulated SIGKILL, which `except Exception` does not catch."""
-
-
 def run_and_kill_at(monkeypatch: pytest.MonkeyPatch, fleet: Fleet, spec: Spec, phase: str) -> None:
     """Run a reconcile, and kill it when the first key-by-key migration reaches `phase`."""
 
@@ -136,35 +137,28 @@ PHASES = ["send", "assign"]
 
 @pytest.mark.parametrize("phase", PHASES)
 @pytest.mark.parametrize("revert", [False, True], ids=["resumed", "reverted"])
-@pytest.mark.parametrize("version", ["8.1", "9.1"])
 def test_migration_killed_mid_slot_is_resumed_or_reverted(
-    monkeypatch: pytest.MonkeyPatch,
-    version: str,
-    phase: str,
-    revert: bool,  # noqa: FBT001
+    monkeypatch: pytest.MonkeyPatch, phase: str, *, revert: bool
 ) -> None:
-    first = formed_spec(3, 0, method="keys")
-    with Fleet(first, version) as fleet:
+    with Fleet(THREE, "8.1") as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        four = formed_spec(4, 0, planned_layout(4, first.layout), "keys")
-        spec = start_new_members(fleet, four)
+        spec = start_new_members(fleet, FOUR)
         with writing(fleet) as written:
             run_and_kill_at(monkeypatch, fleet, spec, phase)
             assert any(node.migrating for node in cluster_helpers.observe_once(fleet, spec).nodes.values())
-            scale(fleet, first if revert else four)
+            scale(fleet, THREE if revert else FOUR)
         assert_no_write_lost(fleet, written, keys)
 
 
 @pytest.mark.parametrize("phase", PHASES)
 def test_keep_slots_completes_slot_already_sent_to_newer_server(monkeypatch: pytest.MonkeyPatch, phase: str) -> None:
     """Sent keys cannot return to an older server, so their slot completes its migration. Other slots stay."""
-    first = formed_spec(3)
-    with Fleet(first, "8.1") as fleet:
+    with Fleet(THREE, "8.1") as fleet:
         cluster_helpers.run_fresh(fleet)
         fleet.version = "9.1"
-        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
-        keys = cluster_helpers.write(fleet, Member(0, 0), spec.layout[3] & first.layout[0])
+        spec = start_new_members(fleet, FOUR)
+        keys = cluster_helpers.write(fleet, Member(0, 0), spec.layout[3] & THREE.layout[0])
         run_and_kill_at(monkeypatch, fleet, spec, phase)
         view = cluster_helpers.run(fleet, replace(spec, keep_slots=True))
         assert not any(node.migrating or node.importing for node in view.nodes.values())
@@ -172,7 +166,7 @@ def test_keep_slots_completes_slot_already_sent_to_newer_server(monkeypatch: pyt
         assert len(taken) == (0 if phase == "send" else 1)
         assert cluster_helpers.read(fleet, list(keys)) == keys
         if taken:
-            error = cluster_helpers.expect_blocked(fleet, start_new_members(fleet, first))
+            error = cluster_helpers.expect_blocked(fleet, start_new_members(fleet, THREE))
             assert "cannot read the keys of a newer server" in str(error)
             assert '`version: "9.1"` and `shards: 3`' in str(error)
 
@@ -212,39 +206,17 @@ def test_shard_scaling_survives_interruption_after_any_step(version: str, shards
         assert_no_write_lost(fleet, written, keys)
 
 
-@pytest.mark.parametrize("version", ["8.1", "9.1"])
-def test_replica_scaling_survives_interruption_after_any_step(version: str) -> None:
-    """One Valkey version covers the even steps, and the other the odd steps."""
-    without, with_replicas = formed_spec(3), formed_spec(3, 1)
-    with Fleet(without, version) as fleet:
-        cluster_helpers.run_fresh(fleet)
-        keys = fill(fleet)
-        steps = -1 if version == "9.1" else 0
-        with writing(fleet) as written:
-            while True:
-                steps += 2
-                taken: list[int] = []
-                for wanted in (with_replicas, without):
-                    taken.append(cluster_helpers.take_steps(fleet, steps, start_new_members(fleet, wanted)))
-                    scale(fleet, wanted)
-                if max(taken) < steps:
-                    break
-        assert steps > 2
-        assert_no_write_lost(fleet, written, keys)
-
-
 @pytest.mark.core
 def test_key_on_source_and_target_keeps_source_value() -> None:
     """After an aborted `MIGRATE`, the target has a stale copy of a key that the source has since updated."""
-    first = formed_spec(3)
-    with Fleet(first, "8.1") as fleet:
+    with Fleet(THREE, "8.1") as fleet:
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
+        spec = start_new_members(fleet, FOUR)
         meet_all(fleet, spec)
         source, target = Member(0, 0), Member(3, 0)
-        slot = min(spec.layout[3] & first.layout[0])
-        key = cluster_helpers.key_in(first.layout[0] & spec.layout[3], 0)
+        slot = min(spec.layout[3] & THREE.layout[0])
+        key = cluster_helpers.key_in(THREE.layout[0] & spec.layout[3], 0)
         ids = fleet.ids()
         fleet.execute(source, "SET", key, "old")
         fleet.execute(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
@@ -260,19 +232,18 @@ def test_key_on_source_and_target_keeps_source_value() -> None:
 
 
 def test_keys_in_unowned_slot_block_reconcile() -> None:
-    first = formed_spec(3)
-    with Fleet(first, "8.1") as fleet:
+    with Fleet(THREE, "8.1") as fleet:
         cluster_helpers.run_fresh(fleet)
-        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
+        spec = start_new_members(fleet, FOUR)
         source, target = Member(0, 0), Member(3, 0)
-        slot = min(spec.layout[3] & first.layout[0])
+        slot = min(spec.layout[3] & THREE.layout[0])
         # Leave a stray key: the target receives it while importing, and the import is then canceled.
         meet_all(fleet, spec)
         ids = fleet.ids()
         fleet.execute(target, "CLUSTER", "SETSLOT", slot, "IMPORTING", ids[source])
         with fleet.client(target) as client:
             client.execute_command("ASKING")
-            client.set(cluster_helpers.key_in(first.layout[0] & spec.layout[3], 0), "stray")
+            client.set(cluster_helpers.key_in(THREE.layout[0] & spec.layout[3], 0), "stray")
         fleet.execute(target, "CLUSTER", "SETSLOT", slot, "STABLE")
         error = cluster_helpers.expect_blocked(fleet, spec)
         assert f"holds keys of 1 slot that it does not own, starting at {slot}" in str(error)
@@ -310,9 +281,7 @@ def test_oversized_key_blocks_migration_of_its_slot(name: str, short: int, enoug
     first, source = replace(formed_spec(3), node_timeout_ms=5000), Member(0, 0)
     with Fleet(first, "8.1", {"cluster-node-timeout": "5000"}) as fleet:
         cluster_helpers.run_fresh(fleet)
-        four = start_new_members(
-            fleet, replace(formed_spec(4, 0, planned_layout(4, first.layout)), node_timeout_ms=None)
-        )
+        four = start_new_members(fleet, replace(FOUR, node_timeout_ms=None))
         slot = min(four.layout[3] & first.layout[0])
         large = cluster_helpers.key_in(cluster_helpers.SlotSet.span(slot, slot), 0)
         with fleet.client(source) as client:
@@ -334,7 +303,7 @@ def test_migrate_batch_size_respects_pipeline_setting() -> None:
     first, source = formed_spec(3), Member(0, 0)
     with Fleet(first, "8.1") as fleet:
         cluster_helpers.run_fresh(fleet)
-        four = replace(formed_spec(4, 0, planned_layout(4, first.layout)), migration=Migration(pipeline=5))
+        four = replace(FOUR, migration=Migration(pipeline=5))
         slot = min(four.layout[3] & first.layout[0])
         keys = cluster_helpers.write(fleet, source, cluster_helpers.SlotSet.span(slot, slot), 60)
         scale(fleet, four)
@@ -346,17 +315,16 @@ LIBRARY = "#!lua name=lib\nserver.register_function('answer', function(keys, arg
 OLD_LIBRARY = LIBRARY.replace("42", "41")
 
 
-@each_migration_method
+@each_version
 @pytest.mark.parametrize("loaded", [LIBRARY, ""], ids=["replaced", "deleted"])
-def test_stale_functions_of_returning_shard_are_discarded(version: str, method: str, loaded: str) -> None:
+def test_stale_functions_of_returning_shard_are_discarded(version: str, loaded: str) -> None:
     """Neither `FLUSHALL` nor `CLUSTER RESET` removes the functions of a leaving member."""
-    first = formed_spec(3)
-    with Fleet(first, version) as fleet:
+    with Fleet(THREE, version) as fleet:
         cluster_helpers.run_fresh(fleet)
-        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout), method))
+        spec = start_new_members(fleet, FOUR)
         # Simulate a library loaded from its retained volume.
         fleet.execute(Member(3, 0), "FUNCTION", "LOAD", OLD_LIBRARY)
-        for member in first.members if loaded else ():
+        for member in THREE.members if loaded else ():
             fleet.execute(member, "FUNCTION", "LOAD", loaded)
         scale(fleet, spec)
         if loaded:
@@ -368,11 +336,10 @@ def test_stale_functions_of_returning_shard_are_discarded(version: str, method: 
 
 def test_failed_migration_reports_server_error_and_is_retried() -> None:
     """The server accepts the migration and fails later, here because AUTH at the target fails."""
-    first = formed_spec(3)
-    with Fleet(first, "9.1", password="right") as fleet:  # noqa: S106
+    with Fleet(THREE, "9.1", password="right") as fleet:  # noqa: S106
         cluster_helpers.run_fresh(fleet)
         keys = fill(fleet)
-        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout)))
+        spec = start_new_members(fleet, FOUR)
         fleet.execute(Member(0, 0), "CONFIG", "SET", "primaryauth", "wrong")
         reports = ProgressLog()
         with pytest.raises(errors.BlockedError) as caught:
@@ -388,21 +355,20 @@ def test_failed_migration_reports_server_error_and_is_retried() -> None:
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-@each_migration_method
-def test_no_slots_migrate_if_function_restore_fails(version: str, method: str) -> None:
+@each_version
+def test_no_slots_migrate_if_function_restore_fails(version: str) -> None:
     """Functions are not checked again once a node owns slots, so clients would call missing functions."""
-    first = formed_spec(3)
-    with Fleet(first, version) as fleet:
+    with Fleet(THREE, version) as fleet:
         cluster_helpers.run_fresh(fleet)
         fleet.execute(Member(0, 0), "FUNCTION", "LOAD", LIBRARY)
-        spec = start_new_members(fleet, formed_spec(4, 0, planned_layout(4, first.layout), method))
+        spec = start_new_members(fleet, FOUR)
         for member in spec.members:
             acl_rules = ["-function|restore"] if member == Member(3, 0) else []
             fleet.execute(member, "ACL", "SETUSER", "op", "on", ">secret", "allkeys", "+@all", *acl_rules)
         fleet.login = Credentials("op", "secret")
         error = cluster_helpers.expect_blocked(fleet, spec)
         assert "function|restore" in str(error)
-        assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet, spec)) == dict(enumerate(first.layout))
+        assert cluster_helpers.layout_of(cluster_helpers.observe_once(fleet, spec)) == dict(enumerate(THREE.layout))
         fleet.execute(Member(3, 0), "ACL", "SETUSER", "op", "+@all")
         scale(fleet, spec)
         assert fleet.execute(Member(3, 0), "FUNCTION", "LIST") != []

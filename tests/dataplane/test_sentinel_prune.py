@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.dataplane.sentinels import NAME, ReplicationGroup
+from tests.dataplane.servers import eventually
 from tests.operation import ProgressLog
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import sentinel
@@ -31,8 +32,8 @@ def test_stale_replica_and_replaced_sentinel_are_removed(group: ReplicationGroup
             group.execute_on_sentinel(
                 ordinal, "SENTINEL", "SET", NAME, "auth-user", "watcher", "auth-pass", "watcher-secret"
             )
-        group.await_(lambda: all(len(group.entries(o, "REPLICAS")) == 2 for o in range(3)))
-        group.await_(lambda: all(len(group.entries(o, "SENTINELS")) == 2 for o in range(3)))
+        eventually(lambda: all(len(group.entries(o, "REPLICAS")) == 2 for o in range(3)))
+        eventually(lambda: all(len(group.entries(o, "SENTINELS")) == 2 for o in range(3)))
         group.servers[EXTRA].kill()
         group.sentinels[sentinel(2)].kill()
         group.add_sentinel(2)

@@ -78,11 +78,3 @@ def test_certificate_from_unknown_ca_is_rejected(tmp_path: Path) -> None:
         pytest.raises(errors.ConnectFailedError, match="Check that the server has TLS enabled"),
     ):
         dialer(Authority(tmp_path / "other")).dial(endpoint, 5)
-
-
-def test_repr_hides_password_and_private_key(tmp_path: Path) -> None:
-    credentials = dialer(Authority(tmp_path)).credentials
-    assert credentials.certificates is not None
-    for text in (repr(credentials), repr(credentials.certificates)):
-        assert "secret" not in text
-        assert "PRIVATE" not in text

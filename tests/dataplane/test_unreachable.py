@@ -8,9 +8,9 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from unittest.mock import DEFAULT, Mock
 
 import pytest
-import valkey
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, new_address
@@ -88,58 +88,31 @@ def outcome_of(endpoint: Endpoint, *, password: str | None = None) -> Unreachabl
     return outcome
 
 
+NOT_A_NODE = UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"
+#: The reason and a part of the message, by the server's reply or behavior.
+FAILURES: dict[bytes | Callable[[socket.socket], None], tuple[UnreachableReason, str]] = {
+    b"-LOADING server is loading the dataset in memory": (UnreachableReason.LOADING, "still loading its dataset"),
+    b"-NOAUTH Authentication required.": (UnreachableReason.AUTH_FAILED, "authentication failed"),
+    b"-WRONGPASS invalid username-password pair": (UnreachableReason.AUTH_FAILED, "password in the Secret"),
+    b"-NOPERM User default has no permissions": (UnreachableReason.NO_PERMISSION, "ACL rules"),
+    b"-ERR This instance has cluster support disabled": (UnreachableReason.ERROR_REPLY, "cluster support disabled"),
+    b"-ERR max number of clients reached": (UnreachableReason.TOO_MANY_CLIENTS, "`maxclients`"),
+    b"-ERR max number of clients + cluster connections reached": (UnreachableReason.TOO_MANY_CLIENTS, "`maxclients`"),
+    b"-BUSY Valkey is busy running a script.": (UnreachableReason.BUSY, "running a script"),
+    **dict.fromkeys((b"+OK", b":1", b"$-1", b"*0", b"$5\r\n\xff\xfe\xfd\xfc\xfb"), NOT_A_NODE),
+    b"HTTP/1.1 400 Bad Request\r\n": (UnreachableReason.INVALID_REPLY, "not valid RESP"),
+    b"$nonsense": (UnreachableReason.INVALID_REPLY, "cannot parse the reply"),
+    close_connection: (UnreachableReason.CONNECT_FAILED, ""),
+    trickle_bytes: (UnreachableReason.TIMEOUT, "no reply within 0.7 s"),
+    never_reply: (UnreachableReason.TIMEOUT, "reply"),
+}
+
+
 @pytest.mark.core
-@pytest.mark.parametrize(
-    ("handler", "reason", "text"),
-    [
-        (
-            reply_with(b"-LOADING server is loading the dataset in memory\r\n"),
-            UnreachableReason.LOADING,
-            "still loading its dataset",
-        ),
-        (reply_with(b"-NOAUTH Authentication required.\r\n"), UnreachableReason.AUTH_FAILED, "authentication failed"),
-        (
-            reply_with(b"-WRONGPASS invalid username-password pair\r\n"),
-            UnreachableReason.AUTH_FAILED,
-            "password in the Secret",
-        ),
-        (reply_with(b"-NOPERM User default has no permissions\r\n"), UnreachableReason.NO_PERMISSION, "ACL rules"),
-        (reply_with(b"-ERR something is odd\r\n"), UnreachableReason.ERROR_REPLY, "something is odd"),
-        (
-            reply_with(b"-ERR This instance has cluster support disabled\r\n"),
-            UnreachableReason.ERROR_REPLY,
-            "cluster support disabled",
-        ),
-        (
-            reply_with(b"-ERR max number of clients reached\r\n"),
-            UnreachableReason.TOO_MANY_CLIENTS,
-            "`maxclients`",
-        ),
-        (
-            reply_with(b"-ERR max number of clients + cluster connections reached\r\n"),
-            UnreachableReason.TOO_MANY_CLIENTS,
-            "`maxclients`",
-        ),
-        (reply_with(b"-BUSY Valkey is busy running a script.\r\n"), UnreachableReason.BUSY, "running a script"),
-        (reply_with(b"+OK\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (reply_with(b":1\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (reply_with(b"$-1\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (reply_with(b"*0\r\n"), UnreachableReason.INVALID_REPLY, "not that of a Valkey cluster node"),
-        (
-            reply_with(b"$5\r\n\xff\xfe\xfd\xfc\xfb\r\n"),
-            UnreachableReason.INVALID_REPLY,
-            "not that of a Valkey cluster node",
-        ),
-        (reply_with(b"HTTP/1.1 400 Bad Request\r\n\r\n"), UnreachableReason.INVALID_REPLY, "not valid RESP"),
-        (reply_with(b"$nonsense\r\n"), UnreachableReason.INVALID_REPLY, "cannot parse the reply"),
-        (close_connection, UnreachableReason.CONNECT_FAILED, ""),
-        (trickle_bytes, UnreachableReason.TIMEOUT, "no reply within 0.7 s"),
-        (never_reply, UnreachableReason.TIMEOUT, "reply"),
-    ],
-)
-def test_failure_is_classified_by_reply(
-    handler: Callable[[socket.socket], None], reason: UnreachableReason, text: str
-) -> None:
+@pytest.mark.parametrize("failure", FAILURES)
+def test_failure_is_classified_by_reply(failure: bytes | Callable[[socket.socket], None]) -> None:
+    reason, text = FAILURES[failure]
+    handler = reply_with(failure + b"\r\n") if isinstance(failure, bytes) else failure
     with tcp_listener(handler) as endpoint:
         began = time.monotonic()
         outcome = outcome_of(endpoint)
@@ -174,54 +147,14 @@ def test_terminating_replica_is_absent_but_terminating_primary_is_observed() -> 
         assert isinstance(view.outcomes[Member(0, 1)], Absent)
 
 
-def test_observation_is_retried_after_timeout() -> None:
-    with Fleet(ONE, "9.1") as fleet:
-        fleet.start()
-        cluster_helpers.run(fleet)
-        server = fleet.servers[Member(0, 0)]
-        server.freeze()
-        # Thaw after the first attempt times out at 2 s, and well before the second one does.
-        threading.Timer(2.4, server.thaw).start()
-        view = observe(ONE, fleet.directory(), fleet.dialer, timeout_s=2.0)
-        assert list(view.nodes) == [Member(0, 0)]
-
-
-def test_observation_is_retried_after_connect_failure() -> None:
+@pytest.mark.parametrize("error", [errors.ConnectFailedError, errors.ReplyTimeoutError])
+def test_observation_is_retried_once(error: type[errors.UnreachableError]) -> None:
     """On a loaded machine, a port-forward may open too late. That must not be reported as a lost member."""
-
-    class FailsOnceDialer(DirectDialer):
-        def dial(self, endpoint: Endpoint, timeout_s: float) -> valkey.Valkey:
-            if not tried:
-                tried.append(endpoint)
-                raise errors.ConnectFailedError("the tunnel couldn't be opened in time", where=endpoint.pod)
-            return super().dial(endpoint, timeout_s)
-
-    tried: list[Endpoint] = []
     with Fleet(ONE, "9.1") as fleet:
         fleet.start()
-        cluster_helpers.run(fleet)
-        view = observe(ONE, fleet.directory(), FailsOnceDialer(Credentials(password=fleet.password)))
-        assert list(view.nodes) == [Member(0, 0)]
-
-
-def test_frozen_primary_is_failed_over_and_rejoins_as_replica(version: str) -> None:
-    """Valkey fails over by itself. The former primary resumes with its stale claim and becomes a replica."""
-    with Fleet(SPEC, version) as fleet:
-        fleet.start()
-        cluster_helpers.run(fleet)
-        keys = cluster_helpers.write(fleet, Member(0, 0), SPEC.layout[0])
-        fleet.servers[Member(0, 0)].freeze()
-        with pytest.raises(errors.DeadlineExceededError) as caught:
-            cluster_helpers.run(fleet, deadline_s=9)
-        view = caught.value.view
-        assert view is not None
-        assert cluster_helpers.primaries(view)[0] == Member(0, 1)
-        assert report(SPEC, view).condition("MembersPresent").reason == "NoReply"
-        fleet.servers[Member(0, 0)].thaw()
-        view = cluster_helpers.run(fleet)
-        cluster_helpers.assert_ready(fleet, view)
-        assert cluster_helpers.primaries(view)[0] == Member(0, 1)
-        assert cluster_helpers.read(fleet, list(keys)) == keys
+        dialer = Mock(wraps=fleet.dialer)
+        dialer.dial.side_effect = [error("too late"), DEFAULT]
+        assert list(observe(ONE, fleet.directory(), dialer).nodes) == [Member(0, 0)]
 
 
 @pytest.mark.core

@@ -12,11 +12,10 @@ from collections import Counter
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass, field
 from enum import Enum, auto
-from typing import Protocol
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
-from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.view import Absent, ReplicaLink, Unreachable, View
+from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.view import Absent, ObservedServer, Unreachable, View
 
 #: How many attempts at a load or a full synchronization count as progress. Further attempts indicate a loop.
 MAX_TRANSFER_ATTEMPTS = 3
@@ -41,16 +40,6 @@ class Milestone(Enum):
     SWITCHED_OVER = auto()
     SLOTS_OWNED = auto()  # A shard, and the number of slots that it has ever owned.
     KEYS_MIGRATED = auto()  # An open slot, and the negated number of keys on its source.
-
-
-class _Server(Protocol):
-    """A reachable server of any topology."""
-
-    @property
-    def endpoint(self) -> Endpoint: ...
-
-    @property
-    def link(self) -> ReplicaLink | None: ...
 
 
 @dataclass
@@ -108,7 +97,7 @@ class Deadline:
                     self._restarts.pop((member, milestone), None)
                 self.record(member, Milestone.POD_REMOVED)
 
-    def observe_servers(self, outcomes: Iterable[_Server | Unreachable | Absent]) -> None:
+    def observe_servers(self, outcomes: Iterable[ObservedServer | Unreachable | Absent]) -> None:
         """Record the progress of servers that start, load their data and synchronize."""
         for outcome in outcomes:
             if isinstance(outcome, Absent) or outcome.endpoint.terminating:

@@ -113,22 +113,12 @@ class BusyError(ReplyError):
 class _ReconcileError(ValkeyctlError):
     """The base class of errors that end a reconcile before it reaches the desired state.
 
-    `view` is the last observation, whose type depends on the topology. `done` describes the applied steps in order.
+    `view` is the last observation, whose type depends on the topology.
     """
 
-    def __init__(
-        self,
-        what: str,
-        *,
-        where: str = "",
-        cause: str = "",
-        remedy: str = "",
-        view: object = None,
-        done: tuple[str, ...] = (),
-    ) -> None:
+    def __init__(self, what: str, *, where: str = "", cause: str = "", remedy: str = "", view: object = None) -> None:
         super().__init__(what, where=where, cause=cause, remedy=remedy)
         self.view = view
-        self.done = done
 
 
 class BlockedError(_ReconcileError):
@@ -158,11 +148,10 @@ class DeadlineExceededError(_ReconcileError):
         cause: str = "",
         remedy: str = "",
         view: object = None,
-        done: tuple[str, ...] = (),
         pending: str = "",
         wait_reasons: frozenset[WaitReason] = frozenset(),
     ) -> None:
-        super().__init__(what, where=where, cause=cause, remedy=remedy, view=view, done=done)
+        super().__init__(what, where=where, cause=cause, remedy=remedy, view=view)
         self.pending = pending or self.problem
         self.wait_reasons = wait_reasons
 

@@ -15,14 +15,12 @@ class Progress:
         text: A one-line summary of the current state.
         new: The steps applied since the previous report.
         done: The descriptions of all steps applied so far, in order.
-        waiting: The conditions that are being waited for.
         ready: True in the last report of a reconcile that reached the desired state.
     """
 
     text: str
     new: tuple[CompletedStep, ...] = ()
     done: tuple[str, ...] = ()
-    waiting: tuple[str, ...] = ()
     ready: bool = False
 
 

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
 from itertools import islice
-from typing import Protocol
+from typing import Generic, TypeVar
 
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.info import Memory, supports_atomic_migration
@@ -117,12 +117,38 @@ class Job:
     message: str = ""
 
 
-@dataclass(frozen=True)
-class NodeView:
-    """The state of one cluster node, as reported by that node.
+@dataclass(frozen=True, kw_only=True)
+class ObservedServer:
+    """The state that a server of any topology reports about itself.
 
     Attributes:
         keys: The number of keys in all databases.
+        link: The state of a replica's link. None for a primary.
+        disk_problem: The `DiskProblem` of its last write to disk, or "".
+        rewriting_aof: An AOF rewrite is running or scheduled.
+        memory: The memory usage, or None if it was not queried.
+    """
+
+    endpoint: Endpoint
+    role: Role
+    version: str
+    keys: int
+    link: ReplicaLink | None = None
+    disk_problem: str = ""
+    rewriting_aof: bool = False
+    memory: Memory | None = None
+
+    @property
+    def member(self) -> Member:
+        """Return the member that runs this server."""
+        return self.endpoint.member
+
+
+@dataclass(frozen=True, kw_only=True)
+class NodeView(ObservedServer):
+    """The state of one cluster node, as reported by that node.
+
+    Attributes:
         offset: The position in the replication stream `replication_id`, in bytes.
         peers: The other nodes that it knows, by ID.
         migrating: The ID of the target node, by open slot.
@@ -132,31 +158,23 @@ class NodeView:
         jobs: The running and finished atomic slot migrations. Empty before Valkey 9.0.
         other_databases: It holds keys outside database 0, which `cluster-databases` allows since Valkey 9.0.
         dataset_bytes: The approximate memory of the keys and values, or 0 if unknown.
-        disk_problem: The `DiskProblem` of its last write to disk, or "".
-        rewriting_aof: An AOF rewrite is running or scheduled.
         writing_rdb: A child process is writing an RDB snapshot to disk, to a replica or to a backup.
         fresh: Its ID cannot be banned by a `CLUSTER FORGET`. Set by `NewNodeTracker`, never by a single observation.
         recently_unknown: Another node recently did not know it, so it may be forgotten again. Set by `NewNodeTracker`.
-        memory: The memory usage, or None if it was not queried.
         client_address: The IP address and port in its own `CLUSTER NODES` entry, which are those that clients get.
         announcement: The live `cluster-announce-*` directives. Empty if they were not queried.
         redirects: The number of `MOVED` replies that it has sent, or 0 if that was not queried.
         awaits_clients: It is leaving, and clients still send requests to it. Set by `RedirectTracker`.
     """
 
-    endpoint: Endpoint
     node_id: str
-    role: Role
     primary_id: str
     slots: SlotSet
     config_epoch: int
     current_epoch: int
     state_ok: bool
-    version: str
-    keys: int
     offset: int
     replication_id: str = ""
-    link: ReplicaLink | None = None
     peers: Mapping[str, Peer] = field(default_factory=dict[str, Peer])
     migrating: Mapping[int, str] = field(default_factory=dict[int, str])
     importing: Mapping[int, str] = field(default_factory=dict[int, str])
@@ -165,12 +183,9 @@ class NodeView:
     jobs: tuple[Job, ...] = ()
     other_databases: bool = False
     dataset_bytes: int = 0
-    disk_problem: str = ""
-    rewriting_aof: bool = False
     writing_rdb: bool = False
     fresh: bool = False
     recently_unknown: bool = False
-    memory: Memory | None = None
     client_address: tuple[str, int] | None = None
     announcement: Mapping[str, str] = field(default_factory=dict[str, str])
     redirects: int = 0
@@ -196,11 +211,6 @@ class NodeView:
         """Return whether the node is a primary without slots, keys or a migration in progress."""
         busy = self.is_migrating_slots or self.migrating or self.importing
         return self.role is Role.PRIMARY and not (self.slots or self.keys or busy)
-
-    @property
-    def member(self) -> Member:
-        """Return the member that runs this server."""
-        return self.endpoint.member
 
 
 @dataclass(frozen=True)
@@ -238,10 +248,32 @@ class Absent:
 
 
 Outcome = NodeView | Unreachable | Absent
+ServerT = TypeVar("ServerT", bound=ObservedServer)
+
+
+class Observation(Generic[ServerT]):
+    """The base of an observation of servers, which has an outcome for every member."""
+
+    outcomes: Mapping[Member, ServerT | Unreachable | Absent]
+
+    @cached_property
+    def nodes(self) -> Mapping[Member, ServerT]:
+        """Return the members that responded."""
+        return {m: o for m, o in self.outcomes.items() if not isinstance(o, Unreachable | Absent)}
+
+    @cached_property
+    def missing(self) -> Mapping[Member, Unreachable | Absent]:
+        """Return the members that are unreachable or absent."""
+        return {m: o for m, o in self.outcomes.items() if isinstance(o, Unreachable | Absent)}
+
+    @cached_property
+    def endpoints(self) -> Mapping[Member, Endpoint]:
+        """Return the endpoints of all members that have a Pod with an IP."""
+        return {m: o.endpoint for m, o in self.outcomes.items() if not isinstance(o, Absent)}
 
 
 @dataclass(frozen=True)
-class View:
+class View(Observation[NodeView]):
     """One observation of a cluster, with an outcome for every desired and leaving member.
 
     `without_data` holds the missing members that are known to have no data: they have no PVC, and no Pod in which a
@@ -250,16 +282,6 @@ class View:
 
     outcomes: Mapping[Member, Outcome]
     without_data: frozenset[Member] = frozenset()
-
-    @cached_property
-    def nodes(self) -> Mapping[Member, NodeView]:
-        """Return the members that responded."""
-        return {m: o for m, o in self.outcomes.items() if isinstance(o, NodeView)}
-
-    @cached_property
-    def missing(self) -> Mapping[Member, Unreachable | Absent]:
-        """Return the members that are unreachable or absent."""
-        return {m: o for m, o in self.outcomes.items() if not isinstance(o, NodeView)}
 
     @cached_property
     def member_of_id(self) -> Mapping[str, Member]:
@@ -277,11 +299,6 @@ class View:
         for peer in {id(peer): peer for node in self.nodes.values() for peer in node.peers.values()}.values():
             entries.setdefault(peer.node_id, []).append(peer)
         return entries
-
-    @cached_property
-    def endpoints(self) -> Mapping[Member, Endpoint]:
-        """Return the endpoints of all members that have a Pod with an IP."""
-        return {m: o.endpoint for m, o in self.outcomes.items() if not isinstance(o, Absent)}
 
     @cached_property
     def domains(self) -> frozenset[str]:
@@ -353,14 +370,7 @@ def members_present(missing: Mapping[Member, Unreachable | Absent]) -> Condition
     return Condition("MembersPresent", Status.FALSE, reason, join_truncated(parts))
 
 
-class _HasDiskProblem(Protocol):
-    @property
-    def member(self) -> Member: ...
-    @property
-    def disk_problem(self) -> str: ...
-
-
-def disks_written(nodes: Iterable[_HasDiskProblem]) -> Condition:
+def disks_written(nodes: Iterable[ObservedServer]) -> Condition:
     """Return the PersistenceHealthy condition. It applies only to members with PVCs."""
     failing = [f"{node.member}: {node.disk_problem}" for node in nodes if node.disk_problem]
     if not failing:

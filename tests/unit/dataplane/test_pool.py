@@ -16,6 +16,7 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import steps
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer, translate_error, translating_errors
 from valkeyctl.dataplane.connection.pool import fan_out
+from valkeyctl.dataplane.connection.tls import Certificates
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.progress import ProgressEmitter
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
@@ -98,9 +99,9 @@ def test_own_errors_pass_through_and_long_messages_are_truncated() -> None:
     assert len(str(translate_error(OSError("x" * 5000), endpoint(S00, "10.0.0.1")))) < 300
 
 
-def test_credentials_never_show_password() -> None:
-    credentials = Credentials("operator", "hunter2")
-    assert "hunter2" not in f"{credentials!r} {credentials} {DirectDialer(credentials)!r}"
+def test_credentials_never_show_password_or_key() -> None:
+    credentials = Credentials("operator", "hunter2", Certificates("ca", "certificate", "hunter2"))
+    assert "hunter2" not in f"{credentials!r} {credentials} {credentials.certificates!r} {DirectDialer(credentials)!r}"
     assert "operator" in repr(credentials)
 
 
@@ -119,13 +120,8 @@ def test_many_steps_of_one_type_are_summarized_in_one_line() -> None:
 def test_progress_is_emitted_only_on_change() -> None:
     log = ProgressLog()
     emitter, events = ProgressEmitter(log), log.lines
-    emitter.emit("forming", ("a",), new=(CompletedStep("s0-0: meet s0-1"),))
-    emitter.emit("forming", ("a",))
-    emitter.emit("forming", ("b",))
-    emitter.emit("forming", ("b",), new=(CompletedStep("s0-0: meet s1-0"),))
-    assert [(line.new, line.waiting) for line in events] == [
-        ((CompletedStep("s0-0: meet s0-1"),), ("a",)),
-        ((), ("b",)),
-        ((CompletedStep("s0-0: meet s1-0"),), ("b",)),
-    ]
+    first, second = (CompletedStep("s0-0: meet s0-1"),), (CompletedStep("s0-0: meet s1-0"),)
+    for text, new in (("forming", first), ("forming", ()), ("waiting", ()), ("waiting", second)):
+        emitter.emit(text, new=new)
+    assert [(line.text, line.new) for line in events] == [("forming", first), ("waiting", ()), ("waiting", second)]
     assert events[-1].done == ("s0-0: meet s0-1", "s0-0: meet s1-0")

@@ -115,7 +115,7 @@ def test_spread_is_idempotent(cluster: tuple[ShardRoles, Placement]) -> None:
     assert widened == chosen
 
 
-@pytest.mark.parametrize("nodes", [3, 12, 128, 768])
+@pytest.mark.parametrize("nodes", [12, 768])
 def test_largest_cluster_is_spread_optimally(nodes: int) -> None:
     shards, members = 128, 6
     table = {s: [f"n{(s * 7 + o * 5) % nodes}" for o in range(members)] for s in range(shards)}

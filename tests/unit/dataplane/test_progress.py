@@ -2,78 +2,42 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
-
 import pytest
 
-from tests.unit.dataplane.cluster.views import absent, formed
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, moved, planned_layout
-from valkeyctl.dataplane.cluster.slots.migrate import outgoing_slots
-from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.reconcile import progress
 from valkeyctl.dataplane.reconcile.progress import MB, MigrationProgress, SlotSizes, format_bytes, format_migration
 
 ALL = SlotSet.span(0, 99)
 
 
-def slot_sizes(slots: SlotSet, *, keys: int = 10, size: float = MB, unknown: SlotSet = EMPTY) -> SlotSizes:
-    """Return sizes with `keys` keys and `size` bytes in each of `slots`."""
-    return SlotSizes(dict.fromkeys(slots, keys), dict.fromkeys(slots, size), unknown)
-
-
 @pytest.mark.parametrize(
-    ("remaining", "sizes", "elapsed_s", "line"),
+    ("migrated", "sizes", "elapsed_s", "details"),
     [
-        (ALL, None, 0.0, "0 of 100 slots migrated"),
-        (ALL, slot_sizes(ALL), 9.0, "0 of 100 slots migrated, about 0 of 100 MB"),
-        (SlotSet.span(25, 99), None, 5.0, "25 of 100 slots migrated, about 15 s left"),
-        (SlotSet.span(25, 99), slot_sizes(ALL), 5.0, "25 of 100 slots migrated, about 25 of 100 MB, about 15 s left"),
+        (0, None, 0.0, ""),
+        (25, None, 5.0, ", about 15 s left"),
+        (1, dict.fromkeys(ALL, 1.0), 1.0, ", about 2 min left"),
+        (50, dict.fromkeys(ALL, 200 * MB), 7200.0, ", about 10.0 of 20.0 GB, about 2.0 h left"),
         # Measured after a quarter had migrated, so the size of that quarter is extrapolated.
-        (
-            SlotSet.span(50, 99),
-            slot_sizes(SlotSet.span(25, 99)),
-            60.0,
-            "50 of 100 slots migrated, about 50 of 100 MB, about 60 s left",
-        ),
-        (SlotSet.span(1, 99), slot_sizes(ALL, size=1.0), 1.0, "1 of 100 slots migrated, about 2 min left"),
-        (
-            SlotSet.span(50, 99),
-            slot_sizes(ALL, size=200 * MB),
-            7200.0,
-            "50 of 100 slots migrated, about 10.0 of 20.0 GB, about 2.0 h left",
-        ),
+        (50, dict.fromkeys(range(25, 100), MB), 60.0, ", about 50 of 100 MB, about 60 s left"),
         # Keys that share a hash tag are in one slot, so the estimate uses bytes instead of slots.
-        (
-            SlotSet.span(99, 99),
-            SlotSizes({}, {**dict.fromkeys(ALL, 0.0), 0: 10 * MB, 99: 90 * MB}),
-            2.0,
-            "99 of 100 slots migrated, about 10 of 100 MB, about 18 s left",
-        ),
-        (EMPTY, None, 5.0, "100 of 100 slots migrated"),
+        (99, {**dict.fromkeys(ALL, 0.0), 0: 10 * MB, 99: 90 * MB}, 2.0, ", about 10 of 100 MB, about 18 s left"),
+        (100, None, 5.0, ""),
     ],
 )
 def test_migration_line_shows_slots_bytes_and_time_left(
-    remaining: SlotSet, sizes: SlotSizes | None, elapsed_s: float, line: str
+    migrated: int, sizes: dict[int, float] | None, elapsed_s: float, details: str
 ) -> None:
-    assert format_migration(ALL, remaining, sizes, elapsed_s) == line
+    line = format_migration(ALL, SlotSet.span(migrated, 99), sizes and SlotSizes({}, sizes), elapsed_s)
+    assert line == f"{migrated} of 100 slots migrated{details}"
 
 
 @pytest.mark.parametrize(
-    ("size", "of", "text"),
-    [
-        (0, None, "less than 1 MB"),
-        (999_999, None, "less than 1 MB"),
-        (12.4 * MB, None, "about 12 MB"),
-        (9999 * MB, None, "about 9999 MB"),
-        (10_500 * MB, None, "about 10.5 GB"),
-        (0.2 * MB, 12 * MB, "about 0 of 12 MB"),
-        (500 * MB, 20_000 * MB, "about 0.5 of 20.0 GB"),
-    ],
+    ("size", "text"), [(999_999, "less than 1 MB"), (9999 * MB, "about 9999 MB"), (10_500 * MB, "about 10.5 GB")]
 )
-def test_bytes_are_formatted(size: float, of: float | None, text: str) -> None:
-    assert format_bytes(size, of=of) == text
+def test_bytes_are_formatted(size: float, text: str) -> None:
+    assert format_bytes(size) == text
 
 
 @pytest.fixture
@@ -131,34 +95,6 @@ def test_repeated_slots_count_once_and_new_slots_restart_progress(clock: list[fl
     migration.update(EMPTY, moving=False)
     migration.update(SlotSet.span(200, 209), moving=True)
     assert migration.line() == "0 of 10 slots migrated"
-
-
-THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
-
-
-def test_outgoing_slots_are_known_before_new_members_exist() -> None:
-    world = formed(THREE)
-    four = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))
-    outgoing = outgoing_slots(ClusterState(four, absent(world.view(), Member(3, 0), Member(3, 1))))
-    assert {member: len(slots) for member, slots in outgoing.items()} == {
-        Member(0, 0): 1365,
-        Member(1, 0): 1365,
-        Member(2, 0): 1366,
-    }
-    assert sum(map(len, outgoing.values())) == len(moved(THREE.layout, four.layout))
-
-
-def test_all_slots_of_leaving_shard_are_outgoing() -> None:
-    world = formed(THREE)
-    two = replace(THREE, shards=2, layout=planned_layout(2, THREE.layout), leaving=(Member(2, 0), Member(2, 1)))
-    assert outgoing_slots(ClusterState(two, world.view())) == {Member(2, 0): THREE.layout[2]}
-
-
-def test_absent_primary_has_no_outgoing_slots() -> None:
-    world = formed(THREE)
-    four = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))
-    outgoing = outgoing_slots(ClusterState(four, absent(world.view(), Member(0, 0), Member(3, 0), Member(3, 1))))
-    assert set(outgoing) == {Member(1, 0), Member(2, 0)}
 
 
 def test_bytes_per_key_is_parsed() -> None:

@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from types import SimpleNamespace
 from typing import ClassVar
-from unittest.mock import Mock, patch
+from unittest.mock import patch
 
 import pytest
 
@@ -18,7 +18,7 @@ from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.operation import Progress
 from valkeyctl.dataplane.reconcile import loop
-from valkeyctl.dataplane.reconcile.loop import MAX_ATTEMPTS, run
+from valkeyctl.dataplane.reconcile.loop import MAX_ATTEMPTS, Reconciler, run
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanBuilder, Steps
 from valkeyctl.dataplane.reconcile.steps import BaseStep, Wait
 from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
@@ -48,15 +48,21 @@ class AddWithRetryDelay(Add):
 
 
 @dataclass
-class Counter:
+class Counter(Reconciler[int, Add]):
     """A reconciler whose state is a single number."""
 
-    plan: Callable[[int], Plan[Add]]
+    planner: Callable[[int], Plan[Add]]
     failures: Mapping[Add, errors.ValkeyctlError] = field(default_factory=dict[Add, errors.ValkeyctlError])
     number: int = 0
     observations: int = 0
     applied: list[Add] = field(default_factory=list[Add])
-    name: str = "numbers"
+
+    @property
+    def name(self) -> str:
+        return "numbers"
+
+    def plan(self, view: int) -> Plan[Add]:
+        return self.planner(view)
 
     def observe(self) -> int:
         self.observations += 1
@@ -92,12 +98,6 @@ def test_loop_applies_steps_until_done_and_returns_last_view() -> None:
     assert [one.ready for one in events] == [False, False, False, True]
 
 
-def test_progress_counts_pods_instead_of_waits() -> None:
-    waits = tuple(Wait(member, condition) for member in (M, N) for condition in ("it runs", "it is in sync"))
-    _, events = reconcile(Counter(Mock(side_effect=[Steps((), waits), Done()])))
-    assert events[0].text.endswith("it runs (and 1 more Pod)")
-
-
 def test_timeout_carries_pending_waits_as_fields() -> None:
     wait = Wait(M, "any text", WaitReason.REPLICA_SYNC)
     with pytest.raises(errors.DeadlineExceededError) as raised:
@@ -116,7 +116,7 @@ def test_step_is_not_repeated_before_retry_delay() -> None:
     assert raised.value.view == 1
 
 
-def test_confirmed_step_is_announced_and_must_be_planned_continuously() -> None:
+def test_confirmed_step_must_be_planned_continuously() -> None:
     step = AddAfterConfirmation(M)
     calls = 0
 
@@ -128,10 +128,9 @@ def test_confirmed_step_is_announced_and_must_be_planned_continuously() -> None:
         return Steps((step,)) if calls > 3 or calls % 2 else Steps((), (Wait(M, "it is confirmed"),))
 
     counter = Counter(intermittent)
-    _, events = reconcile(counter)
+    reconcile(counter)
     assert counter.applied == [step]
     assert calls > 4
-    assert events[0].waiting == ("about to: add one",)
 
 
 def test_repeatedly_rejected_step_blocks_after_other_steps_ran() -> None:
@@ -145,7 +144,7 @@ def test_repeatedly_rejected_step_blocks_after_other_steps_ran() -> None:
     with pytest.raises(errors.BlockedError) as raised:
         reconcile(counter)
     assert (raised.value.problem, raised.value.where) == (f"add bad failed {MAX_ATTEMPTS} times: no", "there")
-    assert raised.value.done == ("add good",)
+    assert counter.applied.count(good) == 1
     assert counter.applied.count(bad) == MAX_ATTEMPTS
 
 
@@ -162,7 +161,7 @@ def test_transient_block_does_not_end_the_loop() -> None:
     counter = Counter(lambda number: states[min(counter.observations - 1, 2)] if number < 5 else Done())
     with pytest.raises(errors.BlockedError) as raised:
         reconcile(counter)
-    assert (raised.value.problem, raised.value.remedy, raised.value.done) == ("why", "Do it.", ("add one",))
+    assert (raised.value.problem, raised.value.remedy, counter.number) == ("why", "Do it.", 1)
 
 
 def test_interruption_stops_loop_before_steps() -> None:

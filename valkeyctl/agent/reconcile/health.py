@@ -14,6 +14,7 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.server.state import ReplicationServerState, ServerState, replication_state
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
+from valkeyctl.dataplane.info import StillLoadingError
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.replication.model import is_relay
 from valkeyctl.dataplane.view import NodeView, Peer, Role
@@ -57,7 +58,7 @@ def check_cluster(environment: Environment, state: ServerState, desired: Collect
         return HealthResult()
     try:
         node = parse.node_view(environment.endpoint, (state.nodes, state.cluster_info, state.info))
-    except (parse.StillLoadingError, ValueError, LookupError):
+    except (StillLoadingError, ValueError, LookupError):
         return HealthResult()
     alive = {environment.member}
     primaries = {environment.member} if node.slots else set[Member]()

@@ -14,14 +14,6 @@ from valkeyctl.dataplane.connection.client import Client, Command
 from valkeyctl.dataplane.connection.pool import ConnectionPool, PooledServer
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
 
-# Error replies that mean that the step has already taken effect.
-_TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
-    steps.SetEpoch: ("already non-zero", "does not know any other node"),
-    steps.Forget: ("Unknown node",),
-    # The node is already a primary: it failed over by itself, or the reply to an earlier attempt was lost.
-    steps.TakeOver: ("CLUSTER FAILOVER to a replica",),
-}
-
 
 def apply_all(
     pool: ConnectionPool, actions: Sequence[Action], endpoints: Mapping[Member, Endpoint]
@@ -79,8 +71,8 @@ def _apply_on_member(
     replies = session.execute([command for _, command in commands])
     failed: dict[Action, errors.ValkeyctlError] = {}
     for (step, _), reply in zip(commands, replies, strict=True):
-        if isinstance(reply, errors.ValkeyctlError) and step not in failed and not _already_applied(step, reply):
-            failed[step] = reply
+        if isinstance(reply, errors.ValkeyctlError) and not any(text in reply.problem for text in step.took_effect):
+            failed.setdefault(step, reply)
     for step in list(failed):
         if isinstance(step, steps.Detach) and _subcommand_unknown(failed[step]):
             del failed[step]
@@ -129,10 +121,6 @@ def _involved_members(step: Action) -> tuple[Member, ...]:
     if isinstance(step, steps.Meet | steps.Announce | steps.MigrateSlots | steps.MigrateKeys):
         return (step.member, step.to)
     return (step.member, step.primary) if isinstance(step, steps.ClusterSwitchover) else (step.member,)
-
-
-def _already_applied(step: Action, reply: errors.ValkeyctlError) -> bool:
-    return any(text in reply.problem for text in _TOOK_EFFECT.get(type(step), ()))
 
 
 def _subcommand_unknown(error: errors.ValkeyctlError) -> bool:

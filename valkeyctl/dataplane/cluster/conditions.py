@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import chain
 
@@ -16,7 +16,6 @@ from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps, ready_condition
 from valkeyctl.dataplane.view import (
-    PERSISTENCE_HEALTHY,
     Condition,
     HasConditions,
     Phase,
@@ -56,6 +55,7 @@ def report(spec: Spec, view: View) -> Report:
     shards = decide_shards(state)
     current_plan = plan(spec, view)
     owners = {shard.index: shard.primary for shard in shards if shard.primary and shard.primary.member in state.owned}
+    disks = disks_written(state.nodes.values())
     conditions = (
         ready_condition(current_plan),
         members_present(state.awaited),
@@ -64,16 +64,11 @@ def report(spec: Spec, view: View) -> Report:
         _no_open_slots(state),
         _replicas_in_sync(state, shards),
         _serving(state),
-        *((disks_written(state.nodes.values()),) if spec.persistent else ()),
+        *((disks,) if spec.persistent else ()),
     )
     phase = _phase(state, current_plan)
-    failing = [
-        condition
-        for condition in conditions
-        if condition.type == PERSISTENCE_HEALTHY and condition.status is Status.FALSE
-    ]
-    if phase is Phase.READY and failing:
-        phase, conditions = Phase.DEGRADED, (not_ready(failing), *conditions[1:])
+    if phase is Phase.READY and spec.persistent and not disks.is_healthy:
+        phase, conditions = Phase.DEGRADED, (not_ready([disks]), *conditions[1:])
     return Report(
         phase=phase,
         conditions=conditions,
@@ -114,10 +109,8 @@ def _members_known(state: ClusterState) -> Condition:
         # A node that may return is not a stale entry.
         if g.kind is not StaleKind.AWAY
     ]
-    if missing or stale:
-        reason = "DiscoveryPending" if missing else "StaleEntries"
-        return Condition("MembersKnown", Status.FALSE, reason, join_truncated(chain(unknown, stale)))
-    return _unless_missing(state, "MembersKnown", "AllKnown")
+    reason = "DiscoveryPending" if missing else "StaleEntries"
+    return _condition(state, "MembersKnown", chain(unknown, stale), reason, "AllKnown")
 
 
 def _slots_covered(state: ClusterState, shards: Sequence[Shard]) -> Condition:
@@ -148,9 +141,7 @@ def _no_open_slots(state: ClusterState) -> Condition:
         for node in state.nodes.values()
         for slot in sorted({*node.migrating, *node.importing})
     ]
-    if open_slots:
-        return Condition("NoOpenSlots", Status.FALSE, "OpenSlots", join_truncated(open_slots))
-    return _unless_missing(state, "NoOpenSlots", "AllStable")
+    return _condition(state, "NoOpenSlots", open_slots, "OpenSlots", "AllStable")
 
 
 def _replicas_in_sync(state: ClusterState, shards: Sequence[Shard]) -> Condition:
@@ -160,21 +151,19 @@ def _replicas_in_sync(state: ClusterState, shards: Sequence[Shard]) -> Condition
         for node in shard.nodes
         if node is not shard.primary and not (shard.primary and in_sync(node, shard.primary))
     ]
-    if behind:
-        return Condition("ReplicasInSync", Status.FALSE, "NotInSync", join_truncated(behind))
-    return _unless_missing(state, "ReplicasInSync", "AllInSync")
+    return _condition(state, "ReplicasInSync", behind, "NotInSync", "AllInSync")
 
 
 def _serving(state: ClusterState) -> Condition:
     failing = [f"{node.member} reports cluster_state:fail" for node in state.nodes.values() if not node.state_ok]
-    if failing:
-        return Condition("Serving", Status.FALSE, "ClusterDown", join_truncated(failing))
-    return _unless_missing(state, "Serving", "ClusterOk")
+    return _condition(state, "Serving", failing, "ClusterDown", "ClusterOk")
 
 
-def _unless_missing(state: ClusterState, kind: str, reason: str) -> Condition:
-    """Return a True condition, or Unknown if a required member did not respond."""
+def _condition(state: ClusterState, kind: str, problems: Iterable[str], if_false: str, if_true: str) -> Condition:
+    """Return a False condition for any problem, or else a True one, or Unknown if a required member did not respond."""
+    if message := join_truncated(problems):
+        return Condition(kind, Status.FALSE, if_false, message)
     if not state.awaited:
-        return Condition(kind, Status.TRUE, reason)
+        return Condition(kind, Status.TRUE, if_true)
     names = ", ".join(str(member) for member in state.awaited)
     return Condition(kind, Status.UNKNOWN, "MembersMissing", f"unknown for {names}")

@@ -7,40 +7,37 @@ from dataclasses import replace
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.connection.client import Client, Dialer, Reply, raise_errors
+from valkeyctl.dataplane.connection.client import Client, Dialer, raise_errors
 from valkeyctl.dataplane.connection.pool import (
     TIMEOUT_S,
     ConnectionPool,
     confirm_disk_problem,
     observe_members,
     observe_with_retry,
+    parsing_replies,
     still_loading,
-    unreachable,
 )
-from valkeyctl.dataplane.info import is_loading, parse_info, server_version, supports_atomic_migration
+from valkeyctl.dataplane.info import (
+    StillLoadingError,
+    is_loading,
+    parse_info,
+    server_version,
+    supports_atomic_migration,
+)
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, describe_endpoint, member_of_host
 from valkeyctl.dataplane.view import Absent, NodeView, Outcome, Role, View
 
+_NOT_A_NODE = "the reply is not that of a Valkey cluster node"
 
-def observe(
-    spec: Spec,
-    endpoints: Mapping[Member, Endpoint],
-    dialer: Dialer,
-    *,
-    timeout_s: float = TIMEOUT_S,
-) -> View:
+
+def observe(spec: Spec, endpoints: Mapping[Member, Endpoint], dialer: Dialer, *, timeout_s: float = TIMEOUT_S) -> View:
     """Query every desired and leaving member in parallel. Read-only.
 
     Does not raise for a member's failure: a member without an endpoint is `Absent`, and one that returns an error or
     does not reply within `timeout_s` is `Unreachable`. After a timeout or connection failure, all members are observed
     once more, because the server or the network may have been briefly busy.
     """
-
-    def once() -> View:
-        with ConnectionPool(dialer, timeout_s=timeout_s) as pool:
-            return observe_over(pool, spec, endpoints)
-
-    return observe_with_retry(once)
+    return observe_with_retry(dialer, timeout_s, lambda pool: observe_over(pool, spec, endpoints))
 
 
 def observe_over(pool: ConnectionPool, spec: Spec, endpoints: Mapping[Member, Endpoint]) -> View:
@@ -71,33 +68,26 @@ def _query_node(session: Client, *, with_settings: bool) -> Outcome:
     raise_errors([jobs_reply, *replies])
     texts = [reply for reply in replies[: len(parse.OBSERVATION)] if isinstance(reply, bytes)]
     _check_identity(session.endpoint, parse.own_host(texts[0]) if texts else "")
-    try:
-        node = parse.node_view(session.endpoint, texts, replies[len(parse.OBSERVATION)] if with_settings else None)
+    settings = replies[len(parse.OBSERVATION)] if with_settings else None
+    with parsing_replies(session, _NOT_A_NODE):
+        try:
+            node = parse.node_view(session.endpoint, texts, settings)
+        except StillLoadingError as loading:
+            return still_loading(session.endpoint, loading)
         node = replace(node, disk_problem=confirm_disk_problem(session, node.disk_problem))
         return replace(node, jobs=parse.jobs(jobs_reply)) if supports_jobs else node
-    except parse.StillLoadingError as e:
-        return replace(still_loading(session.endpoint), node_id=e.node_id, loaded_bytes=e.loaded_bytes)
-    except (ValueError, LookupError) as e:
-        raise _invalid_reply(session) from e
 
 
 def _supports_jobs(session: Client) -> bool:
     """Return whether the server accepts `parse.JOBS`. Queries its version once per connection."""
     if session.supports_atomic_migration is None:
         (reply,) = raise_errors(session.execute([parse.SERVER_STATE]))
-        try:
+        with parsing_replies(session, _NOT_A_NODE):
             info = parse_info(reply)
             if is_loading(info):
                 return False  # The server has no migrations yet. It would reject the command, which hides its node ID.
             session.supports_atomic_migration = supports_atomic_migration(server_version(info))
-        except (ValueError, LookupError) as e:
-            raise _invalid_reply(session) from e
     return session.supports_atomic_migration
-
-
-def _invalid_reply(session: Client) -> errors.InvalidReplyError:
-    where = describe_endpoint(session.endpoint)
-    return errors.InvalidReplyError("the reply is not that of a Valkey cluster node", where=where)
 
 
 def _check_identity(endpoint: Endpoint, host: str) -> None:
@@ -117,20 +107,9 @@ def _with_open_slot_keys(pool: ConnectionPool, view: View) -> View:
         return view
     commands = [parse.count_keys(slot) for slot in slots]
 
-    def query(session: Client) -> list[Reply]:
-        return session.execute(commands)
+    def count_keys(session: Client) -> Outcome:
+        counts = zip(slots, raise_errors(session.execute(commands)), strict=True)
+        keys = {slot: count for slot, count in counts if isinstance(count, int) and count}
+        return replace(view.nodes[session.endpoint.member], open_slot_keys=keys)
 
-    results = pool.each({member: node.endpoint for member, node in view.nodes.items()}, query)
-    outcomes: dict[Member, Outcome] = dict(view.outcomes)
-    for member, node in view.nodes.items():
-        counts = results[member]
-        if isinstance(counts, errors.ValkeyctlError):
-            outcomes[member] = unreachable(node.endpoint, counts)
-            continue
-        failed = next((reply for reply in counts if not isinstance(reply, int)), None)
-        if isinstance(failed, errors.ValkeyctlError):
-            outcomes[member] = unreachable(node.endpoint, failed)
-        else:
-            keys = {slot: count for slot, count in zip(slots, counts, strict=True) if isinstance(count, int) and count}
-            outcomes[member] = replace(node, open_slot_keys=keys)
-    return View(outcomes)
+    return View({**view.outcomes, **observe_members(pool, view.nodes, view.endpoints, count_keys)})

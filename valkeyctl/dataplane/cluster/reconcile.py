@@ -31,7 +31,7 @@ from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, Membe
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import EndpointSource, Member, Spec, describe_endpoint, pluralize
 from valkeyctl.dataplane.operation import SILENT, Operation
-from valkeyctl.dataplane.reconcile.loop import Hooks, run
+from valkeyctl.dataplane.reconcile.loop import Reconciler, run
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.reconcile.progress import MigrationProgress, format_migration
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
@@ -71,18 +71,18 @@ def reconcile_cluster(
         new_nodes, large_keys = NewNodeTracker(ping_cycle_s(spec)), LargeKeyCheck(spec, pool)
         work = _ClusterReconciler(spec, pool, members, new_nodes, redirects, large_keys, planner, deadline)
         try:
-            return run(work, deadline_s=deadline_s, deadline=deadline, operation=operation, hooks=work)
+            return run(work, deadline_s=deadline_s, deadline=deadline, operation=operation)
         except errors.BlockedError as e:
             if not large_keys.refused:
                 raise
             raise errors.MigrationRefusedError(
-                e.what, where=e.where, cause=e.cause, remedy=e.remedy, view=e.view, done=e.done
+                e.what, where=e.where, cause=e.cause, remedy=e.remedy, view=e.view
             ) from e
 
 
 @dataclass
-class _ClusterReconciler(Hooks[View, Action]):
-    """The `Reconciler` and the `Hooks` of one reconcile of a cluster."""
+class _ClusterReconciler(Reconciler[View, Action]):
+    """The `Reconciler` of one reconcile of a cluster."""
 
     spec: Spec
     pool: ConnectionPool

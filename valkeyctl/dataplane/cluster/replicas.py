@@ -102,7 +102,7 @@ def _plan_failover(state: ClusterState, shard: Shard, builder: PlanBuilder[Actio
     """
     if shard.problem is not None:
         return
-    best = best_failover_candidate(shard.candidates)
+    best = failover_target(shard.candidates, lambda node: Candidate(node.member, node.offset, keys=node.keys))
     if shard.takeover:
         builder.add(TakeOver(best.member))
         return
@@ -121,11 +121,6 @@ def _plan_failover(state: ClusterState, shard: Shard, builder: PlanBuilder[Actio
     voters = [state.nodes[member] for member in state.owned]
     if voters and all(knows(voter, best) and knows(best, voter) for voter in voters):
         builder.add(ForceFailover(best.member))
-
-
-def best_failover_candidate(candidates: Sequence[NodeView]) -> NodeView:
-    """Return the best failover candidate among the replicas of a lost primary."""
-    return failover_target(candidates, lambda node: Candidate(node.member, node.offset, keys=node.keys))
 
 
 def _detach_a_replica(state: ClusterState, shard: Shard, builder: PlanBuilder[Action]) -> None:

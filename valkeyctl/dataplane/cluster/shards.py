@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass, replace
 from itertools import chain
@@ -188,9 +189,9 @@ def _decide(state: ClusterState, index: int) -> Shard:
     importers = tuple(node for node in nodes if state.has_first_keys(node))
     if importers:
         return _with_candidates(state, index, nodes, state.stale_by_id[importers[0].primary_id], importers)
-    replica_counts = _replica_counts(state)
+    replica_counts = Counter(node.primary_id for node in state.nodes.values())
     primaries = [node for node in nodes if node.role is Role.PRIMARY]
-    primary = max(primaries, key=lambda n: (n.keys, replica_counts.get(n.node_id, 0), -n.member.ordinal), default=None)
+    primary = max(primaries, key=lambda n: (n.keys, replica_counts[n.node_id], -n.member.ordinal), default=None)
     return Shard(index, nodes, primary, abandoned_ids=given_up)
 
 
@@ -268,14 +269,6 @@ def _possible_recovery(state: ClusterState, stale: StaleNode) -> str:
 
 def _replicates(replica: StaleNode, primary: StaleNode) -> bool:
     return any(peer.primary_id == primary.node_id for peer in replica.entries.values())
-
-
-def _replica_counts(state: ClusterState) -> Mapping[str, int]:
-    counts: dict[str, int] = {}
-    for node in state.nodes.values():
-        if node.primary_id:
-            counts[node.primary_id] = counts.get(node.primary_id, 0) + 1
-    return counts
 
 
 def _slots_on_undeclared(state: ClusterState, stale: StaleNode) -> Blocked:

@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from enum import Enum, auto
 
-from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.model import Address, Member, Spec, is_external_host, member_of_host, service_of_host
 from valkeyctl.dataplane.view import Absent, NodeView, Outcome, Peer, Unreachable, View
 
@@ -69,10 +69,7 @@ class StaleNode:
     @property
     def claims(self) -> SlotSet:
         """Return the slots that any member attributes to it."""
-        bits = 0
-        for peer in self.entries.values():
-            bits |= peer.slots.bits
-        return SlotSet(bits) if bits else EMPTY
+        return union(peer.slots for peer in self.entries.values())
 
     def __str__(self) -> str:
         """Return its host name or address and its abbreviated ID, for display."""

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import ClassVar
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
-from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.model import Member, join_names
 from valkeyctl.dataplane.reconcile.steps import BaseStep, CompletedStep
 
 
@@ -16,6 +16,7 @@ class SetEpoch(BaseStep):
     """`CLUSTER SET-CONFIG-EPOCH` on a node without peers, which avoids epoch collisions between primaries."""
 
     epoch: int
+    took_effect: ClassVar[tuple[str, ...]] = ("already non-zero", "does not know any other node")
 
     def describe(self) -> str:
         return f"{self.member}: set config epoch {self.epoch} (CLUSTER SET-CONFIG-EPOCH)"
@@ -112,6 +113,8 @@ class TakeOver(BaseStep):
 
     retry_after_s: ClassVar[float] = 3.0
     confirm_after_s: ClassVar[float] = 5.0
+    # The node is already a primary: it failed over by itself, or the reply to an earlier attempt was lost.
+    took_effect: ClassVar[tuple[str, ...]] = ("CLUSTER FAILOVER to a replica",)
 
     @property
     def discards_writes(self) -> bool:
@@ -156,6 +159,7 @@ class Forget(BaseStep):
     node_id: str
     name: str
     former_member: Member | None = field(default=None, compare=False)
+    took_effect: ClassVar[tuple[str, ...]] = ("Unknown node",)
 
     def describe(self) -> str:
         return f"{self.member}: forget {self.name} (CLUSTER FORGET {self.node_id[:8]})"
@@ -349,8 +353,7 @@ def summarize_steps(done: Iterable[Action]) -> tuple[CompletedStep, ...]:
             records += [step.completed() for step in group]
             continue
         members = sorted({step.member for step in group})
-        more = f" and {len(members) - 8} more" if len(members) > 8 else ""
-        message = f"{', '.join(map(str, members[:8]))}{more}: {_SUMMARIES[kind]}"
+        message = f"{join_names([str(member) for member in members])}: {_SUMMARIES[kind]}"
         shards = frozenset(member.shard for member in members)
         records.append(CompletedStep(message, shards, kind, any(step.discards_writes for step in group), tuple(group)))
     return tuple(records)

@@ -5,16 +5,17 @@ from __future__ import annotations
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Generator, Iterable, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import Generic, Protocol, Self, TypeVar
+from typing import Any, Generic, Self, TypeVar
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Client, Command, Credentials, Dialer, raise_errors
-from valkeyctl.dataplane.info import DiskProblem
+from valkeyctl.dataplane.info import DiskProblem, StillLoadingError
 from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member, describe_endpoint
 from valkeyctl.dataplane.settings import parse_config_get
-from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
+from valkeyctl.dataplane.view import Absent, Observation, Unreachable, UnreachableReason
 
 TIMEOUT_S = 2.0
 #: A longer timeout for results that are shown to the user, so that a briefly busy server is not reported as down.
@@ -125,9 +126,9 @@ class ConnectionPool:
             try:
                 result = query(session)
             except errors.ValkeyctlError as e:
-                self._discard(session)
+                self._release(session, reuse=False)
                 return e
-            self._release(session)
+            self._release(session, reuse=True)
             return result
 
         def late(member: Member) -> errors.ValkeyctlError:
@@ -168,24 +169,16 @@ class ConnectionPool:
             self._busy[endpoint.member] = session
         return session
 
-    def _release(self, session: Client) -> None:
-        """Keep a session for reuse, or close it if it timed out: a newer session may have replaced it."""
+    def _release(self, session: Client, *, reuse: bool) -> None:
+        """Keep a session for `reuse`, or close it. One that timed out is closed, and its replacement is left alone."""
+        member = session.endpoint.member
         with self._lock:
-            is_current = self._is_current(session)
-            if is_current:
-                self._idle[session.endpoint.member] = self._busy.pop(session.endpoint.member)
-        if not is_current:
-            session.close()
-
-    def _discard(self, session: Client) -> None:
-        """Close a failed session without removing a newer session that replaced it after a timeout."""
-        with self._lock:
-            if self._is_current(session):
-                del self._busy[session.endpoint.member]
+            if self._busy.get(member) is session:
+                del self._busy[member]
+                if reuse:
+                    self._idle[member] = session
+                    return
         session.close()
-
-    def _is_current(self, session: Client) -> bool:
-        return self._busy.get(session.endpoint.member) is session
 
     def _abort(self, member: Member) -> None:
         """Close the session of a member that timed out, which makes the thread that uses it fail."""
@@ -232,23 +225,26 @@ _TRANSIENT_REASONS = (UnreachableReason.TIMEOUT, UnreachableReason.CONNECT_FAILE
 """Failures that an immediate retry may resolve."""
 
 
-class _Observer(Protocol):
-    @property
-    def outcomes(self) -> Mapping[Member, object]: ...
+ViewT = TypeVar("ViewT", bound=Observation[Any])
 
 
-ViewT = TypeVar("ViewT", bound=_Observer)
+def observe_with_retry(dialer: Dialer, timeout_s: float, observe: Callable[[ConnectionPool], ViewT]) -> ViewT:
+    """Call `observe` with new connections, and once more if any member timed out or could not be connected to."""
+    with ConnectionPool(dialer, timeout_s=timeout_s) as pool:
+        view = observe(pool)
+        if not any(isinstance(one, Unreachable) and one.reason in _TRANSIENT_REASONS for one in view.missing.values()):
+            return view
+    with ConnectionPool(dialer, timeout_s=timeout_s) as pool:
+        return observe(pool)
 
 
-def observe_with_retry(once: Callable[[], ViewT]) -> ViewT:
-    """Call `once` to observe, and retry it once if any member timed out or could not be connected to."""
-    view = once()
-    transient = (
-        outcome
-        for outcome in view.outcomes.values()
-        if isinstance(outcome, Unreachable) and outcome.reason in _TRANSIENT_REASONS
-    )
-    return once() if any(transient) else view
+@contextmanager
+def parsing_replies(session: Client, problem: str) -> Generator[None]:
+    """Re-raise a parser's ValueError or LookupError as an `errors.InvalidReplyError` with the text `problem`."""
+    try:
+        yield
+    except (ValueError, LookupError) as e:
+        raise errors.InvalidReplyError(problem, where=describe_endpoint(session.endpoint)) from e
 
 
 def confirm_disk_problem(session: Client, problem: str) -> str:
@@ -286,11 +282,10 @@ def unreachable(endpoint: Endpoint, error: errors.ValkeyctlError) -> Unreachable
     )
 
 
-def still_loading(endpoint: Endpoint) -> Unreachable:
+def still_loading(endpoint: Endpoint, loading: StillLoadingError) -> Unreachable:
     """Return the outcome for a server whose INFO reports that it is still loading its AOF or RDB."""
-    return unreachable(
-        endpoint, errors.LoadingError("the server is still loading its dataset", where=describe_endpoint(endpoint))
-    )
+    error = errors.LoadingError("the server is still loading its dataset", where=describe_endpoint(endpoint))
+    return replace(unreachable(endpoint, error), node_id=loading.node_id, loaded_bytes=loading.loaded_bytes)
 
 
 DISCOVERY_TTL_S, DISCOVERY_TTL_WHEN_MISSING_S = 0.5, 0.2

@@ -1,7 +1,7 @@
 """The reconcile loop of all topologies: observe, plan, apply, and repeat.
 
-A topology supplies its observer, planner and executor as a `Reconciler`. The cluster also supplies `Hooks`, because its
-slot migrations keep running in the background between passes.
+A topology supplies its observer, planner and executor as a `Reconciler`. The cluster also overrides its hooks,
+because its slot migrations keep running in the background between passes.
 """
 
 from __future__ import annotations
@@ -37,7 +37,11 @@ ViewT = TypeVar("ViewT")
 
 
 class Reconciler(Protocol[ViewT, StepT]):
-    """The topology-specific part of a reconcile, which holds the spec, discovery and connections."""
+    """The topology-specific part of a reconcile, which holds the spec, discovery and connections.
+
+    The methods after `summarize` are hooks for steps that keep running after they were applied. Their defaults suit
+    synchronous steps.
+    """
 
     @property
     def name(self) -> str:
@@ -63,10 +67,6 @@ class Reconciler(Protocol[ViewT, StepT]):
         """Return a short summary of the observed state, for display."""
         ...
 
-
-class Hooks(Generic[ViewT, StepT]):
-    """Extension points for steps that keep running after they were applied. The defaults suit synchronous steps."""
-
     def background_failures(self, _view: ViewT, /) -> Iterable[tuple[StepT, errors.ValkeyctlError]]:
         """Return the steps that were accepted earlier and have failed since the previous observation."""
         return ()
@@ -90,7 +90,6 @@ def run(
     deadline_s: float,
     operation: Operation = SILENT,
     deadline: Deadline | None = None,
-    hooks: Hooks[ViewT, StepT] | None = None,
 ) -> ViewT:
     """Reconcile until the plan is `Done` and return the final observation.
 
@@ -106,7 +105,7 @@ def run(
         errors.BlockedError: The plan stayed blocked for `SETTLE_S` seconds, or all steps exhausted their retries.
         errors.DeadlineExceededError: Either deadline has passed.
     """
-    return _Loop(work, hooks or Hooks[ViewT, StepT](), operation, deadline_s, deadline).run()
+    return _Loop(work, operation, deadline_s, deadline).run()
 
 
 class _Attempts(Generic[StepT]):
@@ -119,19 +118,18 @@ class _Attempts(Generic[StepT]):
         #: The last error of each step that was rejected `MAX_ATTEMPTS` times.
         self.exhausted: dict[StepT, errors.ValkeyctlError] = {}
 
-    def schedule(self, planned: Sequence[StepT]) -> tuple[list[StepT], list[StepT]]:
-        """Record the steps of a plan. Return those that are due, and those that later plans must confirm first."""
+    def schedule(self, planned: Sequence[StepT]) -> list[StepT]:
+        """Record the steps of a plan. Return those that earlier plans have confirmed and that are due."""
         now = time.monotonic()
         self._planned_since = {step: self._planned_since.get(step, now) for step in planned}
         due: list[StepT] = []
-        unconfirmed: list[StepT] = []
         for step in planned:
             backoff_s = max(step.retry_after_s, RETRY_BACKOFF_S * self._failures.get(step, 0))
             if now - self._planned_since[step] < step.confirm_after_s:
-                unconfirmed.append(step)
-            elif step not in self.exhausted and now - self._applied_at.get(step, float("-inf")) >= backoff_s:
+                continue
+            if step not in self.exhausted and now - self._applied_at.get(step, float("-inf")) >= backoff_s:
                 due.append(step)
-        return due, unconfirmed
+        return due
 
     def record_applied(self, steps: Iterable[StepT]) -> None:
         """Start the delay before the steps may be repeated. Call it afterward, so that a slow step gets all of it."""
@@ -149,7 +147,6 @@ class _Attempts(Generic[StepT]):
 @dataclass
 class _Loop(Generic[ViewT, StepT]):
     work: Reconciler[ViewT, StepT]
-    hooks: Hooks[ViewT, StepT]
     operation: Operation
     timeout_s: float
     shared_deadline: Deadline | None
@@ -174,12 +171,12 @@ class _Loop(Generic[ViewT, StepT]):
         while True:
             self.operation.check_interrupted()
             view = self.work.observe()
-            self._report_failures(self.hooks.background_failures(view), ())
+            self._report_failures(self.work.background_failures(view))
             plan = self.work.plan(view)
-            if message := self.hooks.after_plan(plan, view):
-                self._emitter.emit(message, ())
+            if message := self.work.after_plan(plan, view):
+                self._emitter.emit(message)
             if isinstance(plan, Done):
-                self._emitter.emit(READY, (), ready=True)
+                self._emitter.emit(READY, ready=True)
                 return view
             if isinstance(plan, Blocked):
                 self._wait_blocked(plan, view)
@@ -193,20 +190,19 @@ class _Loop(Generic[ViewT, StepT]):
             previous_plan = plan
 
     def _apply(self, plan: Steps[StepT], view: ViewT) -> None:
-        due, unconfirmed = self._attempts.schedule(plan.actions)
-        waiting = (*(f"about to: {step.describe()}" for step in unconfirmed), *(wait.describe() for wait in plan.waits))
+        due = self._attempts.schedule(plan.actions)
         failed: Mapping[StepT, errors.ValkeyctlError] = {}
         if due:
             self.operation.check_interrupted()
             failed = self.work.apply(due)
             self._attempts.record_applied(due)
-        records = self.hooks.records([step for step in due if step not in failed], view)
-        self._emitter.emit(self.hooks.status(view) or self._summary(plan, view), waiting, new=records)
-        self._report_failures(failed.items(), waiting)
+        records = self.work.records([step for step in due if step not in failed], view)
+        self._emitter.emit(self.work.status(view) or self._summary(plan, view), new=records)
+        self._report_failures(failed.items())
 
-    def _report_failures(self, failed: Iterable[tuple[StepT, errors.ValkeyctlError]], waiting: tuple[str, ...]) -> None:
+    def _report_failures(self, failed: Iterable[tuple[StepT, errors.ValkeyctlError]]) -> None:
         for step, error in failed:
-            self._emitter.emit(f"{step.describe()}: {error}", waiting)
+            self._emitter.emit(f"{step.describe()}: {error}")
             self._attempts.record_failure(step, error)
 
     def _check_retries_exhausted(self, plan: Steps[StepT], view: ViewT) -> None:
@@ -222,15 +218,14 @@ class _Loop(Generic[ViewT, StepT]):
             cause=error.problem,
             remedy=error.remedy,
             view=view,
-            done=self._emitter.done,
         ) from error
 
     def _wait_blocked(self, plan: Blocked, view: ViewT) -> None:
         now = time.monotonic()
         self._blocked_since = self._blocked_since or now
-        self._emitter.emit(f"Blocked: {plan.reason}", ())
+        self._emitter.emit(f"Blocked: {plan.reason}")
         if now - self._blocked_since >= max(SETTLE_S, plan.grace_s):
-            raise errors.BlockedError(plan.reason, remedy=plan.remedy, view=view, done=self._emitter.done)
+            raise errors.BlockedError(plan.reason, remedy=plan.remedy, view=view)
 
     def _check_deadline(self, plan: Steps[StepT] | Blocked, view: ViewT) -> None:
         if time.monotonic() < self._deadline:
@@ -250,7 +245,6 @@ class _Loop(Generic[ViewT, StepT]):
             pending=pending,
             wait_reasons=frozenset(wait.reason for wait in remaining.waits[:_MAX_LISTED]),
             view=view,
-            done=self._emitter.done,
         )
 
     def _summary(self, plan: Steps[StepT], view: ViewT) -> str:

@@ -127,14 +127,12 @@ class ProgressEmitter:
 
     operation: Operation
     done: tuple[str, ...] = ()
-    _last: tuple[str, tuple[str, ...]] = ("", ())
+    _last: str = ""
 
-    def emit(
-        self, text: str, waiting: tuple[str, ...], *, new: tuple[CompletedStep, ...] = (), ready: bool = False
-    ) -> None:
+    def emit(self, text: str, *, new: tuple[CompletedStep, ...] = (), ready: bool = False) -> None:
         """Report the current state to the operation, unless nothing has changed."""
-        if not new and (text, waiting) == self._last:
+        if not new and text == self._last:
             return
-        self._last = (text, waiting)
+        self._last = text
         self.done += tuple(step.message for step in new)
-        self.operation.report(Progress(text, new, self.done, waiting, ready))
+        self.operation.report(Progress(text, new, self.done, ready))

@@ -34,11 +34,13 @@ class BaseStep:
         member: The member that the step is applied to.
         retry_after_s: Seconds that the effect may take to become visible. An identical step is not retried earlier.
         confirm_after_s: Seconds for which consecutive plans must contain the step before it is applied.
+        took_effect: Parts of the error replies that mean that the step has already taken effect or is in progress.
     """
 
     member: Member
     retry_after_s: ClassVar[float] = 0.0
     confirm_after_s: ClassVar[float] = 0.0
+    took_effect: ClassVar[tuple[str, ...]] = ()
 
     @property
     def discards_writes(self) -> bool:

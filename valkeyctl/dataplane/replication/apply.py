@@ -35,7 +35,7 @@ def apply_all(
     pool: ConnectionPool, steps: Sequence[Action], endpoints: Mapping[Member, Endpoint], routing: Routing = NO_ROUTING
 ) -> Mapping[Action, errors.ValkeyctlError]:
     """Execute the steps of one pass, and return the error of each step that failed. A switchover uses `routing`."""
-    failed = dict(send_steps(pool, steps, endpoints, commands_of=_commands, took_effect=_took_effect))
+    failed = send_steps(pool, steps, endpoints, lambda step: _commands(step, endpoints[step.member]))
     servers = {member: PooledServer(pool, endpoint) for member, endpoint in endpoints.items()}
     for step in (step for step in steps if step not in failed):
         try:
@@ -53,14 +53,11 @@ def send_steps(
     pool: ConnectionPool,
     steps: Sequence[StepT],
     endpoints: Mapping[Member, Endpoint],
-    *,
-    commands_of: Callable[[StepT, Endpoint], Sequence[Command]],
-    took_effect: Callable[[StepT, Command, errors.ValkeyctlError], bool],
-) -> Mapping[StepT, errors.ValkeyctlError]:
+    commands_of: Callable[[StepT], Sequence[Command]],
+) -> dict[StepT, errors.ValkeyctlError]:
     """Send steps to all members in parallel. Each member's steps are sent in order, in one round trip.
 
-    Returns the first error of each step that failed. A failure does not prevent the other steps. `took_effect` accepts
-    the error replies that mean that a command is no longer needed.
+    Returns the first error of each step that failed. A failure does not prevent the other steps.
     """
     by_member: dict[Member, list[StepT]] = defaultdict(list)
     failed: dict[StepT, errors.ValkeyctlError] = {}
@@ -73,11 +70,10 @@ def send_steps(
             )
 
     def send(session: Client) -> Mapping[StepT, errors.ValkeyctlError]:
-        endpoint = session.endpoint
-        commands = [(step, command) for step in by_member[endpoint.member] for command in commands_of(step, endpoint)]
+        commands = [(step, command) for step in by_member[session.endpoint.member] for command in commands_of(step)]
         rejected: dict[StepT, errors.ValkeyctlError] = {}
-        for (step, command), reply in zip(commands, session.execute([command for _, command in commands]), strict=True):
-            if isinstance(reply, errors.ValkeyctlError) and not took_effect(step, command, reply):
+        for (step, _), reply in zip(commands, session.execute([command for _, command in commands]), strict=True):
+            if isinstance(reply, errors.ValkeyctlError) and not any(text in reply.problem for text in step.took_effect):
                 rejected.setdefault(step, reply)
         return rejected
 
@@ -105,10 +101,6 @@ def _commands(step: Action, at: Endpoint) -> list[Command]:
             return [("FAILOVER", "ABORT")]
 
 
-def _took_effect(step: Action, _command: Command, reply: errors.ValkeyctlError) -> bool:
-    return isinstance(step, AbortSwitchover) and "No failover in progress" in reply.problem
-
-
 Planner = Callable[[ReplicationSpec, ReplicationView], Plan[Action]]
 
 
@@ -132,14 +124,14 @@ def reconcile_replication(  # noqa: PLR0913
     """
     with ConnectionPool(dialer, timeout_s=TIMEOUT_S) as pool:
         tracker = MemberTracker[ServerView](
-            discovery, lambda at: query_members(pool, spec, at), missing_since=missing_since
+            discovery, lambda at: query_members(pool, spec.all_members, at), missing_since=missing_since
         )
         work = _ReplicationReconciler(spec, pool, tracker, planner, deadline, routing)
         return reconcile.run(work, deadline_s=deadline_s, deadline=deadline, operation=operation)
 
 
 @dataclass
-class _ReplicationReconciler:
+class _ReplicationReconciler(reconcile.Reconciler[ReplicationView, Action]):
     """The implementation of `Reconciler` for a replication group."""
 
     spec: ReplicationSpec

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, ready_condition
@@ -167,11 +167,8 @@ def combine_reports(
     phase = servers.phase
     if phase is Phase.READY and (unhealthy or settling):
         phase = Phase.DEGRADED if formed else Phase.INITIALIZING
-        ready = _not_ready(unhealthy)
+        discovering = Condition(
+            "Ready", Status.FALSE, "Reconciling", "the Sentinels have not discovered each other yet"
+        )
+        ready = not_ready(unhealthy) if unhealthy else discovering
     return GroupReport(phase, (ready, *rest, *others), servers.primary, servers.server_version)
-
-
-def _not_ready(unhealthy: Sequence[Condition]) -> Condition:
-    if not unhealthy:
-        return Condition("Ready", Status.FALSE, "Reconciling", "the Sentinels have not discovered each other yet")
-    return not_ready(unhealthy)

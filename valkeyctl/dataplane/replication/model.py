@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING, TypeAlias, cast
 
 from valkeyctl.dataplane.info import (
     ListedReplica,
-    Memory,
     StillLoadingError,
     disk_problem,
     is_loading,
@@ -26,7 +25,7 @@ from valkeyctl.dataplane.info import (
 )
 from valkeyctl.dataplane.model import MAX_REPLICAS, Address, Endpoint, Member, member_of_host
 from valkeyctl.dataplane.server_info import ServerInfo
-from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
+from valkeyctl.dataplane.view import Absent, Observation, ObservedServer, Role, Unreachable
 
 if TYPE_CHECKING:
     from valkeyctl.dataplane.connection.client import Command
@@ -136,54 +135,38 @@ class History:
     second_end: int = 0
 
 
-@dataclass(frozen=True)
-class ServerView:
-    """The state that one server reports about itself.
+@dataclass(frozen=True, kw_only=True)
+class ServerView(ObservedServer):
+    """The state that one server of a replication group reports about itself.
 
     Attributes:
         run_id: An ID that changes at every start.
-        keys: The number of keys in all databases.
         upstream: The address that a replica is configured to replicate, reachable or not. None for a primary.
-        link: The state of a replica's link. None for a primary.
         switchover: The progress of a switchover away from this server.
         announced_host: Its `replica-announce-ip`, or "" if it announces its IP address.
         announced_port: Its `replica-announce-port`, or 0 if it announces the port that it listens on.
+        priority: Its `replica-priority`, or 0 if that was not queried.
         link_down_s: Seconds since a replica's link went down. None if the link is up or has never been up.
         has_backlog: The server is a primary that has had a replica since it started, even if nothing was written.
         aof_enabled: AOF is enabled.
         cluster_mode: Cluster mode is enabled, so the server cannot belong to a replication group.
-        disk_problem: The error of the last write to disk, or "".
-        rewriting_aof: The server is writing a complete AOF.
         good_replicas: The number of replicas that count toward `min-replicas-to-write`, or None if that is not set.
-        memory: The memory usage, or None if it was not queried.
     """
 
-    endpoint: Endpoint
-    role: Role
     run_id: str
-    version: str
-    keys: int
     history: History
     upstream: Address | None = None
-    link: ReplicaLink | None = None
     replicas: tuple[ListedReplica, ...] = ()
     switchover: SwitchoverState = SwitchoverState.NONE
     announced_host: str = ""
     announced_port: int = 0
+    priority: int = 0
     uptime_s: int = 0
     link_down_s: int | None = None
     has_backlog: bool = False
     aof_enabled: bool = False
     cluster_mode: bool = False
-    disk_problem: str = ""
-    rewriting_aof: bool = False
     good_replicas: int | None = None
-    memory: Memory | None = None
-
-    @property
-    def member(self) -> Member:
-        """The member that runs this server."""
-        return self.endpoint.member
 
     @property
     def has_offset(self) -> bool:
@@ -214,7 +197,7 @@ Outcome: TypeAlias = ServerView | Unreachable | Absent
 
 
 @dataclass(frozen=True)
-class ReplicationView:
+class ReplicationView(Observation[ServerView]):
     """One observation, with an outcome for every desired or leaving member.
 
     `baseline_offsets` is additional information from the agents. It maps the last primary's replication ID to the
@@ -227,19 +210,9 @@ class ReplicationView:
     external: Mapping[Member, Address] = field(default_factory=dict[Member, Address])
 
     @cached_property
-    def nodes(self) -> Mapping[Member, ServerView]:
-        """The members that responded."""
-        return {m: o for m, o in self.outcomes.items() if isinstance(o, ServerView)}
-
-    @cached_property
     def primaries(self) -> Sequence[ServerView]:
         """The members that report the primary role."""
         return [node for node in self.nodes.values() if node.role is Role.PRIMARY]
-
-    @cached_property
-    def missing(self) -> Mapping[Member, Unreachable | Absent]:
-        """The members that are absent or unreachable."""
-        return {m: o for m, o in self.outcomes.items() if not isinstance(o, ServerView)}
 
     def address_of(self, node: ServerView) -> Address:
         """Return the address by which other servers should know this one: the external one, or else its DNS name."""
@@ -255,24 +228,23 @@ class ReplicationView:
         for member, external in self.external.items():
             if external.is_same(address) and member in self.outcomes:
                 return member
-        for member, endpoint in self._endpoints.items():
+        for member, endpoint in self.endpoints.items():
             if address.host in (endpoint.host, endpoint.address) and address.port == endpoint.port:
                 return member
         named = member_of_host(self.instance, address.host)
-        domains = {endpoint.host.partition(".")[2] for endpoint in self._endpoints.values()}
+        domains = {endpoint.host.partition(".")[2] for endpoint in self.endpoints.values()}
         return named if named in self.outcomes and address.host.partition(".")[2] in domains else None
-
-    @cached_property
-    def _endpoints(self) -> Mapping[Member, Endpoint]:
-        return {m: o.endpoint for m, o in self.outcomes.items() if not isinstance(o, Absent)}
 
 
 INFO: Command = ("INFO", "server", "replication", "persistence", "keyspace", "cluster")
 GET_ANNOUNCE_IP: Command = ("CONFIG", "GET", "replica-announce-ip")
 GET_MIN_REPLICAS: Command = ("CONFIG", "GET", "min-replicas-to-write")
 OBSERVATION: tuple[Command, ...] = (INFO, GET_ANNOUNCE_IP)
-#: OBSERVATION plus the memory section and the announced port, which agents omit because they poll so often.
-FULL_OBSERVATION: tuple[Command, ...] = ((*INFO, "memory"), (*GET_ANNOUNCE_IP, "replica-announce-port"))
+#: OBSERVATION plus the memory section, the announced port and the priority, which agents omit from their polls.
+FULL_OBSERVATION: tuple[Command, ...] = (
+    (*INFO, "memory"),
+    (*GET_ANNOUNCE_IP, "replica-announce-port", "replica-priority"),
+)
 
 _SWITCHOVER_STATES = {
     "no-failover": SwitchoverState.NONE,
@@ -310,6 +282,7 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
         switchover=SwitchoverState.FENCED if server.is_fenced else switchover,
         announced_host=settings["replica-announce-ip"],
         announced_port=int(settings.get("replica-announce-port", "0")),
+        priority=int(settings.get("replica-priority", "0")),
         uptime_s=int(fields.get("uptime_in_seconds", "0")),
         link_down_s=server.link_down_s,
         has_backlog=not server.is_replica and fields.get("repl_backlog_active", "0") != "0",

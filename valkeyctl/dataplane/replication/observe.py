@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import replace
 
-from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Client, Dialer, raise_errors
 from valkeyctl.dataplane.connection.pool import (
     TIMEOUT_S,
@@ -13,10 +12,11 @@ from valkeyctl.dataplane.connection.pool import (
     confirm_disk_problem,
     observe_members,
     observe_with_retry,
+    parsing_replies,
     still_loading,
 )
 from valkeyctl.dataplane.info import StillLoadingError
-from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
+from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.replication.model import (
     FULL_OBSERVATION,
     Outcome,
@@ -39,28 +39,24 @@ def observe(
     Unreachable, with the reason. If a member times out or cannot be connected to, all members are queried once more.
     """
 
-    def once() -> ReplicationView:
-        with ConnectionPool(dialer, timeout_s=timeout_s) as pool:
-            return ReplicationView(spec.instance, query_members(pool, spec, endpoints), external=spec.external)
+    def once(pool: ConnectionPool) -> ReplicationView:
+        return ReplicationView(spec.instance, query_members(pool, spec.all_members, endpoints), external=spec.external)
 
-    return observe_with_retry(once)
+    return observe_with_retry(dialer, timeout_s, once)
 
 
 def query_members(
-    pool: ConnectionPool, spec: ReplicationSpec, endpoints: Mapping[Member, Endpoint]
+    pool: ConnectionPool, members: Collection[Member], endpoints: Mapping[Member, Endpoint]
 ) -> Mapping[Member, Outcome]:
-    """Query every desired or leaving member once over existing connections, and return each one's outcome."""
-    return observe_members(pool, spec.all_members, endpoints, _query)
+    """Query the members once over existing connections, and return each one's outcome."""
+    return observe_members(pool, members, endpoints, _query)
 
 
 def _query(session: Client) -> Outcome:
     info, announced = raise_errors(session.execute(FULL_OBSERVATION))
     try:
-        node = server_view(session.endpoint, info, announced)
-    except StillLoadingError as e:
-        return replace(still_loading(session.endpoint), loaded_bytes=e.loaded_bytes)
-    except (ValueError, LookupError) as e:
-        raise errors.InvalidReplyError(
-            "the reply to INFO or CONFIG GET is not from a Valkey server", where=describe_endpoint(session.endpoint)
-        ) from e
+        with parsing_replies(session, "the reply to INFO or CONFIG GET is not from a Valkey server"):
+            node = server_view(session.endpoint, info, announced)
+    except StillLoadingError as loading:
+        return still_loading(session.endpoint, loading)
     return replace(node, disk_problem=confirm_disk_problem(session, node.disk_problem))

@@ -57,8 +57,8 @@ class Replicate(BaseStep):
 class Demote(BaseStep):
     """A step that makes a second primary a replica of `primary`, which discards the writes that only it has.
 
-    The step is delayed, so that it is reported beforehand and confirmed by another observation. `discarded_bytes` is
-    the size of those writes. It is excluded from equality because it can grow between observations.
+    The step is delayed, so that another observation confirms it. `discarded_bytes` is the size of those writes.
+    It is excluded from equality because it can grow between observations.
     """
 
     primary: Member
@@ -118,6 +118,7 @@ class AbortSwitchover(BaseStep):
 
     retry_after_s: ClassVar[float] = 1.0
     confirm_after_s: ClassVar[float] = 8.0
+    took_effect: ClassVar[tuple[str, ...]] = ("No failover in progress",)
 
     def describe(self) -> str:
         return f"{self.member}: abort a stuck switchover (FAILOVER ABORT)"

@@ -2,92 +2,33 @@
 
 from __future__ import annotations
 
-from collections.abc import Generator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
+from functools import partial
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Command, Credentials, Dialer
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, MemberTracker, PooledServer
-from valkeyctl.dataplane.model import Endpoint, EndpointSource, Member
+from valkeyctl.dataplane.model import EndpointSource
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.replication.apply import send_steps
 from valkeyctl.dataplane.replication.clients import NO_ROUTING, Routing
-from valkeyctl.dataplane.sentinel import observe, steps
+from valkeyctl.dataplane.replication.model import ServerView
+from valkeyctl.dataplane.replication.observe import query_members
+from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.driver import SentinelSwitchoverDriver
-from valkeyctl.dataplane.sentinel.model import MonitoredServerView, Sentinel, SentinelSpec, SentinelsView, SentinelView
-from valkeyctl.dataplane.sentinel.observe import query_sentinels, query_servers
+from valkeyctl.dataplane.sentinel.model import (
+    Parameters,
+    Sentinel,
+    SentinelSpec,
+    SentinelsView,
+    SentinelView,
+)
+from valkeyctl.dataplane.sentinel.observe import query_sentinels
 from valkeyctl.dataplane.sentinel.plan import await_reachable_replicas, plan
 from valkeyctl.dataplane.sentinel.state import SentinelState
 from valkeyctl.dataplane.sentinel.steps import Action
-
-Failures = Mapping[Action, errors.ValkeyctlError]
-# Error replies that mean that a step has already taken effect or is in progress, and so are not failures.
-_TOOK_EFFECT: Mapping[type[Action], tuple[str, ...]] = {
-    steps.Monitor: ("Duplicate master name", "Duplicate primary name"),
-    steps.Remove: ("No such master",),
-    steps.RemoveWrongPrimary: ("No such master",),
-    steps.StopMonitoring: ("No such master",),
-    steps.FollowPrimary: ("INPROG",),
-}
-
-
-class StepExecutor:
-    """The executor of plan steps, over pooled connections."""
-
-    def __init__(self, sentinels: ConnectionPool, servers: ConnectionPool, monitor_as: Credentials) -> None:
-        """Store the pools and `monitor_as`, the Sentinels' credentials for the servers. Only Sentinels receive them."""
-        self._sentinels = sentinels
-        self._servers = servers
-        self._monitor_as = monitor_as
-
-    def apply(
-        self,
-        actions: Sequence[Action],
-        sentinels: Mapping[Member, Endpoint],
-        servers: Mapping[Member, Endpoint],
-        routing: Routing = NO_ROUTING,
-    ) -> Failures:
-        """Run the steps and return the error of each one that failed.
-
-        The Sentinels' steps run first, then the servers': in parallel across targets, and in order for each target.
-        Switchovers run last, one at a time, so that no other step waits for them.
-        """
-        switchovers = [step for step in actions if isinstance(step, steps.SentinelFailover)]
-        others = [step for step in actions if not isinstance(step, steps.SentinelFailover)]
-        at_sentinels = [step for step in others if isinstance(step.member, Sentinel)]
-        at_servers = [step for step in others if not isinstance(step.member, Sentinel)]
-        failed = {
-            **self._send(self._sentinels, at_sentinels, sentinels),
-            **self._send(self._servers, at_servers, servers),
-        }
-        for step in switchovers:
-            members, voters = (step.member, step.to, *step.followers), (step.sentinel, *step.witnesses)
-            try:
-                SentinelSwitchoverDriver(
-                    step.member,
-                    step.to,
-                    step.target,
-                    {member: PooledServer(self._servers, servers[member]) for member in members},
-                    routing,
-                    name=step.name,
-                    leader=step.sentinel,
-                    sentinels={member: PooledServer(self._sentinels, sentinels[member]) for member in voters},
-                ).run()
-            except errors.ValkeyctlError as error:
-                failed[step] = error
-        return failed
-
-    def _send(self, pool: ConnectionPool, actions: Sequence[Action], endpoints: Mapping[Member, Endpoint]) -> Failures:
-        failed = send_steps(
-            pool,
-            actions,
-            endpoints,
-            commands_of=lambda step, _: commands_of(step, self._monitor_as),
-            took_effect=_took_effect,
-        )
-        return {step: _translate_error(error) for step, error in failed.items()}
 
 
 def commands_of(step: Action, monitor_as: Credentials) -> list[Command]:  # noqa: PLR0911  (one return per step)
@@ -100,20 +41,20 @@ def commands_of(step: Action, monitor_as: Credentials) -> list[Command]:  # noqa
             return [("SENTINEL", "REMOVE", name), *_monitor(step, monitor_as)]
         case steps.Monitor():
             return _monitor(step, monitor_as)
-        case steps.Remove(name=name) | steps.RemoveWrongPrimary(name=name) | steps.StopMonitoring(name=name):
+        case steps.Remove(name=name):
             return [("SENTINEL", "REMOVE", name)]
         case steps.SetParameters(name=name, parameters=parameters):
-            return [("SENTINEL", "SET", name, *_flat(observe.set_parameters(parameters)))]
+            return [_set_parameters(name, parameters)]
         case steps.SetQuorum(name=name, quorum=quorum):
             return [("SENTINEL", "SET", name, "quorum", quorum)]
-        case steps.SetAuth(name=name) | steps.Reconnect(name=name):
+        case steps.SetAuth(name=name):
             return _auth_commands(name, monitor_as)
         case steps.Reset(name=name):
             return [("SENTINEL", "RESET", name)]
         case steps.SetPriority(priority=priority):
             return [("CONFIG", "SET", "replica-priority", priority)]
         case steps.SetInfoPeriod(period_ms=period_ms):
-            return [observe.set_info_period_command(period_ms)]
+            return [("SENTINEL", "DEBUG", "INFO-PERIOD", period_ms)]
         case steps.FollowPrimary(name=name):
             return [("SENTINEL", "FAILOVER", name)]
         case steps.SentinelFailover():
@@ -125,7 +66,7 @@ def _monitor(step: steps.Monitor, monitor_as: Credentials) -> list[Command]:
     return [
         ("SENTINEL", "MONITOR", step.name, step.address.host, step.address.port, step.quorum),
         *_auth_commands(step.name, monitor_as),
-        ("SENTINEL", "SET", step.name, *_flat(observe.set_parameters(step.parameters))),
+        _set_parameters(step.name, step.parameters),
     ]
 
 
@@ -141,8 +82,13 @@ def _auth_commands(name: str, monitor_as: Credentials) -> list[Command]:
     return [("SENTINEL", "SET", name, *user, "auth-pass", monitor_as.password)]
 
 
-def _flat(options: Mapping[str, int]) -> Command:
-    return tuple(part for pair in options.items() for part in pair)
+def _set_parameters(name: str, parameters: Parameters) -> Command:
+    options = {
+        "down-after-milliseconds": parameters.down_after_ms,
+        "failover-timeout": parameters.failover_timeout_ms,
+        "parallel-syncs": parameters.parallel_syncs,
+    }
+    return ("SENTINEL", "SET", name, *(part for pair in options.items() for part in pair))
 
 
 def _translate_error(reply: errors.ValkeyctlError) -> errors.ValkeyctlError:
@@ -156,16 +102,7 @@ def _translate_error(reply: errors.ValkeyctlError) -> errors.ValkeyctlError:
     )
 
 
-def _took_effect(step: Action, command: Command, reply: errors.ValkeyctlError) -> bool:
-    if isinstance(step, steps.Remonitor):
-        return command[1] == "REMOVE" and "No such master" in reply.problem
-    return any(text in reply.problem for text in _TOOK_EFFECT.get(type(step), ()))
-
-
-NO_CREDENTIALS = Credentials()
-
-
-class MonitorReconciler:
+class MonitorReconciler(reconcile.Reconciler[SentinelsView, Action]):
     """The reconcile target for `reconcile.run`: the Sentinels and servers of one monitored name."""
 
     def __init__(
@@ -174,20 +111,19 @@ class MonitorReconciler:
         sentinels: EndpointSource,
         servers: EndpointSource,
         pools: tuple[ConnectionPool, ConnectionPool],
-        monitor_as: Credentials = NO_CREDENTIALS,
+        monitor_as: Credentials,
         routing: Routing = NO_ROUTING,
     ) -> None:
         """Set up observation and execution.
 
         `pools` are the connection pools for the Sentinels and the servers, in that order. `monitor_as` holds the
-        credentials with which the Sentinels authenticate to the servers. A switchover moves the clients through
-        `routing`.
+        credentials with which the Sentinels authenticate to the servers; only Sentinels receive them. A switchover
+        moves the clients through `routing`.
         """
-        self.spec, self._routing = spec, routing
-        to_sentinels, to_servers = pools
-        self._executor = StepExecutor(to_sentinels, to_servers, monitor_as)
-        self._sentinels = MemberTracker[SentinelView](sentinels, lambda at: query_sentinels(to_sentinels, spec, at))
-        self._servers = MemberTracker[MonitoredServerView](servers, lambda at: query_servers(to_servers, spec, at))
+        self.spec, self._monitor_as, self._routing = spec, monitor_as, routing
+        self._to_sentinels, self._to_servers = pools
+        self._sentinels = MemberTracker[SentinelView](sentinels, partial(query_sentinels, self._to_sentinels, spec))
+        self._servers = MemberTracker[ServerView](servers, partial(query_members, self._to_servers, spec.servers))
 
     @property
     def name(self) -> str:
@@ -205,31 +141,42 @@ class MonitorReconciler:
         return Steps((), waits) if waits else result
 
     def apply(self, actions: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
-        """Run the steps and return the error of each one that failed."""
-        return self._executor.apply(actions, self._sentinels.endpoints, self._servers.endpoints, self._routing)
+        """Run the steps and return the error of each one that failed.
+
+        The Sentinels' steps run first, then the servers': in parallel across targets, and in order for each target.
+        Switchovers run last, one at a time, so that no other step waits for them.
+        """
+        others: list[Action] = [step for step in actions if not isinstance(step, steps.SentinelFailover)]
+        at_sentinels = [step for step in others if isinstance(step.member, Sentinel)]
+        at_servers = [step for step in others if not isinstance(step.member, Sentinel)]
+        commands = partial(commands_of, monitor_as=self._monitor_as)
+        failed = send_steps(self._to_sentinels, at_sentinels, self._sentinels.endpoints, commands)
+        failed |= send_steps(self._to_servers, at_servers, self._servers.endpoints, commands)
+        failed = {step: _translate_error(error) for step, error in failed.items()}
+        for step in actions:
+            if isinstance(step, steps.SentinelFailover):
+                try:
+                    self._switch_over(step)
+                except errors.ValkeyctlError as error:
+                    failed[step] = error
+        return failed
+
+    def _switch_over(self, step: steps.SentinelFailover) -> None:
+        members, voters = (step.member, step.to, *step.followers), (step.sentinel, *step.witnesses)
+        SentinelSwitchoverDriver(
+            step.member,
+            step.to,
+            step.target,
+            {member: PooledServer(self._to_servers, self._servers.endpoints[member]) for member in members},
+            self._routing,
+            name=step.name,
+            leader=step.sentinel,
+            sentinels={one: PooledServer(self._to_sentinels, self._sentinels.endpoints[one]) for one in voters},
+        ).run()
 
     def summarize(self, view: SentinelsView) -> str:
         """Return a progress message with the number of Sentinels that answered."""
         return f"{len(view.sentinels)} of {len(view.outcomes)} Sentinels are reachable"
-
-
-@contextmanager
-def open_reconciler(
-    spec: SentinelSpec,
-    sentinels: EndpointSource,
-    servers: EndpointSource,
-    sentinel_dialer: Dialer,
-    server_dialer: Dialer,
-    *,
-    monitor_as: Credentials = NO_CREDENTIALS,
-    routing: Routing = NO_ROUTING,
-) -> Generator[MonitorReconciler]:
-    """Yield a `MonitorReconciler` with new connection pools, and close them afterward."""
-    with (
-        ConnectionPool(sentinel_dialer, timeout_s=TIMEOUT_S) as to_sentinels,
-        ConnectionPool(server_dialer, timeout_s=TIMEOUT_S) as to_servers,
-    ):
-        yield MonitorReconciler(spec, sentinels, servers, (to_sentinels, to_servers), monitor_as, routing)
 
 
 def reconcile_sentinels(  # noqa: PLR0913
@@ -241,7 +188,7 @@ def reconcile_sentinels(  # noqa: PLR0913
     *,
     deadline_s: float,
     operation: Operation = SILENT,
-    monitor_as: Credentials = NO_CREDENTIALS,
+    monitor_as: Credentials,
     routing: Routing = NO_ROUTING,
 ) -> SentinelsView:
     """Reconcile the Sentinels with `spec` and return the final observation.
@@ -252,7 +199,9 @@ def reconcile_sentinels(  # noqa: PLR0913
     Idempotent and resumable; sends no changes if the state already matches. `reconcile.run` documents the deadline, the
     operation and the errors.
     """
-    with open_reconciler(
-        spec, sentinels, servers, sentinel_dialer, server_dialer, monitor_as=monitor_as, routing=routing
-    ) as work:
+    with (
+        ConnectionPool(sentinel_dialer, timeout_s=TIMEOUT_S) as to_sentinels,
+        ConnectionPool(server_dialer, timeout_s=TIMEOUT_S) as to_servers,
+    ):
+        work = MonitorReconciler(spec, sentinels, servers, (to_sentinels, to_servers), monitor_as, routing)
         return reconcile.run(work, deadline_s=deadline_s, operation=operation)

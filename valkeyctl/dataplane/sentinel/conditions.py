@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import Member
@@ -56,65 +55,33 @@ def _sentinels_agree(state: SentinelState) -> Condition:
         return Condition(AGREE, Status.FALSE, "FailingOver", f"led by {', '.join(map(str, state.failing_over))}")
     if state.primary is None:
         return Condition(AGREE, Status.UNKNOWN, "NoPrimary", "the primary cannot be determined")
-    reasons: list[tuple[str, Iterable[str]]] = [
-        (
-            "WrongPrimary",
-            [f"{m} monitors {state.monitoring[m].address}, not {state.primary.member}" for m in state.disagreeing],
-        ),
-        ("NotMonitoring", [f"{m} does not monitor {state.spec.name}" for m in state.not_monitoring]),
-        (
-            "ParametersDiffer",
-            [
-                f"{m} has parameters that differ from the spec"
-                for m in state.agreeing
-                if not _matches_spec(state, state.monitoring[m])
-            ],
-        ),
-        (
-            "DiscoveryPending",
-            [
-                f"{m} has not discovered {', '.join(lacking)}"
-                for m in state.agreeing
-                if (lacking := state.undiscovered(m))
-            ],
-        ),
-        (
-            "StaleEntries",
-            [
-                f"{m} has stale entries: {', '.join(s)}"
-                for m in state.agreeing
-                if (s := stale_entries(state, state.sentinels[m]))
-            ],
-        ),
-        (
-            "PrimaryDown",
-            [f"{m} cannot reach {state.primary.member}" for m in state.agreeing if not state.monitoring[m].is_healthy],
-        ),
-        (
-            "RejectedByReplica",
-            [f"{m} is rejected by {server}" for m in state.agreeing for server in state.rejected_by(m)],
-        ),
-        (
-            "WrongServer",
-            [
-                f"{m} is connected to the wrong server for {server}"
-                for m in state.monitoring
-                for server in state.misdirected(m)
-            ],
-        ),
-        (
-            "StaleConfigEpoch",
-            [
-                f"{m} has an older config epoch"
-                for m in state.agreeing
-                if state.monitoring[m].config_epoch != state.newest_epoch
-            ],
-        ),
-    ]
-    for reason, messages in reasons:
-        if texts := list(messages):
-            return Condition(AGREE, Status.FALSE, reason, join_truncated(texts))
-    return _unless_missing(state, AGREE, "AllAgree")
+    for reason, problems in _disagreements(state, state.primary.member).items():
+        if problems:
+            return Condition(AGREE, Status.FALSE, reason, join_truncated(problems))
+    if missing := [str(member) for member in state.spec.members if member not in state.sentinels]:
+        return Condition(AGREE, Status.UNKNOWN, "SentinelsMissing", f"state unknown for {', '.join(missing)}")
+    return Condition(AGREE, Status.TRUE, "AllAgree")
+
+
+def _disagreements(state: SentinelState, primary: Member) -> dict[str, list[str]]:
+    """Return the problems of the Sentinels by reason, the most important reason first."""
+    agreeing, monitoring = state.agreeing, state.monitoring
+    undiscovered = {m: ", ".join(state.undiscovered(m)) for m in agreeing}
+    stale = {m: ", ".join(stale_entries(state, state.sentinels[m])) for m in agreeing}
+    differing = [m for m in agreeing if not _matches_spec(state, monitoring[m])]
+    behind = [m for m in agreeing if monitoring[m].config_epoch != state.newest_epoch]
+    misdirected = [(m, server) for m in monitoring for server in state.misdirected(m)]
+    return {
+        "WrongPrimary": [f"{m} monitors {monitoring[m].address}, not {primary}" for m in state.disagreeing],
+        "NotMonitoring": [f"{m} does not monitor {state.spec.name}" for m in state.not_monitoring],
+        "ParametersDiffer": [f"{m} has parameters that differ from the spec" for m in differing],
+        "DiscoveryPending": [f"{m} has not discovered {names}" for m, names in undiscovered.items() if names],
+        "StaleEntries": [f"{m} has stale entries: {names}" for m, names in stale.items() if names],
+        "PrimaryDown": [f"{m} cannot reach {primary}" for m in agreeing if not monitoring[m].is_healthy],
+        "RejectedByReplica": [f"{m} is rejected by {server}" for m in agreeing for server in state.rejected_by(m)],
+        "WrongServer": [f"{m} is connected to the wrong server for {server}" for m, server in misdirected],
+        "StaleConfigEpoch": [f"{m} has an older config epoch" for m in behind],
+    }
 
 
 def _quorum(state: SentinelState) -> Condition:
@@ -132,11 +99,3 @@ def _quorum(state: SentinelState) -> Condition:
 
 def _matches_spec(state: SentinelState, monitored: Monitored) -> bool:
     return monitored.parameters == state.spec.parameters and monitored.quorum == state.spec.quorum
-
-
-def _unless_missing(state: SentinelState, kind: str, reason: str) -> Condition:
-    """Return a True condition if every desired Sentinel answered, and an Unknown one otherwise."""
-    missing = [str(member) for member in state.spec.members if member not in state.sentinels]
-    if not missing:
-        return Condition(kind, Status.TRUE, reason)
-    return Condition(kind, Status.UNKNOWN, "SentinelsMissing", f"state unknown for {', '.join(missing)}")

@@ -9,9 +9,13 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
+from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.model import Address, Endpoint, Member
-from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable
+from valkeyctl.dataplane.view import Absent, Unreachable
+
+if TYPE_CHECKING:
+    from valkeyctl.dataplane.replication.model import Outcome, ServerView
 
 PROMOTED = ("reconf_slaves", "update_config")
 """The `failover-state` values in which the replica has already been promoted."""
@@ -37,7 +41,7 @@ def is_misdirected(run_id: str, info_age_ms: int, own_run_id: str, uptime_s: int
 
 SENTINEL_PORT = 26379
 DEFAULT_PRIORITY = 100
-"""Valkey's default `replica-priority`."""
+"""Valkey's default `replica-priority`, which the spec cannot change."""
 
 # Stricter than Sentinel requires: `SENTINEL RESET` treats its argument as a glob pattern, so exclude those characters.
 _NAME = re.compile(r"[A-Za-z0-9._-]{1,200}")
@@ -94,7 +98,6 @@ class SentinelSpec:
         ids: The fixed Sentinel IDs, by ordinal. The Sentinels' config files set them; the planner only verifies them.
         leaving: The Sentinels that still exist but are being scaled in.
         requested_primary: The member that should be the primary; None leaves the role where it is.
-        priorities: The members' `replica-priority` values that differ from the default.
 
     Raises:
         ValueError: A field is out of range or inconsistent with another.
@@ -112,7 +115,6 @@ class SentinelSpec:
     ids: Mapping[int, str] = field(default_factory=dict[int, str], hash=False)
     leaving: tuple[Sentinel, ...] = ()
     requested_primary: Member | None = None
-    priorities: Mapping[Member, int] = field(default_factory=dict[Member, int], hash=False)
 
     def __post_init__(self) -> None:
         if not _NAME.fullmatch(self.name):
@@ -127,7 +129,7 @@ class SentinelSpec:
             raise ValueError(f"the quorum must be at least {majority(self.sentinels)} of {self.sentinels} Sentinels")
         if min(self.parameters.down_after_ms, self.parameters.failover_timeout_ms, self.parameters.parallel_syncs) < 1:
             raise ValueError(f"each parameter must be at least 1, got {self.parameters}")
-        for member in (self.primary, self.requested_primary, *self.priorities):
+        for member in (self.primary, self.requested_primary):
             if member is not None and member not in self.servers:
                 raise ValueError(f"{member} is not a server in the spec")
         if any(ordinal.ordinal < self.sentinels for ordinal in self.leaving):
@@ -146,10 +148,6 @@ class SentinelSpec:
     def all_members(self) -> tuple[Sentinel, ...]:
         """Return the desired Sentinels, followed by those that are being scaled in."""
         return self.members + self.leaving
-
-    def priority(self, member: Member) -> int:
-        """Return a member's desired `replica-priority`."""
-        return self.priorities.get(member, DEFAULT_PRIORITY)
 
     def is_at(self, address: Address, member: Member, endpoint: Endpoint | None = None) -> bool:
         """Return whether `address` is the member's announced address, or the current IP address in `endpoint`."""
@@ -306,40 +304,7 @@ class SentinelView(SentinelReply):
         return self.monitored is not None and (self.monitored.is_reachable or bool(self.replicas))
 
 
-@dataclass(frozen=True)
-class MonitoredServerView:
-    """The observed state of one server of the replication group.
-
-    Attributes:
-        priority: Its current `replica-priority`.
-        primary: For a replica, the address of its primary.
-        link: For a replica, the state of its replication link.
-        replicas: Its connected replicas, by the addresses that they announce.
-        failing_over: Whether a `FAILOVER` is in progress.
-        run_id: The ID of the process, which changes at every start.
-        uptime_s: Seconds since that start.
-    """
-
-    endpoint: Endpoint
-    role: Role
-    version: str
-    offset: int
-    priority: int
-    primary: Address | None = None
-    link: ReplicaLink | None = None
-    replicas: tuple[Address, ...] = ()
-    failing_over: bool = False
-    run_id: str = ""
-    uptime_s: int = 0
-
-    @property
-    def member(self) -> Member:
-        """Return the member that this view describes."""
-        return self.endpoint.member
-
-
 SentinelOutcome = SentinelView | Unreachable | Absent
-ServerOutcome = MonitoredServerView | Unreachable | Absent
 
 
 @dataclass(frozen=True)
@@ -347,7 +312,7 @@ class SentinelsView:
     """One observation: an outcome for every desired or leaving Sentinel, and for every server in the spec."""
 
     outcomes: Mapping[Member, SentinelOutcome]
-    servers: Mapping[Member, ServerOutcome]
+    servers: Mapping[Member, Outcome]
 
     @cached_property
     def sentinels(self) -> Mapping[Sentinel, SentinelView]:
@@ -359,6 +324,6 @@ class SentinelsView:
         }
 
     @cached_property
-    def nodes(self) -> Mapping[Member, MonitoredServerView]:
+    def nodes(self) -> Mapping[Member, ServerView]:
         """Return the servers that answered."""
-        return {member: outcome for member, outcome in self.servers.items() if isinstance(outcome, MonitoredServerView)}
+        return {member: one for member, one in self.servers.items() if not isinstance(one, Unreachable | Absent)}

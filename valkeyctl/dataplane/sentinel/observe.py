@@ -6,35 +6,28 @@ IndexError, which the caller converts to InvalidReplyError.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TYPE_CHECKING, TypeVar
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.client import Client, Dialer, raise_errors
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, observe_members, still_loading
-from valkeyctl.dataplane.info import is_loading, is_replica_entry, parse_info, parse_subfields, server_version
-from valkeyctl.dataplane.model import Address, Endpoint, Member, describe_endpoint
+from valkeyctl.dataplane.connection.client import Client, Command, Dialer
+from valkeyctl.dataplane.connection.pool import (
+    TIMEOUT_S,
+    ConnectionPool,
+    observe_members,
+    parsing_replies,
+)
+from valkeyctl.dataplane.info import parse_info, parse_subfields, server_version
+from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.replication.observe import query_members
 from valkeyctl.dataplane.sentinel.model import (
-    MonitoredServerView,
-    Parameters,
     SentinelOutcome,
     SentinelSpec,
     SentinelsView,
     SentinelView,
-    ServerOutcome,
 )
 from valkeyctl.dataplane.sentinel.parse import UNKNOWN_NAME_ERROR, pairs, reply_commands, sentinel_reply
-from valkeyctl.dataplane.server_info import ServerInfo
 
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.connection.client import Command
-
-
-SERVER_COMMANDS: tuple[Command, ...] = (
-    ("INFO", "server", "replication", "persistence"),
-    ("CONFIG", "GET", "replica-priority"),
-)
 _NO_QUORUM = "NOQUORUM"
 _ID_LENGTH = 40
 
@@ -42,11 +35,6 @@ _ID_LENGTH = 40
 def observation_commands(name: str) -> tuple[Command, ...]:
     """Return the commands that observe one monitored name on a Sentinel. The parsers depend on their order."""
     return ("INFO", "server", "sentinel"), *reply_commands(name), ckquorum_command(name), ("SENTINEL", "DEBUG")
-
-
-def set_info_period_command(period_ms: int) -> Command:
-    """Return the command that sets a Sentinel's `INFO` interval, in milliseconds, until it restarts."""
-    return ("SENTINEL", "DEBUG", "INFO-PERIOD", period_ms)
 
 
 INFO_SENTINEL: Command = ("INFO", "sentinel")
@@ -92,45 +80,6 @@ def sentinel_view(endpoint: Endpoint, replies: Sequence[object], error_replies: 
     )
 
 
-def server_view(endpoint: Endpoint, replies: Sequence[object]) -> MonitoredServerView | None:
-    """Parse a server's replies to `SERVER_COMMANDS`; return None if it is still loading its data."""
-    info = parse_info(replies[0])
-    if is_loading(info):
-        return None
-    server = ServerInfo(info)
-    return MonitoredServerView(
-        endpoint=endpoint,
-        role=server.role,
-        version=server_version(info),
-        offset=server.offset,
-        priority=int(pairs(replies[1])["replica-priority"]),
-        primary=server.primary_address,
-        link=server.link,
-        replicas=tuple(_follower(text) for name, text in info.items() if is_replica_entry(name)),
-        failing_over=server.failing_over,
-        run_id=server.run_id,
-        uptime_s=int(info.get("uptime_in_seconds", "0")),
-    )
-
-
-def set_parameters(parameters: Parameters) -> Mapping[str, int]:
-    """Return the `SENTINEL SET` options and values for `parameters`."""
-    return {
-        "down-after-milliseconds": parameters.down_after_ms,
-        "failover-timeout": parameters.failover_timeout_ms,
-        "parallel-syncs": parameters.parallel_syncs,
-    }
-
-
-def _follower(text: str) -> Address:
-    """Parse a replica's address from an `INFO` value of the form `ip=…,port=…,state=…,…`."""
-    values = parse_subfields(text)
-    return Address(values["ip"], int(values["port"]))
-
-
-_Parsed = TypeVar("_Parsed")
-
-
 def observe(
     spec: SentinelSpec,
     sentinels: Mapping[Member, Endpoint],
@@ -152,7 +101,7 @@ def observe(
     ):
         return SentinelsView(
             query_sentinels(to_sentinels, spec, sentinels),
-            query_servers(to_servers, spec, servers),
+            query_members(to_servers, spec.servers, servers),
         )
 
 
@@ -169,30 +118,7 @@ def query_sentinels(
                 if not (isinstance(reply, errors.ReplyError) and is_expected_error(index, reply.problem)):
                     raise reply
                 error_replies[index] = reply.problem
-        return _parse_or_raise(session, lambda: sentinel_view(session.endpoint, replies, error_replies))
+        with parsing_replies(session, "the reply is not from a Sentinel"):
+            return sentinel_view(session.endpoint, replies, error_replies)
 
     return observe_members(pool, spec.all_members, endpoints, run)
-
-
-def query_servers(
-    pool: ConnectionPool, spec: SentinelSpec, endpoints: Mapping[Member, Endpoint]
-) -> Mapping[Member, ServerOutcome]:
-    """Observe the servers over pooled connections, with one round trip each."""
-
-    def run(session: Client) -> ServerOutcome:
-        replies = raise_errors(session.execute(SERVER_COMMANDS))
-        view = _parse_or_raise(session, lambda: server_view(session.endpoint, replies))
-        if view is None:
-            return still_loading(session.endpoint)
-        return view
-
-    return observe_members(pool, spec.servers, endpoints, run)
-
-
-def _parse_or_raise(session: Client, read: Callable[[], _Parsed]) -> _Parsed:
-    try:
-        return read()
-    except (ValueError, LookupError) as e:
-        raise errors.InvalidReplyError(
-            "the reply is not from a Sentinel or a Valkey server", where=describe_endpoint(session.endpoint)
-        ) from e

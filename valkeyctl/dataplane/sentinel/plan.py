@@ -300,7 +300,7 @@ def _is_lost(state: SentinelState, member: Member) -> bool:
 
 def _is_followed(state: SentinelState, member: Member) -> bool:
     """Return whether any replica's link to `member` is up, which proves that it is running but partitioned."""
-    linked = [server.primary for server in state.servers.values() if server.link is not None and server.link.up]
+    linked = [server.upstream for server in state.servers.values() if server.link is not None and server.link.up]
     return any(primary is not None and state.member_at(primary) == member for primary in linked)
 
 

@@ -97,7 +97,7 @@ def _foreign_replicas(state: SentinelState, view: SentinelView) -> list[KnownRep
     return [
         replica
         for replica in view.replicas
-        if state.member_at(replica.address) is None and not any(f.is_same(replica.address) for f in followers)
+        if state.member_at(replica.address) is None and not any(f.at.is_same(replica.address) for f in followers)
     ]
 
 

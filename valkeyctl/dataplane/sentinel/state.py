@@ -8,11 +8,11 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.replication.model import ServerView, SwitchoverState
 from valkeyctl.dataplane.sentinel.model import (
     PROMOTED,
     KnownReplica,
     Monitored,
-    MonitoredServerView,
     Sentinel,
     SentinelOutcome,
     SentinelSpec,
@@ -60,12 +60,12 @@ def would_select(sentinel: SentinelView, wanted: KnownReplica) -> bool:
     return wanted in considered and all(wanted.priority < other.priority for other in considered if other is not wanted)
 
 
+@dataclass(frozen=True)
 class SentinelState:
     """A spec and an observation, with the values that the planner and the conditions derive from them. Pure."""
 
-    def __init__(self, spec: SentinelSpec, view: SentinelsView) -> None:
-        self.spec = spec
-        self.view = view
+    spec: SentinelSpec
+    view: SentinelsView
 
     @cached_property
     def sentinels(self) -> Mapping[Sentinel, SentinelView]:
@@ -78,7 +78,7 @@ class SentinelState:
         return {member: view.monitored for member, view in self.sentinels.items() if view.monitored is not None}
 
     @property
-    def servers(self) -> Mapping[Member, MonitoredServerView]:
+    def servers(self) -> Mapping[Member, ServerView]:
         """Return the servers in the spec that answered."""
         return self.view.nodes
 
@@ -86,7 +86,7 @@ class SentinelState:
     def failing_over(self) -> tuple[Member, ...]:
         """Return the Sentinels, including leaving ones, and the servers that report a failover or switchover."""
         leaders = [m for m, view in self.view.sentinels.items() if view.monitored and view.monitored.failing_over]
-        return (*leaders, *(member for member, server in self.servers.items() if server.failing_over))
+        return (*leaders, *(m for m, server in self.servers.items() if server.switchover is not SwitchoverState.NONE))
 
     @property
     def majority_responds(self) -> bool:
@@ -94,7 +94,7 @@ class SentinelState:
         return len(self.sentinels) >= majority(self.spec.sentinels)
 
     @cached_property
-    def primary(self) -> MonitoredServerView | None:
+    def primary(self) -> ServerView | None:
         """Return the current primary, or None while that is uncertain.
 
         A server's own role is not enough. Among the servers that report the primary role, the one that Sentinels report
@@ -119,7 +119,7 @@ class SentinelState:
             return next((self.servers[member] for member in ranked if member == self.spec.primary), None)
         return self._primary_from_servers(primaries)
 
-    def _primary_from_servers(self, primaries: list[MonitoredServerView]) -> MonitoredServerView | None:
+    def _primary_from_servers(self, primaries: list[ServerView]) -> ServerView | None:
         # An unresponsive monitored server may still be the primary or be failed over; leave that to the Sentinels.
         if any(self._is_silent(monitored.address) for monitored in self.monitoring.values()):
             return None
@@ -127,7 +127,7 @@ class SentinelState:
             by_name = [server for server in primaries if server.member == self.spec.primary]
             return by_name[0] if by_name and not self.monitoring else None
         only = primaries[0]
-        following = [s for s in self.servers.values() if s.primary is not None and self.is_at(s.primary, only)]
+        following = [s for s in self.servers.values() if s.upstream is not None and self.is_at(s.upstream, only)]
         followed = 1 + len(following) >= majority(len(self.spec.servers))
         return only if followed or only.member == self.spec.primary else None
 
@@ -144,7 +144,7 @@ class SentinelState:
         outcome = self.view.servers[member]
         return None if isinstance(outcome, Absent) else outcome.endpoint
 
-    def is_at(self, address: Address, server: MonitoredServerView) -> bool:
+    def is_at(self, address: Address, server: ServerView) -> bool:
         """Return whether `address` is the DNS or IP address of `server`."""
         return self.spec.is_at(address, server.member, server.endpoint)
 
@@ -189,12 +189,14 @@ class SentinelState:
         return max((self.monitoring[member].config_epoch for member in self.agreeing), default=0)
 
     @cached_property
-    def replicas(self) -> tuple[MonitoredServerView, ...]:
+    def replicas(self) -> tuple[ServerView, ...]:
         """Return the servers that are configured as replicas of the primary, whether or not they are in sync."""
         live = self.primary
-        return tuple(s for s in self.servers.values() if live and s.primary is not None and self.is_at(s.primary, live))
+        return tuple(
+            s for s in self.servers.values() if live and s.upstream is not None and self.is_at(s.upstream, live)
+        )
 
-    def is_in_sync(self, server: MonitoredServerView) -> bool:
+    def is_in_sync(self, server: ServerView) -> bool:
         """Return whether a server is a replica of the primary with its link up."""
         return server in self.replicas and server.link is not None and server.link.up
 

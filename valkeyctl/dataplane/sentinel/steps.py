@@ -22,6 +22,7 @@ class Monitor(BaseStep):
     quorum: int
     parameters: Parameters
     retry_after_s: ClassVar[float] = 1.0
+    took_effect: ClassVar[tuple[str, ...]] = ("Duplicate master name", "Duplicate primary name")
 
     def describe(self) -> str:
         return f"{self.member}: monitor {self.name} at {self.address}"
@@ -36,6 +37,7 @@ class Remonitor(Monitor):
 
     confirm_after_s: ClassVar[float] = 6.0
     retry_after_s: ClassVar[float] = 3.0
+    took_effect: ClassVar[tuple[str, ...]] = ("No such master",)
 
     def describe(self) -> str:
         return f"{self.member}: remove {self.name} and monitor it again at {self.address}"
@@ -46,6 +48,7 @@ class Remove(BaseStep):
     """`SENTINEL REMOVE` on a Sentinel that is being scaled in."""
 
     name: str
+    took_effect: ClassVar[tuple[str, ...]] = ("No such master",)
 
     def describe(self) -> str:
         return f"{self.member}: stop monitoring {self.name}"
@@ -166,6 +169,7 @@ class FollowPrimary(BaseStep):
     name: str
     to: Member
     retry_after_s: ClassVar[float] = 5.0
+    took_effect: ClassVar[tuple[str, ...]] = ("INPROG",)
 
     def describe(self) -> str:
         return f"{self.member}: fail over {self.name} to {self.to}, which is already the primary (SENTINEL FAILOVER)"
@@ -193,14 +197,10 @@ class SentinelFailover(BaseStep):
 
 Action = (
     Monitor
-    | Remonitor
     | Remove
-    | RemoveWrongPrimary
-    | StopMonitoring
     | SetParameters
     | SetQuorum
     | SetAuth
-    | Reconnect
     | Reset
     | SetPriority
     | SetInfoPeriod

@@ -1,6 +1,6 @@
 """Rules for a switchover to the member that the spec requests, always with the Sentinels' involvement. Pure.
 
-`replica-priority` has the desired value, except while the Sentinels must select a particular replica.
+`replica-priority` has its default value, except while the Sentinels must select a particular replica.
 
 The other replicas are deprioritized rather than the target preferred, because Sentinels cannot read the priority of a
 target that is already a primary. No priority is set to 0, so that a real failover remains possible meanwhile.
@@ -17,21 +17,16 @@ from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
+from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.sentinel.model import (
     DEFAULT_INFO_PERIOD_MS,
+    DEFAULT_PRIORITY,
     FAST_INFO_PERIOD_MS,
-    MonitoredServerView,
     Sentinel,
     majority,
 )
 from valkeyctl.dataplane.sentinel.state import SentinelState
-from valkeyctl.dataplane.sentinel.steps import (
-    Action,
-    FollowPrimary,
-    SentinelFailover,
-    SetInfoPeriod,
-    SetPriority,
-)
+from valkeyctl.dataplane.sentinel.steps import Action, FollowPrimary, SentinelFailover, SetInfoPeriod, SetPriority
 from valkeyctl.dataplane.view import Role
 
 
@@ -46,9 +41,9 @@ class Preference:
 def set_priorities(state: SentinelState, builder: PlanBuilder[Action], preference: Preference | None) -> None:
     """Set each priority that differs from the required value. This also repairs what an interrupted run left."""
     for server in state.servers.values():
-        wanted = state.spec.priority(server.member)
+        wanted = DEFAULT_PRIORITY
         is_rival = preference is not None and server.role is Role.REPLICA and server.member != preference.member
-        if preference is not None and is_rival and 0 < wanted <= preference.priority:
+        if preference is not None and is_rival and wanted <= preference.priority:
             wanted = preference.priority + 1
         is_starting = server.priority == 0 and server.role is Role.REPLICA and not state.is_in_sync(server)
         if server.priority != wanted and not is_starting:
@@ -83,13 +78,7 @@ def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Prefe
     primary, wanted = state.primary, state.spec.requested_primary
     if primary is None or wanted is None or primary.member == wanted:
         return None
-    preference = Preference(wanted, state.spec.priority(wanted))
-    if preference.priority == 0:
-        builder.block(
-            f"{wanted} cannot be promoted: its replica-priority is 0",
-            "Choose another member, or raise its replica-priority.",
-        )
-        return None
+    preference = Preference(wanted, DEFAULT_PRIORITY)
     replica = state.servers.get(wanted)
     target = _announced_address(state, primary, replica) if replica is not None else None
     healthy = [member for member in state.agreeing if state.monitoring[member].is_healthy]
@@ -109,7 +98,7 @@ def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Prefe
     return preference
 
 
-def can_lead(state: SentinelState, member: Sentinel, replica: MonitoredServerView) -> bool:
+def can_lead(state: SentinelState, member: Sentinel, replica: ServerView) -> bool:
     """Return whether a switchover led by this Sentinel would succeed and promote `replica`."""
     view = state.sentinels[member]
     return (
@@ -128,13 +117,11 @@ def _reaches_majority(state: SentinelState, member: Sentinel) -> bool:
     return reached >= max(state.monitoring[member].quorum, majority(len(others) + 1))
 
 
-def _is_caught_up(state: SentinelState, primary: MonitoredServerView, replica: MonitoredServerView) -> bool:
+def _is_caught_up(state: SentinelState, primary: ServerView, replica: ServerView) -> bool:
     """Return whether the target's lag is small enough for the write pause to be short."""
-    return state.is_in_sync(replica) and primary.offset - replica.offset <= MAX_LAG_BYTES
+    return state.is_in_sync(replica) and primary.history.offset - replica.history.offset <= MAX_LAG_BYTES
 
 
-def _announced_address(
-    state: SentinelState, primary: MonitoredServerView, replica: MonitoredServerView
-) -> Address | None:
+def _announced_address(state: SentinelState, primary: ServerView, replica: ServerView) -> Address | None:
     """Return the address that the target announces, under which the primary lists it."""
-    return next((address for address in primary.replicas if state.is_at(address, replica)), None)
+    return next((listed.at for listed in primary.replicas if state.is_at(listed.at, replica)), None)

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-import pytest
-
 from tests.unit.dataplane.cluster import views
-from tests.unit.dataplane.cluster.views import S01, S10, SPEC, change, formed
+from tests.unit.dataplane.cluster.views import S01, SPEC, change, formed
 from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
-from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import Phase, Status
 
@@ -36,18 +33,16 @@ def test_disk_write_failure_degrades_persistent_cluster() -> None:
     assert report_of(SPEC, full).phase is Phase.READY, "disk errors are ignored without persistence"
 
 
-@pytest.mark.parametrize(
-    ("listed_by", "prefix"), [([S01], "s0-1 still lists "), ([S01, S10], "s0-1, s1-0 still list ")]
-)
-def test_stale_node_message_has_correct_singular_and_plural(listed_by: list[Member], prefix: str) -> None:
-    gone = views.foreign_peer(5, host="t-s9-0.headless.test.svc", slots=SlotSet(), failed=True, linked=False)
-    condition = report_of(SPEC, views.add_peer(formed().view(), gone, listed_by)).condition("MembersKnown")
-    assert condition.message.startswith(prefix)
-
-
 def test_missing_member_is_not_reported_as_stale() -> None:
     world = formed()
     world.remove(S01)
     world.mark_failed_nodes()
     condition = report_of(SPEC, world.view()).condition("MembersKnown")
     assert (condition.status, condition.reason) == (Status.UNKNOWN, "MembersMissing")
+
+
+def test_stale_node_is_reported() -> None:
+    gone = views.foreign_peer(5, host="t-s9-0.headless.test.svc", slots=SlotSet(), failed=True, linked=False)
+    assert (
+        report_of(SPEC, views.add_peer(formed().view(), gone, [S01])).condition("MembersKnown").reason == "StaleEntries"
+    )

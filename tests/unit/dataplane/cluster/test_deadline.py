@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
-from importlib import import_module
 from typing import Any
 from unittest.mock import Mock
 
@@ -15,12 +14,14 @@ from tests.unit.dataplane.cluster.views import absent, change, endpoint
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane import deadline as deadline_module
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.cluster import reconcile as cluster_reconcile
 from valkeyctl.dataplane.cluster import shards
 from valkeyctl.dataplane.cluster.slots import migration_order
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import Action, ClusterSwitchover, MigrateSlots
 from valkeyctl.dataplane.connection import pool
 from valkeyctl.dataplane.deadline import Deadline
+from valkeyctl.dataplane.info import StillLoadingError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.reconcile import loop as reconcile
 from valkeyctl.dataplane.reconcile import progress
@@ -29,13 +30,11 @@ from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication import apply as group_apply
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.server_info import ServerInfo
-from valkeyctl.dataplane.view import Unreachable, View
+from valkeyctl.dataplane.view import Unreachable, UnreachableReason, View
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
 S00, S10, S11 = Member(0, 0), Member(1, 0), Member(1, 1)
 STALL_TIMEOUT_S = 600.0
-# A function in the package shadows the module's name.
-CLUSTER_RECONCILE = import_module("valkeyctl.dataplane.cluster.reconcile")
 
 
 class Clock:
@@ -97,14 +96,8 @@ def test_keys_migrated_from_open_slot_extend_deadline(clock: Clock, view: View) 
     def holding(keys: int) -> View:
         return change(view, S00, migrating={7: "x"}, open_slot_keys={7: keys})
 
-    assert [extends(deadline, clock, holding(keys)) for keys in (900, 900, 800, 850, 800, 0)] == [
-        True,
-        False,
-        True,
-        False,
-        False,
-        True,
-    ]
+    extended = [extends(deadline, clock, holding(keys)) for keys in (900, 900, 800, 850, 800, 0)]
+    assert extended == [True, False, True, False, False, True]
 
 
 def test_outage_and_failover_do_not_extend_deadline(clock: Clock, view: View) -> None:
@@ -150,7 +143,7 @@ def syncing(view: View, received_bytes: int) -> View:
 
 
 def loading(view: View, loaded_bytes: int) -> View:
-    outcome = replace(pool.still_loading(view.nodes[S11].endpoint), loaded_bytes=loaded_bytes)
+    outcome = Unreachable(view.nodes[S11].endpoint, UnreachableReason.LOADING, "", loaded_bytes=loaded_bytes)
     return View({**view.outcomes, S11: outcome})
 
 
@@ -186,8 +179,8 @@ def test_replication_group_outlasts_timeout_only_while_it_progresses(
 
     def query_members(*_: object) -> Mapping[Member, Unreachable]:
         clock.now += 100
-        loaded_bytes = int(min(clock.now - started_at, 2000) // 100)
-        return {replica: replace(pool.still_loading(endpoint(replica, "10.0.0.1")), loaded_bytes=loaded_bytes)}
+        info = {"loading_loaded_bytes": str(int(min(clock.now - started_at, 2000) // 100))}
+        return {replica: pool.still_loading(endpoint(replica, "10.0.0.1"), StillLoadingError(info))}
 
     monkeypatch.setattr(group_apply, "query_members", query_members)
     with pytest.raises(errors.DeadlineExceededError, match="600 s without progress") as raised:
@@ -208,9 +201,9 @@ class SlowCluster:
 
     def __init__(self, world: World, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> None:
         self.world, self.clock, self.stuck = world, clock, False
-        monkeypatch.setattr(CLUSTER_RECONCILE, "observe_over", lambda *_: world.view())
-        monkeypatch.setattr(CLUSTER_RECONCILE, "apply_all", self.apply)
-        monkeypatch.setattr(CLUSTER_RECONCILE, "measure_slots", lambda *_: None)
+        monkeypatch.setattr(cluster_reconcile, "observe_over", lambda *_: world.view())
+        monkeypatch.setattr(cluster_reconcile, "apply_all", self.apply)
+        monkeypatch.setattr(cluster_reconcile, "measure_slots", lambda *_: None)
 
     def endpoints(self) -> dict[Member, Endpoint]:
         return dict(self.world.view().endpoints)
@@ -227,7 +220,7 @@ class SlowCluster:
     def run(self) -> float:
         """Reconcile the cluster and return the elapsed seconds."""
         started_at = self.clock.now
-        CLUSTER_RECONCILE.reconcile_cluster(
+        cluster_reconcile.reconcile_cluster(
             self.world.spec,
             self.endpoints,
             lambda _: pytest.fail("no connection is expected"),
@@ -264,10 +257,10 @@ def test_retry_delay_counts_from_end_of_slow_step(clock: Clock, view: View, monk
             clock.now += apply_s
         return {}
 
-    monkeypatch.setattr(CLUSTER_RECONCILE, "observe_over", lambda *_: view)
-    monkeypatch.setattr(CLUSTER_RECONCILE, "apply_all", apply_slowly)
+    monkeypatch.setattr(cluster_reconcile, "observe_over", lambda *_: view)
+    monkeypatch.setattr(cluster_reconcile, "apply_all", apply_slowly)
     with pytest.raises(errors.DeadlineExceededError):
-        CLUSTER_RECONCILE.reconcile_cluster(
+        cluster_reconcile.reconcile_cluster(
             THREE,
             lambda: view.endpoints,
             lambda _: pytest.fail("no connection is expected"),

@@ -7,7 +7,16 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.dataplane.cluster import views
-from tests.unit.dataplane.cluster.views import S00, S01, S11, S20, S21, SPEC, change, formed
+from tests.unit.dataplane.cluster.views import (
+    S00,
+    S01,
+    S11,
+    S20,
+    S21,
+    SPEC,
+    change,
+    formed,
+)
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout

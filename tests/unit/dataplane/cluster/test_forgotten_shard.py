@@ -8,7 +8,7 @@ from tests.unit.dataplane.cluster.test_properties import finish
 from tests.unit.dataplane.cluster.test_rebalance import formed
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Spec
+from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done
 
 THREE = Spec("t", 3, 1, planned_layout(3), formed=True)
@@ -25,14 +25,16 @@ def lost_and_forgotten(writes: int, shard: int = 2, *, persistent: bool = True) 
     return world
 
 
-@pytest.mark.parametrize("shard", range(3))
+@pytest.mark.parametrize("shard", [0, 2])
 def test_reassigning_lost_slots_requires_consent(shard: int) -> None:
     world = lost_and_forgotten(2, shard)
+    replaced = world.recreate(Member(1, 1))
     result = finish(world)
     assert isinstance(result, Blocked)
     assert f"slots {THREE.layout[shard]} have no owner, and shard {shard} restarted without data" in result.reason
     assert "`allowDataLoss: true`" in result.remedy
     assert set(result.members) == set(THREE.shard_members(shard))
+    assert replaced.linked, "the other shards are repaired meanwhile"
     world.spec = replace(world.spec, accept_data_loss=True)
     assert finish(world) == Done()
 

@@ -5,7 +5,16 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.unit.dataplane.cluster import views
-from tests.unit.dataplane.cluster.views import S00, S10, S20, S21, SPEC, change_peers, formed
+from tests.unit.dataplane.cluster.views import (
+    S00,
+    S10,
+    S20,
+    S21,
+    SPEC,
+    actions_of,
+    change_peers,
+    formed,
+)
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import Announce, AssignSlots, Meet, SetEpoch
 from valkeyctl.dataplane.model import Spec
@@ -27,7 +36,7 @@ def test_each_pair_meets_once_and_slotless_member_initiates() -> None:
     world = views.World(SPEC)
     for step in views.actions(SPEC, world.view()):
         world.apply(step)
-    steps = [step for step in views.actions(SPEC, world.view()) if isinstance(step, Meet)]
+    steps = actions_of(Meet, SPEC, world.view())
     assert len({frozenset((step.member, step.to)) for step in steps}) == len(steps) == 15
     mixed = [step for step in steps if step.member.ordinal != step.to.ordinal]
     assert all(step.to.ordinal == 0 for step in mixed)

@@ -7,12 +7,16 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.dataplane.cluster.test_rebalance import formed, target
-from tests.unit.dataplane.cluster.views import change, change_peers
-from valkeyctl.dataplane.cluster.plan import plan
+from tests.unit.dataplane.cluster.views import (
+    actions,
+    actions_of,
+    change,
+    change_peers,
+    run_until,
+)
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import Action, Announce, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.view import Peer, View
 
 THREE = Spec("t", 3, 0, planned_layout(3), formed=True)
@@ -24,17 +28,8 @@ def ready(*, atomic: bool) -> tuple[Spec, View]:
     """Return a scale-out in which the new member is ready to receive slots from all other shards."""
     world = formed(THREE, atomic=atomic)
     world.change_spec(target(4, 0, THREE.layout))
-    while not any(isinstance(step, Move) for step in actions(world.spec, world.view())):
-        for step in actions(world.spec, world.view()):
-            world.apply(step)
-        world.settle()
+    run_until(world, lambda: actions_of(Move, world.spec, world.view()))
     return world.spec, world.view()
-
-
-def actions(spec: Spec, view: View) -> tuple[Action, ...]:
-    next_plan = plan(spec, view)
-    assert isinstance(next_plan, Steps)
-    return next_plan.actions
 
 
 def sources(planned: tuple[Action, ...]) -> set[Member]:

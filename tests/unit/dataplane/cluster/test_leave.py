@@ -8,9 +8,21 @@ from typing import Any
 import pytest
 
 from tests.unit.dataplane.cluster.test_node_reset import drained
-from tests.unit.dataplane.cluster.test_properties import advance, finish
+from tests.unit.dataplane.cluster.test_properties import finish
 from tests.unit.dataplane.cluster.test_rebalance import formed, target
-from tests.unit.dataplane.cluster.views import actions, add_peer, change, change_all, change_peers, endpoint
+from tests.unit.dataplane.cluster.views import (
+    actions,
+    actions_of,
+    add_peer,
+    change,
+    change_all,
+    change_peers,
+    described,
+    endpoint,
+    run_until,
+    unreachable,
+    waits,
+)
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
@@ -36,10 +48,8 @@ def scale_in_with_dead_replica() -> World:
 
 def test_dead_member_is_forgotten_after_its_shard_is_drained() -> None:
     world = scale_in_with_dead_replica()
-    next_plan = plan(world.spec, world.view())
-    assert isinstance(next_plan, Steps)
-    assert any(isinstance(step, MigrateSlots) for step in next_plan.actions)
-    assert not any(isinstance(step, Forget) for step in next_plan.actions)
+    assert actions_of(MigrateSlots, world.spec, world.view())
+    assert not actions_of(Forget, world.spec, world.view())
     gone = next(node.node_id for node in world.nodes.values() if node.member == DEAD_REPLICA)
     assert finish(world) == Done()
     assert not any(gone in node.known for node in world.nodes.values() if node.alive)
@@ -53,28 +63,15 @@ def test_member_with_open_slots_is_not_forgotten() -> None:
     world.change_spec(target(4, 0, three.layout))
     world.phases = lambda: 3
     new_member = Member(3, 0)
-    while not world.at(new_member).importing:
-        next_plan = plan(world.spec, world.view())
-        assert isinstance(next_plan, Steps)
-        for step in next_plan.actions:
-            world.apply(step)
-        world.settle()
+    run_until(world, lambda: world.at(new_member).importing)
     world.change_spec(three)
-    observed = world.view()
-    unreachable = Unreachable(
-        observed.nodes[new_member].endpoint, UnreachableReason.TIMEOUT, "timed out", for_s=MISSING_MEMBER_TIMEOUT_S
-    )
-    view = View({**observed.outcomes, new_member: unreachable})
+    view = unreachable(world.view(), new_member, for_s=MISSING_MEMBER_TIMEOUT_S)
     lost = world.at(new_member).node_id
     failed = change_peers(view, lost, three.members, lambda peer: replace(peer, linked=False, failed=True))
-    next_plan = plan(world.spec, failed)
-    assert isinstance(next_plan, Steps)
-    assert not [step for step in next_plan.actions if isinstance(step, Forget)]
-    assert "slots are open between the two" in "; ".join(next_plan.describe())
+    assert not actions_of(Forget, world.spec, failed)
+    assert "slots are open between the two" in described(world.spec, failed)
     closed = change_all(failed, migrating={}, importing={})
-    next_plan = plan(world.spec, closed)
-    assert isinstance(next_plan, Steps)
-    assert {step.member for step in next_plan.actions if isinstance(step, Forget)} == set(three.members)
+    assert {step.member for step in actions_of(Forget, world.spec, closed)} == set(three.members)
 
 
 def test_leaving_member_with_stray_keys_blocks() -> None:
@@ -82,11 +79,7 @@ def test_leaving_member_with_stray_keys_blocks() -> None:
     world = formed(THREE)
     world.change_spec(target(2, 1, THREE.layout))
     leaving = world.at(Member(2, 0))
-    while leaving.slots:
-        next_plan = plan(world.spec, world.view())
-        assert isinstance(next_plan, Steps)
-        advance(world, next_plan)
-        world.settle()
+    run_until(world, lambda: not leaving.slots)
     leaving.data |= {(0, "stray key")}
     next_plan = finish(world)
     assert isinstance(next_plan, Blocked)
@@ -103,10 +96,10 @@ def test_member_reachable_only_by_peers_is_awaited_until_timeout(reason: Unreach
     one = view.nodes[Member(0, 0)]
     former = next(node for node in world.nodes.values() if node.member == DEAD_REPLICA)
     alive = replace(one, peers={**one.peers, former.node_id: world._peer(former)})
-    for for_s, waits in ((0.0, True), (MISSING_MEMBER_TIMEOUT_S, False)):
-        unreachable = Unreachable(endpoint(DEAD_REPLICA, former.address), reason, "timed out", for_s=for_s)
-        next_plan = plan(world.spec, View({**view.outcomes, Member(0, 0): alive, DEAD_REPLICA: unreachable}))
-        assert isinstance(next_plan, Steps) is waits
+    for for_s, awaited in ((0.0, True), (MISSING_MEMBER_TIMEOUT_S, False)):
+        outcome = Unreachable(endpoint(DEAD_REPLICA, former.address), reason, "timed out", for_s=for_s)
+        next_plan = plan(world.spec, View({**view.outcomes, Member(0, 0): alive, DEAD_REPLICA: outcome}))
+        assert isinstance(next_plan, Steps) is awaited
         assert not (isinstance(next_plan, Steps) and next_plan.actions)
 
 
@@ -117,9 +110,8 @@ def test_old_id_of_departed_member_is_forgotten_without_hostname(fields: dict[st
     assert finish(world) == Done()
     left = world.at(Member(2, 0))
     peer = replace(world._peer(left), node_id="f" * 40, host="", linked=False, **fields)
-    next_plan = plan(world.spec, add_peer(world.view(), peer, THREE.members[:4]))
-    assert isinstance(next_plan, Steps)
-    assert [step.node_id for step in next_plan.actions if isinstance(step, Forget)] == [peer.node_id] * 4
+    forgets = actions_of(Forget, world.spec, add_peer(world.view(), peer, THREE.members[:4]))
+    assert [step.node_id for step in forgets] == [peer.node_id] * 4
 
 
 @pytest.mark.parametrize("initiator", ["remaining member", "leaving member"])
@@ -133,13 +125,7 @@ def test_member_does_not_leave_during_handshake(initiator: str) -> None:
     assert plan(world.spec, view) == Done()
     one, other = (remaining, leaving) if initiator == "remaining member" else (leaving, remaining)
     handshake = replace(world._peer(world.at(other)), node_id="f" * 40, handshake=True, linked=False, slots=EMPTY)
-    node = view.nodes[one]
-    next_plan = plan(
-        world.spec, View({**view.outcomes, one: replace(node, peers={**node.peers, handshake.node_id: handshake})})
-    )
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == ()
-    assert "s3-0: wait until its CLUSTER MEET handshakes finish" in next_plan.describe()
+    assert "s3-0: wait until its CLUSTER MEET handshakes finish" in waits(world.spec, add_peer(view, handshake, [one]))
 
 
 def test_replicas_of_drained_member_detach() -> None:
@@ -161,9 +147,7 @@ def test_drained_shard_leaves_when_redirections_end_or_time_out(addressed: Membe
 
     def leaving(redirects: int) -> set[Member]:
         view = View(tracker.mark(change(world.view(), addressed, redirects=redirects).outcomes))
-        next_plan = plan(world.spec, view)
-        assert isinstance(next_plan, Steps)
-        return {step.member for step in next_plan.actions if isinstance(step, Leave)}
+        return {step.member for step in actions_of(Leave, world.spec, view)}
 
     shard = set(THREE.shard_members(2))
     assert leaving(redirects=7) == shard, "earlier redirections do not count"

@@ -5,10 +5,22 @@ from __future__ import annotations
 from dataclasses import replace
 
 from tests.unit.dataplane.cluster import views
-from tests.unit.dataplane.cluster.views import DOWN, S00, S01, S10, S11, S20, S21, SPEC, absent, change, formed
-from valkeyctl.dataplane.cluster.plan import plan
+from tests.unit.dataplane.cluster.views import (
+    DOWN,
+    S00,
+    S01,
+    S10,
+    S11,
+    S20,
+    S21,
+    SPEC,
+    absent,
+    actions_of,
+    change,
+    described,
+    formed,
+)
 from valkeyctl.dataplane.cluster.steps import AssignSlots, ClusterReplicate, ForceFailover, Forget
-from valkeyctl.dataplane.reconcile.plan import Steps
 
 
 def test_lost_owner_is_forgotten_only_after_failover() -> None:
@@ -17,12 +29,10 @@ def test_lost_owner_is_forgotten_only_after_failover() -> None:
     world.recreate(S00)
     world.mark_failed_nodes()
     view = world.view()
-    assert not [step for step in views.actions(SPEC, view) if isinstance(step, Forget | AssignSlots)]
-    next_plan = plan(SPEC, view)
-    assert isinstance(next_plan, Steps)
-    assert any("s0-1 takes over from t-s0-0" in line for line in next_plan.describe())
+    assert not actions_of(Forget | AssignSlots, SPEC, view)
+    assert "s0-1 takes over from t-s0-0" in described(SPEC, view)
     world.settle()
-    forgets = [step for step in views.actions(SPEC, world.view()) if isinstance(step, Forget)]
+    forgets = actions_of(Forget, SPEC, world.view())
     assert {step.member for step in forgets} == {S01, S10, S11, S20, S21}
     assert {step.node_id for step in forgets} == {gone}
 
@@ -32,10 +42,8 @@ def test_lost_owner_is_kept_while_its_replica_is_absent() -> None:
     world.recreate(S00)
     world.mark_failed_nodes()
     view = absent(world.view(), S01)
-    assert not [step for step in views.actions(SPEC, view) if isinstance(step, Forget | AssignSlots)]
-    next_plan = plan(SPEC, view)
-    assert isinstance(next_plan, Steps)
-    assert any("may have the only copy of the data of t-s0-0" in line for line in next_plan.describe())
+    assert not actions_of(Forget | AssignSlots, SPEC, view)
+    assert "may have the only copy of the data of t-s0-0" in described(SPEC, view)
 
 
 def test_cross_shard_replica_of_lost_owner_is_not_reassigned() -> None:
@@ -57,7 +65,7 @@ def test_lost_owner_is_not_replaced_until_marked_failed() -> None:
     world.at(S01).linked = False
     world.recreate(S00)
     view = change(world.view(), S01, link=replace(DOWN, was_up=False))
-    assert not [step for step in views.actions(SPEC, view) if isinstance(step, AssignSlots | Forget)]
+    assert not actions_of(AssignSlots | Forget, SPEC, view)
 
 
 def test_failover_is_forced_when_replica_cannot_start_election() -> None:
@@ -84,9 +92,7 @@ def test_no_node_is_forgotten_while_any_election_is_pending() -> None:
     world.mark_failed_nodes()
     for step in views.actions(SPEC, world.view()):
         world.apply(step)
-    next_plan = plan(SPEC, world.view())
-    assert isinstance(next_plan, Steps)
-    assert any("s0-1 takes over from t-s0-0" in line for line in next_plan.describe())
-    assert not [step for step in next_plan.actions if isinstance(step, Forget)]
+    assert "s0-1 takes over from t-s0-0" in described(SPEC, world.view())
+    assert not actions_of(Forget, SPEC, world.view())
     world.settle()
-    assert [step for step in views.actions(SPEC, world.view()) if isinstance(step, Forget)]
+    assert actions_of(Forget, SPEC, world.view())

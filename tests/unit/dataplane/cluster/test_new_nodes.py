@@ -43,14 +43,8 @@ def test_forgotten_node_must_stay_known_for_one_ping_cycle(clock: list[float], m
     assert plan(SPEC, View(tracker.mark(healthy.outcomes))) == Done()
 
 
-def test_healthy_first_observation_is_done_immediately(clock: list[float]) -> None:
-    assert clock
-    assert plan(SPEC, View(NewNodeTracker(PING_CYCLE_S).mark(formed().view().outcomes))) == Done()
-
-
-def test_joining_node_does_not_mark_its_peers_as_unknown(clock: list[float]) -> None:
+def test_joining_node_does_not_mark_its_peers_as_unknown() -> None:
     """A new or reset node knows only some of its peers at first."""
-    assert clock
     healthy = formed().view()
     tracker = NewNodeTracker(PING_CYCLE_S)
     tracker.mark(change(healthy, S01, peers={}).outcomes)

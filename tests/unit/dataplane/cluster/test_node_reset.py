@@ -6,9 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.test_properties import finish
 from tests.unit.dataplane.cluster.test_rebalance import formed, target
-from tests.unit.dataplane.cluster.views import change
+from tests.unit.dataplane.cluster.views import actions_of, change, described, run_until
 from tests.unit.dataplane.cluster.world import PHASES, World
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
@@ -16,16 +17,16 @@ from valkeyctl.dataplane.cluster.steps import (
     Action,
     AssignSlots,
     DropSlots,
-    Leave,
     Meet,
     MigrateKeys,
     MigrateSlots,
     ResetNode,
 )
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.reconcile.plan import Blocked, Done
 from valkeyctl.dataplane.view import Job, JobState, View
 
+THREE = Spec("t", 3, 0, planned_layout(3), formed=True)
 FOUR = Spec("t", 4, 0, planned_layout(4, None), formed=True)
 LEAVING = Member(3, 0)
 
@@ -34,12 +35,7 @@ def drained(spec: Spec = FOUR) -> World:
     """Return a scale-in in which the leaving shard is drained but has not left yet."""
     world = formed(spec)
     world.change_spec(target(spec.shards - 1, spec.replicas, spec.layout))
-    while any(world.at(member).slots for member in world.spec.leaving):
-        next_plan = plan(world.spec, world.view())
-        assert isinstance(next_plan, Steps)
-        for step in next_plan.actions:
-            world.apply(step)
-        world.settle()
+    run_until(world, lambda: not any(world.at(member).slots for member in world.spec.leaving))
     return world
 
 
@@ -51,9 +47,7 @@ def forget_on_one_node(world: World, member: Member) -> None:
 
 
 def actions(world: World) -> tuple[Action, ...]:
-    next_plan = plan(world.spec, world.view())
-    assert isinstance(next_plan, Steps)
-    return next_plan.actions
+    return views.actions(world.spec, world.view())
 
 
 def test_leaving_node_gets_new_id_before_it_is_forgotten() -> None:
@@ -62,8 +56,7 @@ def test_leaving_node_gets_new_id_before_it_is_forgotten() -> None:
         world = drained()
         before = world.at(LEAVING).node_id
         for _ in range(applied):
-            left = actions(world) if plan(world.spec, world.view()) != Done() else ()
-            if left:
+            if left := actions(world):
                 world.apply(left[0])
         if applied:
             assert world.at(LEAVING).node_id != before
@@ -91,9 +84,8 @@ def test_banned_empty_node_is_reset_before_it_receives_slots(settled: int) -> No
 
 
 def test_node_banned_while_joining_is_reset() -> None:
-    three = Spec("t", 3, 0, planned_layout(3), formed=True)
-    world = formed(three)
-    world.change_spec(target(4, 0, three.layout))
+    world = formed(THREE)
+    world.change_spec(target(4, 0, THREE.layout))
     for step in actions(world):
         world.apply(step)
     first = world.view().nodes[LEAVING]
@@ -102,10 +94,7 @@ def test_node_banned_while_joining_is_reset() -> None:
     world.settle()
     assert not world.view().nodes[LEAVING].fresh
     assert ResetNode(LEAVING) in actions(world)
-    while plan(world.spec, world.view()) != Done():
-        for step in actions(world):
-            world.apply(step)
-        world.settle()
+    run_until(world, lambda: plan(world.spec, world.view()) == Done())
     assert world.at(LEAVING).node_id != first.node_id
     world.check_served()
 
@@ -117,13 +106,8 @@ def test_new_node_is_reset_only_by_a_later_run(replicas: int) -> None:
     world = formed(three)
     world.change_spec(four)
     before = world.at(LEAVING).node_id
-    applied: list[Action] = []
-    while not any(isinstance(step, MigrateSlots) for step in actions(world)):
-        for step in actions(world):
-            applied.append(step)
-            world.apply(step)
-        world.settle()
-    assert not any(isinstance(step, ResetNode) for step in applied)
+    run_until(world, lambda: actions_of(MigrateSlots, world.spec, world.view()))
+    assert world.at(LEAVING).node_id == before
     world.new_run()
     planned = actions(world)
     assert ResetNode(LEAVING) in planned
@@ -135,9 +119,8 @@ def test_new_node_is_reset_only_by_a_later_run(replicas: int) -> None:
 
 def test_node_is_not_reset_when_migration_is_not_allowed() -> None:
     """An agent may not migrate slots, so it does not prepare a target either."""
-    three = Spec("t", 3, 0, planned_layout(3), formed=True)
-    world = formed(three)
-    world.change_spec(replace(target(4, 0, three.layout), allow_migration=False))
+    world = formed(THREE)
+    world.change_spec(replace(target(4, 0, THREE.layout), allow_migration=False))
     finish(world)
     before = world.at(LEAVING).node_id
     assert isinstance(finish(world), Blocked)
@@ -145,14 +128,10 @@ def test_node_is_not_reset_when_migration_is_not_allowed() -> None:
 
 
 def test_target_of_partial_migration_is_not_reset() -> None:
-    three = Spec("t", 3, 0, planned_layout(3), formed=True)
-    world = formed(three, atomic=False)
-    world.change_spec(target(4, 0, three.layout))
+    world = formed(THREE, atomic=False)
+    world.change_spec(target(4, 0, THREE.layout))
     world.phases = lambda: 3
-    while not any(isinstance(step, MigrateKeys) for step in actions(world)):
-        for step in actions(world):
-            world.apply(step)
-        world.settle()
+    run_until(world, lambda: actions_of(MigrateKeys, world.spec, world.view()))
     for step in actions(world):
         world.apply(step)
     before = world.at(LEAVING).node_id
@@ -165,9 +144,7 @@ def test_target_of_partial_migration_is_not_reset() -> None:
 def test_slots_migrated_during_observation_are_not_reassigned() -> None:
     world = formed(FOUR)
     world.change_spec(target(3, 0, FOUR.layout))
-    next_plan = plan(world.spec, world.view())
-    assert isinstance(next_plan, Steps)
-    moves = [step for step in next_plan.actions if isinstance(step, MigrateSlots)]
+    moves = actions_of(MigrateSlots, world.spec, world.view())
     for step in moves:
         world.apply(step)
     early = world.view()
@@ -175,9 +152,8 @@ def test_slots_migrated_during_observation_are_not_reassigned() -> None:
     late = world.view()
     receiver = moves[0].to
     inconsistent = View({**late.outcomes, receiver: replace(early.nodes[receiver])})
-    next_plan = plan(world.spec, inconsistent)
-    assert isinstance(next_plan, Steps)
-    assert not [step for step in next_plan.actions if isinstance(step, AssignSlots | DropSlots)]
+    assert described(world.spec, inconsistent)
+    assert not actions_of(AssignSlots | DropSlots, world.spec, inconsistent)
 
 
 def test_old_completed_jobs_do_not_prevent_slot_assignment() -> None:
@@ -193,25 +169,7 @@ def test_old_completed_jobs_do_not_prevent_slot_assignment() -> None:
     view = change(
         view, other, jobs=(replace(inbound, is_source=True, other_id=world.at(owner).node_id), outbound_at_target)
     )
-    next_plan = plan(world.spec, view)
-    assert isinstance(next_plan, Steps)
-    assert [step.slots for step in next_plan.actions if isinstance(step, AssignSlots)] == [gone]
-
-
-def test_leave_waits_for_pending_handshake() -> None:
-    """A pending `CLUSTER MEET` continues even if its target is reset in the meantime."""
-    world = drained()
-    view = world.view()
-    assert actions(world) == (Leave(LEAVING),)
-    one = Member(1, 0)
-    handshake = replace(next(iter(view.nodes[one].peers.values())), node_id="f" * 40, handshake=True)
-    endpoint = view.nodes[LEAVING].endpoint
-    handshake = replace(handshake, address=endpoint.address, port=endpoint.port, slots=SlotSet())
-    during_handshake = change(view, one, peers={**view.nodes[one].peers, handshake.node_id: handshake})
-    next_plan = plan(world.spec, during_handshake)
-    assert isinstance(next_plan, Steps)
-    assert not next_plan.actions
-    assert "its CLUSTER MEET handshakes finish" in "; ".join(next_plan.describe())
+    assert [step.slots for step in actions_of(AssignSlots, world.spec, view)] == [gone]
 
 
 def test_shard_briefly_empty_during_slot_swap_is_not_reset() -> None:

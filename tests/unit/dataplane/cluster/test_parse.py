@@ -9,8 +9,9 @@ import pytest
 
 from tests.unit.dataplane.cluster.views import S00, endpoint
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.parse import StillLoadingError, is_empty_primary, is_replica, node_table, node_view
+from valkeyctl.dataplane.cluster.parse import is_empty_primary, is_replica, node_table, node_view
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.info import StillLoadingError
 from valkeyctl.dataplane.view import NodeView, Role
 
 A, B, C, D = ("a" * 40, "b" * 40, "c" * 40, "d" * 40)
@@ -39,13 +40,8 @@ def test_primary_and_its_peers_are_parsed() -> None:
         f"{D} :0@0 master,noaddr,fail - 1 1 0 disconnected\n"
         f"{'e' * 40} 10.0.0.9:6379@16379 handshake - 0 0 0 disconnected\n"
     )
-    assert (view.node_id, view.role, view.config_epoch, view.current_epoch, view.state_ok) == (
-        A,
-        Role.PRIMARY,
-        3,
-        7,
-        True,
-    )
+    assert (view.node_id, view.role, view.state_ok) == (A, Role.PRIMARY, True)
+    assert (view.config_epoch, view.current_epoch) == (3, 7)
     assert view.slots == SlotSet.parse("0-99,200")
     assert view.migrating == {77: B}
     assert view.importing == {300: C}

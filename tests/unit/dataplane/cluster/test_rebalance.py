@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from tests.budget import examples
 from tests.unit.dataplane.cluster.test_properties import advance, finish, layouts, random_subset
-from tests.unit.dataplane.cluster.views import actions, change
+from tests.unit.dataplane.cluster.views import actions_of, change, passes, run_until, waits
 from tests.unit.dataplane.cluster.world import PHASES, World
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import plan
@@ -24,7 +24,7 @@ from valkeyctl.dataplane.cluster.slots.layout import Layout, planned_layout, slo
 from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Migration, Spec
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.view import Job, JobState, Phase, Role, View
+from valkeyctl.dataplane.view import Job, JobState, Phase, Role
 
 
 @pytest.fixture(scope="module", autouse=True)
@@ -183,21 +183,13 @@ def test_slots_in_running_job_to_lost_target_are_not_migrated_again() -> None:
     before = planned_layout(3)
     world = formed(target(3, 0, before))
     world.change_spec(target(4, 0, before))
-    while not (moves := planned_migrations(world.spec, world.view())):
-        next_plan = plan(world.spec, world.view())
-        assert isinstance(next_plan, Steps)
-        advance(world, next_plan)
-        world.settle()
+    run_until(world, lambda: actions_of(MigrateSlots, world.spec, world.view()))
+    moves = actions_of(MigrateSlots, world.spec, world.view())
     source, slots = moves[0].member, moves[0].slots
     for lost in (slots.lowest(9), slots):
         job = Job("1", is_source=True, other_id="lost", slots=lost, state=JobState.RUNNING)
-        observed = planned_migrations(world.spec, change(world.view(), source, jobs=(job,)))
+        observed = actions_of(MigrateSlots, world.spec, change(world.view(), source, jobs=(job,)))
         assert union(step.slots for step in observed if step.member == source) == slots - lost
-
-
-def planned_migrations(spec: Spec, view: View) -> list[MigrateSlots]:
-    """Return the atomic migrations in the current plan."""
-    return [step for step in actions(spec, view) if isinstance(step, MigrateSlots)]
 
 
 @pytest.mark.parametrize("lost", [False, True], ids=["alive", "lost"])
@@ -207,19 +199,12 @@ def test_agent_leaves_slots_open_when_target_is_not_in_spec(*, lost: bool) -> No
     world = formed(target(3, 0, before), atomic=False)
     world.change_spec(target(4, 0, before))
     world.phases = lambda: 4  # all keys are sent, but ownership has not changed
-    while not world.at(Member(3, 0)).importing:
-        next_plan = plan(world.spec, world.view())
-        assert isinstance(next_plan, Steps)
-        advance(world, next_plan)
-        world.settle()
+    run_until(world, lambda: world.at(Member(3, 0)).importing)
     world.spec = replace(target(3, 0, before), allow_migration=False)
     if lost:
         world.remove(Member(3, 0))
         world.settle()
-    next_plan = plan(world.spec, world.view())
-    assert isinstance(next_plan, Steps)
-    assert not next_plan.actions
-    assert "t-s3-0" in next_plan.describe()[0]
+    assert "t-s3-0" in waits(world.spec, world.view()).partition("; ")[0]
 
 
 @pytest.mark.parametrize("atomic", [True, False], ids=["atomic", "key by key"])
@@ -228,11 +213,7 @@ def test_slot_swap_keeps_shard_sizes_bounded(*, atomic: bool) -> None:
     before = planned_layout(3)
     world = formed(Spec("t", 3, 0, before, explicit=True, formed=True), atomic=atomic)
     world.change_spec(Spec("t", 3, 0, (before[1], before[0], before[2]), explicit=True, formed=True))
-    peak = 0
-    while isinstance(next_plan := plan(world.spec, world.view()), Steps):
-        advance(world, next_plan)
-        world.settle()
-        peak = max(peak, *map(len, world.layout().values()))
+    peak = max(len(slots) for _ in passes(world) for slots in world.layout().values())
     assert_converged(world)
     assert peak <= len(before[0]) * 1.2
 
@@ -242,11 +223,7 @@ def test_max_parallel_limits_concurrent_sources(*, atomic: bool) -> None:
     before = planned_layout(3)
     world = formed(target(3, 0, before), atomic=atomic)
     world.change_spec(target(4, 0, before, migration=Migration(max_parallel=1)))
-    sources: list[set[Member]] = []
-    while isinstance(next_plan := plan(world.spec, world.view()), Steps):
-        sources.append({step.member for step in next_plan.actions if isinstance(step, MigrateKeys | MigrateSlots)})
-        advance(world, next_plan)
-        world.settle()
+    sources = [{step.member for step in one if isinstance(step, MigrateKeys | MigrateSlots)} for one in passes(world)]
     assert_converged(world)
     assert max(map(len, sources)) == 1
     assert len(set[Member]().union(*sources)) == 3, "every shard is a source eventually"
@@ -267,11 +244,7 @@ def test_empty_shard_first_receives_single_slot() -> None:
     before = planned_layout(3)
     world = formed(target(3, 1, before), atomic=False)
     world.change_spec(target(4, 1, before))
-    sent: list[int] = []
-    while isinstance(next_plan := plan(world.spec, world.view()), Steps):
-        sent += [len(step.slots) for step in next_plan.actions if isinstance(step, MigrateKeys)]
-        advance(world, next_plan)
-        world.settle()
+    sent = [len(step.slots) for one in passes(world) for step in one if isinstance(step, MigrateKeys)]
     assert sent[:3] == [1, 1, 1], "one slot from each source"
     assert max(sent) > 1
 
@@ -283,18 +256,13 @@ def test_replica_takes_over_when_primary_is_lost_importing_first_slot(*, reverte
     world = formed(target(3, 1, before), atomic=False)
     world.change_spec(target(4, 1, before))
     world.phases = lambda: 4  # all keys are sent, but ownership has not changed
-    for _ in range(20):
-        next_plan = plan(world.spec, world.view())
-        assert isinstance(next_plan, Steps)
-        moves = [step for step in next_plan.actions if isinstance(step, MigrateKeys)]
-        for move in moves:
+    for planned in passes(world):
+        if world.at(new).data:
+            break
+        for move in (step for step in planned if isinstance(step, MigrateKeys)):
             key = (min(move.slots), "key in the first slot")
             world.at(move.member).data |= {key}
             world.data.add(key)
-        advance(world, next_plan)
-        world.settle()
-        if moves:
-            break
     assert world.at(new).data
     assert not world.at(new).slots
     world.phases = lambda: PHASES

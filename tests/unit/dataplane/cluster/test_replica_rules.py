@@ -59,3 +59,7 @@ def test_one_member_detaches_when_whole_shard_replicates_another() -> None:
     world.settle()
     assert views.actions(spec, world.view()) == (Detach(S20),)
     assert "in sync" in views.waits(spec, change(change(world.view(), S20, link=DOWN), S21, link=DOWN))
+
+
+def test_roles_are_kept_after_failover() -> None:
+    assert plan(SPEC, formed(replace(SPEC, primaries={1: 1})).view()) == Done()

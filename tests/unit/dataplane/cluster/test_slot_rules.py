@@ -7,7 +7,18 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.dataplane.cluster import views
-from tests.unit.dataplane.cluster.views import S00, S01, S10, S11, S20, SPEC, absent, change, formed
+from tests.unit.dataplane.cluster.views import (
+    S00,
+    S01,
+    S10,
+    S11,
+    S20,
+    SPEC,
+    absent,
+    actions_of,
+    change,
+    formed,
+)
 from valkeyctl.dataplane.cluster.conditions import report as report_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots import migration_order
@@ -18,6 +29,14 @@ from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import Role
 
 FORMED = replace(SPEC, formed=True)
+#: A spec that moves most slots of shard 0 to shard 1.
+MOVED = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
+
+
+def test_even_layout_of_another_tool_is_adopted() -> None:
+    """A different shard has the extra slot."""
+    existing = parse_layout({0: "0-5460", 1: "5461-10922", 2: "10923-16383"})
+    assert plan(SPEC, formed(replace(SPEC, layout=existing, explicit=True)).view()) == Done()
 
 
 def test_deleted_slots_return_to_owner_known_by_peers() -> None:
@@ -41,13 +60,12 @@ def test_stale_ownership_is_dropped_before_slots_are_assigned() -> None:
 
 
 def test_misplaced_slots_are_migrated_to_match_layout() -> None:
-    desired = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     world = formed()
     to_id = world.at(S10).node_id
-    assert views.actions(desired, world.view()) == (MigrateSlots(S00, S10, to_id, SlotSet.span(100, 5460)),)
-    no_migration = replace(desired, allow_migration=False)
+    assert views.actions(MOVED, world.view()) == (MigrateSlots(S00, S10, to_id, SlotSet.span(100, 5460)),)
+    no_migration = replace(MOVED, allow_migration=False)
     assert "5,361 slots must move to another shard" in views.blocked(no_migration, world.view()).reason
-    assert report_of(desired, formed().view()).condition("SlotsCovered").reason == "SlotsMisplaced"
+    assert report_of(MOVED, formed().view()).condition("SlotsCovered").reason == "SlotsMisplaced"
 
 
 def test_empty_one_of_two_owners_in_shard_drops_its_slots() -> None:
@@ -67,7 +85,7 @@ def test_nodes_with_conflicting_slots_and_data_do_not_meet() -> None:
     next_plan = plan(SPEC, world.view())
     assert "are not connected, both claim slots 0-5460, and both hold keys" in repr(next_plan)
     world.at(S20).slots, world.at(S20).epoch = SPEC.layout[2], 3
-    assert not [step for step in views.actions(SPEC, world.view()) if isinstance(step, Meet)]
+    assert not actions_of(Meet, SPEC, world.view())
     world.at(S10).data = frozenset()
     assert DropSlots(S10, SlotSet.span(0, 5460)) in views.actions(SPEC, world.view())
 
@@ -101,7 +119,7 @@ def test_open_slots_are_closed_or_completed() -> None:
 def test_open_slot_with_unreachable_target_stays_open() -> None:
     world = formed()
     view = change(world.view(), S00, migrating={77: world.at(S10).node_id})
-    assert not [s for s in views.actions(SPEC, views.unreachable(view, S10)) if isinstance(s, CloseSlot)]
+    assert not actions_of(CloseSlot, SPEC, views.unreachable(view, S10))
 
 
 def test_keys_outside_database_0_block_key_by_key_migration() -> None:
@@ -109,12 +127,11 @@ def test_keys_outside_database_0_block_key_by_key_migration() -> None:
     world = formed()
     other = world.at(S10).node_id
     begun = change(world.view(), S00, migrating={77: other})
-    atomic = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
-    key_by_key = replace(atomic, migration=Migration(method="keys"))
+    key_by_key = replace(MOVED, migration=Migration(method="keys"))
     assert [type(step) for step in views.actions(key_by_key, world.view())] == [MigrateKeys]
     multi_db = change(world.view(), S00, other_databases=True)
     assert "s0-0 holds keys outside database 0" in views.blocked(key_by_key, multi_db).reason
-    assert [type(step) for step in views.actions(atomic, multi_db)] == [MigrateSlots], (
+    assert [type(step) for step in views.actions(MOVED, multi_db)] == [MigrateSlots], (
         "atomic migration covers all databases"
     )
     # An open slot is closed if the target cannot hold any of its keys. Otherwise the plan is blocked.
@@ -126,23 +143,21 @@ def test_keys_outside_database_0_block_key_by_key_migration() -> None:
 
 def test_slots_are_not_migrated_to_older_server() -> None:
     """During a partial upgrade, an upgraded node can be a target but not a source."""
-    desired = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     newer_source = change(formed().view(), S10, version="8.1.8")
-    blocked = views.blocked(desired, newer_source)
+    blocked = views.blocked(MOVED, newer_source)
     assert "s0-0 runs Valkey 9.1.2 and s1-0 runs 8.1.8, which cannot read the keys of a newer server" in blocked.reason
     assert '`version: "9.1"` and `shards: 3`' in blocked.remedy
     older_source = change(formed().view(), S00, version="8.1.8")
-    assert [type(step) for step in views.actions(desired, older_source)] == [MigrateKeys]
+    assert [type(step) for step in views.actions(MOVED, older_source)] == [MigrateKeys]
 
 
 def test_open_slot_does_not_force_key_by_key_for_other_slots() -> None:
-    desired = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     world = formed()
     begun = change(world.view(), S00, migrating={177: world.at(S10).node_id})
-    [step] = views.actions(desired, begun)
+    [step] = views.actions(MOVED, begun)
     assert isinstance(step, MigrateKeys)
     assert step.slots == step.begun == SlotSet.span(177, 177)
-    key_by_key = replace(desired, migration=Migration(method="keys"))
+    key_by_key = replace(MOVED, migration=Migration(method="keys"))
     [step] = views.actions(key_by_key, begun)
     assert isinstance(step, MigrateKeys)
     assert len(step.slots) > 1
@@ -150,9 +165,8 @@ def test_open_slot_does_not_force_key_by_key_for_other_slots() -> None:
 
 def test_large_dataset_is_migrated_in_batches() -> None:
     """A single job would report no progress for minutes."""
-    desired = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     whole, batches = (
-        views.actions(desired, change(formed().view(), S00, keys=1000, dataset_bytes=size))
+        views.actions(MOVED, change(formed().view(), S00, keys=1000, dataset_bytes=size))
         for size in (1 << 20, 100 << 30)
     )
     (all_at_once,), (some,) = whole, batches
@@ -165,8 +179,7 @@ def test_batch_is_stable_under_concurrent_writes(monkeypatch: pytest.MonkeyPatch
     """Failures are counted per step, so a retry must produce an equal step."""
     monkeypatch.setattr(migration_order, "MAX_KEYS_PER_JOB", 1000)
     monkeypatch.setattr(migration_order, "MAX_OPEN_KEYS", 100)
-    desired = replace(SPEC, layout=parse_layout({0: "0-99", 1: "100-10921", 2: "10922-16383"}), explicit=True)
     view = formed().view()
-    for spec in (desired, replace(desired, migration=Migration(method="keys"))):
+    for spec in (MOVED, replace(MOVED, migration=Migration(method="keys"))):
         batches = {views.actions(spec, change(view, S00, keys=40_000 + written)) for written in (0, 7, 300, 1000)}
         assert len(batches) == 1

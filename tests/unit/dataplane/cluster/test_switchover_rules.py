@@ -17,9 +17,12 @@ from tests.unit.dataplane.cluster.views import (
     S21,
     SPEC,
     absent,
+    actions_of,
     change,
     change_peers,
+    described,
     formed,
+    passes,
 )
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan as plan_of
@@ -35,7 +38,7 @@ REQUESTED = replace(SPEC, formed=True, primaries={0: 1, 2: 1})
 
 
 def switchovers(spec: Spec, view: View) -> list[ClusterSwitchover]:
-    return [step for step in views.actions(spec, view) if isinstance(step, ClusterSwitchover)]
+    return actions_of(ClusterSwitchover, spec, view)
 
 
 def test_switchovers_run_one_shard_at_a_time() -> None:
@@ -52,10 +55,8 @@ def test_switchovers_run_one_shard_at_a_time() -> None:
 
 def test_switchover_waits_for_replica_sync() -> None:
     view = change(formed().view(), S01, link=DOWN)
-    next_plan = plan_of(REQUESTED, view)
-    assert isinstance(next_plan, Steps)
     assert switchovers(REQUESTED, view) == [ClusterSwitchover(S21, S20)], "the other shard is not held up"
-    assert "s0-1: wait until it is in sync with s0-0" in next_plan.describe()
+    assert "s0-1: wait until it is in sync with s0-0" in described(REQUESTED, view)
 
 
 def test_no_switchover_to_replica_with_failing_disk() -> None:
@@ -183,10 +184,7 @@ def test_scale_in_ignores_drained_shards() -> None:
     world = formed(six)
     world.change_spec(Spec("t", 3, 1, planned_layout(3), formed=True))
     assert isinstance(plan_scale_in(six, world.view(), keep=1), Done)
-    while isinstance(next_plan := plan_of(world.spec, world.view()), Steps):
-        for step in next_plan.actions:
-            world.apply(step)
-        world.settle()
+    list(passes(world))
     assert plan_scale_in(six, world.view(), keep=1) == Done()
     without = absent(world.view(), S00)
     assert isinstance(plan_scale_in(six, without, keep=1), Steps), "a shard that owns slots is still awaited"

@@ -17,6 +17,7 @@ from tests.unit.dataplane.cluster.views import (
     S21,
     SPEC,
     absent,
+    actions_of,
     change,
     change_peers,
     formed,
@@ -29,9 +30,9 @@ from valkeyctl.operations.topology.cluster import describe_forced_steps
 TAKEOVER = replace(SPEC, formed=True, takeover_after_s=30.0)
 
 
-def view_without(*members: Member, for_s: float = 60.0) -> View:
+def view_without(*members: Member, for_s: float = 60.0, replicas: int = 1) -> View:
     """Return the view of a formed cluster in which the Pods of `members` are absent and marked failed."""
-    world = formed()
+    world = formed(replace(SPEC, replicas=replicas))
     for member in members:
         world.nodes[world.current.pop(member)].alive = False
     world.mark_failed_nodes()
@@ -124,20 +125,13 @@ def test_loading_member_delays_takeover() -> None:
     """A replica with older data may finish loading much earlier."""
     assert views.actions(TAKEOVER, loading(view_without(S00, S10), S10)) == ()
     spec = replace(TAKEOVER, replicas=2)
-    world = formed(spec)
-    for member in (S00, S10, Member(0, 2)):
-        world.nodes[world.current.pop(member)].alive = False
-    world.mark_failed_nodes()
-    assert views.actions(spec, loading(world.view(), Member(0, 2))) == (TakeOver(S11),)
+    view = view_without(S00, S10, Member(0, 2), replicas=2)
+    assert views.actions(spec, loading(view, Member(0, 2))) == (TakeOver(S11),)
 
 
 def test_takeover_waits_for_recently_lost_replica() -> None:
     spec = replace(TAKEOVER, replicas=2)
-    world = formed(spec)
-    for member in (S00, S10, Member(0, 2)):
-        world.nodes[world.current.pop(member)].alive = False
-    world.mark_failed_nodes()
-    view = world.view()
+    view = view_without(S00, S10, Member(0, 2), replicas=2)
     assert views.actions(spec, view) == (TakeOver(S01), TakeOver(S11))
     late = View({**view.outcomes, Member(0, 2): Absent(Member(0, 2), 5.0)})
     assert views.actions(spec, late) == (TakeOver(S11),)
@@ -145,11 +139,8 @@ def test_takeover_waits_for_recently_lost_replica() -> None:
 
 def test_replica_with_highest_offset_takes_over() -> None:
     spec = replace(TAKEOVER, replicas=2)
-    world = formed(spec)
-    for member in (S00, S10):
-        world.nodes[world.current.pop(member)].alive = False
-    world.mark_failed_nodes()
-    view = change(change(world.view(), S01, offset=100, keys=9), Member(0, 2), offset=101, keys=1)
+    view = view_without(S00, S10, replicas=2)
+    view = change(change(view, S01, offset=100, keys=9), Member(0, 2), offset=101, keys=1)
     assert TakeOver(Member(0, 2)) in views.actions(spec, view)
     assert TakeOver(S01) not in views.actions(spec, view)
 
@@ -158,7 +149,7 @@ def test_no_takeover_while_any_node_reaches_the_primary() -> None:
     view = view_without(S00, S10)
     gone = next(node_id for node_id, peer in view.nodes[S20].peers.items() if peer.host.startswith("t-s0-0"))
     view = change_peers(view, gone, [S21], lambda p: replace(p, failed=False, suspect=False, linked=True))
-    assert not [step for step in views.actions(TAKEOVER, view) if isinstance(step, TakeOver)]
+    assert not actions_of(TakeOver, TAKEOVER, view)
 
 
 def test_persistent_cluster_with_empty_volumes_requires_consent() -> None:
@@ -173,9 +164,9 @@ def test_persistent_cluster_with_empty_volumes_requires_consent() -> None:
     assert "all its volumes are empty" in blocked.reason
     assert "allowDataLoss" in blocked.remedy
     consented = replace(spec, accept_data_loss=True)
-    assert len([s for s in views.actions(consented, world.view()) if isinstance(s, AssignSlots)]) == 3
+    assert len(actions_of(AssignSlots, consented, world.view())) == 3
     first = replace(spec, formed=False)
-    assert len([s for s in views.actions(first, views.World(first).view()) if isinstance(s, AssignSlots)]) == 3
+    assert len(actions_of(AssignSlots, first, views.World(first).view())) == 3
 
 
 def test_absent_member_is_awaited_when_other_volumes_are_empty() -> None:

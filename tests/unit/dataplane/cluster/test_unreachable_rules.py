@@ -7,11 +7,20 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.dataplane.cluster import views
-from tests.unit.dataplane.cluster.views import S00, S01, S21, SPEC, absent, change_peers, formed
+from tests.unit.dataplane.cluster.views import (
+    S00,
+    S01,
+    S21,
+    SPEC,
+    absent,
+    actions_of,
+    change_peers,
+    formed,
+)
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.cluster.steps import AssignSlots, Forget
-from valkeyctl.dataplane.view import UnreachableReason
+from valkeyctl.dataplane.view import ACCESS_DENIED, UnreachableReason
 
 
 @pytest.mark.parametrize("formed_before", [False, True])
@@ -22,7 +31,7 @@ def test_absent_member_is_awaited_before_slots_are_assigned(formed_before: bool)
     consenting = replace(spec, accept_data_loss=True)
     at_first, later = absent(fresh, S21, for_s=1.0), absent(fresh, S21, for_s=60.0)
     assert "s2-1 responds: it may own slots 0-5460" in repr(plan(spec, at_first))
-    assert not [step for step in views.actions(spec, at_first) if isinstance(step, AssignSlots)]
+    assert not actions_of(AssignSlots, spec, at_first)
     assert (AssignSlots(S00, SPEC.layout[0]) in views.actions(spec, later)) is not formed_before
     assert AssignSlots(S00, SPEC.layout[0], lost=formed_before) in views.actions(consenting, later)
     assert ("set `allowDataLoss: true`" in repr(plan(spec, later))) is formed_before
@@ -35,11 +44,7 @@ def test_member_without_data_is_awaited_only_until_timeout() -> None:
     fresh = views.World(spec).view()
     at_first, later = absent(fresh, S21, for_s=1.0), absent(fresh, S21, for_s=60.0)
     without_data = frozenset({S21})
-    assert not [
-        step
-        for step in views.actions(spec, replace(at_first, without_data=without_data))
-        if isinstance(step, AssignSlots)
-    ]
+    assert not actions_of(AssignSlots, spec, replace(at_first, without_data=without_data))
     assert AssignSlots(S00, SPEC.layout[0], lost=True) in views.actions(spec, replace(later, without_data=without_data))
 
 
@@ -60,16 +65,7 @@ def test_next_ordinal_becomes_primary_when_first_stays_absent() -> None:
     assert AssignSlots(S01, SPEC.layout[0]) in steps
 
 
-@pytest.mark.parametrize(
-    "reason",
-    [
-        UnreachableReason.TIMEOUT,
-        UnreachableReason.CONNECT_FAILED,
-        UnreachableReason.LOADING,
-        UnreachableReason.INVALID_REPLY,
-        UnreachableReason.ERROR_REPLY,
-    ],
-)
+@pytest.mark.parametrize("reason", sorted(set(UnreachableReason) - ACCESS_DENIED))
 def test_unreachable_member_is_awaited_not_replaced(reason: UnreachableReason) -> None:
     for member in (S00, S01):
         reasons = views.waits(SPEC, views.unreachable(formed().view(), member, reason))
@@ -85,10 +81,8 @@ def test_auth_or_acl_failure_blocks(reason: UnreachableReason) -> None:
 
 def test_loading_member_is_kept_and_its_old_id_is_forgotten() -> None:
     world = formed()
-    current_id, former = (
-        world.at(S21).node_id,
-        views.foreign_peer(7, host=world.endpoint(world.at(S21)).host, slots=SlotSet()),
-    )
+    current_id = world.at(S21).node_id
+    former = views.foreign_peer(7, host=world.endpoint(world.at(S21)).host, slots=SlotSet())
     view = views.add_peer(world.view(), former, [S00])
     view = views.unreachable(view, S21, UnreachableReason.LOADING, node_id=current_id)
     assert views.actions(SPEC, view) == (Forget(S00, former.node_id, "s2-1"),)

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import replace
+from types import UnionType
+from typing import Any
 
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
@@ -15,20 +17,36 @@ from valkeyctl.dataplane.view import Absent, NodeView, Peer, ReplicaLink, Unreac
 
 SPEC = Spec("t", 3, 1, planned_layout(3))
 S00, S01, S10, S11, S20, S21 = SPEC.members
+MAX_PASSES = 1000
 DOWN = ReplicaLink(up=False, syncing=False, was_up=True)
 
 
 def formed(spec: Spec = SPEC, *, keys: bool = True, version: str = "9.1.2") -> World:
     """Return a model that matches its spec. With `keys`, every shard holds a key."""
     world = World(spec, version)
-    while isinstance(next_plan := plan(spec, world.view()), Steps):
-        for step in next_plan.actions:
-            world.apply(step)
-        world.settle()
+    list(passes(world))
     for member in spec.members if keys else ():
         world.write(member)
     world.settle()
     return world
+
+
+def passes(world: World) -> Iterator[tuple[Action, ...]]:
+    """Yield the steps of each pass before they are applied, until the plan is done or blocked."""
+    for _ in range(MAX_PASSES):
+        if not isinstance(next_plan := plan(world.spec, world.view()), Steps):
+            return
+        yield next_plan.actions
+        for step in next_plan.actions:
+            world.apply(step)
+            world.check()
+        world.settle()
+    raise AssertionError(f"not converged after {MAX_PASSES} passes")
+
+
+def run_until(world: World, condition: Callable[[], object]) -> None:
+    """Reconcile until `condition` holds between two passes."""
+    assert any(condition() for _ in passes(world)) or condition()
 
 
 def change(view: View, member: Member, **fields: object) -> View:
@@ -96,12 +114,22 @@ def actions(spec: Spec, view: View) -> tuple[Action, ...]:
     return next_plan.actions if isinstance(next_plan, Steps) else ()
 
 
-def waits(spec: Spec, view: View) -> str:
-    """Assert that the plan only waits, and return its reasons as one string."""
+def actions_of(kind: type | UnionType, spec: Spec, view: View) -> list[Any]:
+    """Return the steps of the plan that are instances of `kind`."""
+    return [step for step in actions(spec, view) if isinstance(step, kind)]
+
+
+def described(spec: Spec, view: View) -> str:
+    """Assert that the plan is neither done nor blocked, and return its steps and waits as one string."""
     next_plan = plan(spec, view)
     assert isinstance(next_plan, Steps), next_plan
-    assert not next_plan.actions, next_plan.describe()
     return "; ".join(next_plan.describe())
+
+
+def waits(spec: Spec, view: View) -> str:
+    """Assert that the plan only waits, and return its reasons as one string."""
+    assert not actions(spec, view), described(spec, view)
+    return described(spec, view)
 
 
 def blocked(spec: Spec, view: View) -> Blocked:

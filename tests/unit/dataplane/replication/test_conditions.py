@@ -1,18 +1,20 @@
-"""Tests for combining the server, Sentinel and endpoint conditions into one report."""
+"""Tests for the server, Sentinel and endpoint conditions, and for the report that combines them."""
 
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
 from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, change, formed, gone
+from tests.unit.dataplane.sentinel.views import FOREIGN_ADDRESS, monitoring, unreachable_sentinel, with_sentinel
 from tests.unit.dataplane.sentinel.views import SPEC as SENTINEL_SPEC
-from tests.unit.dataplane.sentinel.views import monitoring
 from tests.unit.dataplane.sentinel.world import formed as formed_sentinels
 from valkeyctl.dataplane.replication.conditions import ENDPOINTS, combine_reports, report
-from valkeyctl.dataplane.sentinel.conditions import report_sentinels
-from valkeyctl.dataplane.view import Condition, Phase, Status
+from valkeyctl.dataplane.sentinel.conditions import AGREE, PRESENT, QUORUM, report_sentinels
+from valkeyctl.dataplane.sentinel.model import sentinel
+from valkeyctl.dataplane.view import Absent, Condition, Phase, Status
 
 SERVERS = report(SPEC, formed().view())
 SENTINELS = report_sentinels(SENTINEL_SPEC, formed_sentinels().view())
@@ -26,12 +28,6 @@ def test_healthy_group_is_ready() -> None:
     assert {one.status for one in combined.conditions} == {Status.TRUE}
     assert combined.conditions[0].type == "Ready"
     assert (combined.primary, combined.primaries, combined.server_version) == ("t-s0-0", {"s0": "t-s0-0"}, "9.1.2")
-
-
-def test_sentinel_conditions_are_omitted_without_sentinels() -> None:
-    assert {one.type for one in combine_reports(SERVERS, formed=True).conditions} == {
-        *("Ready", "MembersPresent", "OnePrimary", "ReplicasInSync")
-    }
 
 
 @pytest.mark.parametrize(("formed_once", "phase"), [(True, Phase.DEGRADED), (False, Phase.INITIALIZING)])
@@ -85,3 +81,18 @@ def test_missing_primary_is_degraded_until_reconcile_fails() -> None:
     assert (combined.phase, combined.phase_after_failure) == (Phase.DEGRADED, Phase.FAILED)
     combined = combine_reports(report(formed_once, gone(formed().view(), C)), SENTINELS, ENDPOINTS_CURRENT, formed=True)
     assert (combined.phase, combined.phase_after_failure) == (Phase.DEGRADED, Phase.DEGRADED)
+
+
+def test_sentinel_conditions_report_their_cause() -> None:
+    view, report_of = formed_sentinels().view(), partial(report_sentinels, SENTINEL_SPEC)
+    assert [c.reason for c in SENTINELS.conditions] == ["AllReachable", "AllAgree", "Reachable"]
+    missing = report_of(unreachable_sentinel(view, 2))
+    assert not missing.ready
+    assert missing.condition(PRESENT).message == "sentinel-2: no answer"
+    assert missing.condition(AGREE).status is Status.UNKNOWN
+    absent = replace(view, outcomes={**view.outcomes, sentinel(0): Absent(sentinel(0))})
+    assert report_of(absent).condition(PRESENT).reason == "PodAbsent"
+    alone = report_of(with_sentinel(view, 1, lambda one: replace(one, reaches_quorum=False, quorum_error="1 usable")))
+    assert (alone.ready, alone.condition(QUORUM).message) == (False, "sentinel-1: 1 usable")
+    disagreeing = report_of(monitoring(view, 1, address=FOREIGN_ADDRESS))
+    assert disagreeing.condition(AGREE).message == "sentinel-1 monitors elsewhere:6379, not s0-0"

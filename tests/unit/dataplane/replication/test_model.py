@@ -64,19 +64,15 @@ def test_primary_is_parsed() -> None:
     assert node.announced_host == ENDPOINT.host
     assert node.aof_enabled
     assert node.has_backlog
-    assert not node.cluster_mode
+    assert (node.cluster_mode, node.good_replicas, node.memory) == (False, None, None)
 
 
-def test_good_replica_count_is_parsed_when_present() -> None:
-    assert read(PRIMARY).good_replicas is None
-    assert read({**PRIMARY, "min_slaves_good_slaves": "0"}).good_replicas == 0
-
-
-def test_memory_is_parsed_when_present() -> None:
-    assert read(PRIMARY).memory is None
-    memory = read({**PRIMARY, "used_memory": "9", "maxmemory": "9", "maxmemory_policy": "volatile-lru"}).memory
-    assert memory is not None
-    assert (memory.limit, memory.counted, memory.keys, memory.expiring) == (9, 9, 7, 1)
+def test_optional_fields_are_parsed() -> None:
+    fields = {"min_slaves_good_slaves": "0", "cluster_enabled": "1", "used_memory": "9", "maxmemory": "9"}
+    node = read(PRIMARY | fields, [b"replica-announce-ip", b"", b"replica-priority", b"101"])
+    assert (node.good_replicas, node.cluster_mode, node.priority) == (0, True, 101)
+    assert node.memory is not None
+    assert (node.memory.limit, node.memory.counted, node.memory.keys, node.memory.expiring) == (9, 9, 7, 1)
 
 
 def test_replica_and_its_history_are_parsed() -> None:
@@ -111,10 +107,6 @@ def test_replica_offset_0_or_1_means_no_offset(offset: str) -> None:
 )
 def test_switchover_state_is_parsed(reported: str, state: SwitchoverState) -> None:
     assert read({**PRIMARY, "master_failover_state": reported}).switchover is state
-
-
-def test_cluster_mode_is_detected() -> None:
-    assert read({**PRIMARY, "cluster_enabled": "1"}).cluster_mode
 
 
 @pytest.mark.parametrize("field", ["loading", "async_loading"])

@@ -12,14 +12,7 @@ from dataclasses import dataclass, field, replace
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication import steps
-from valkeyctl.dataplane.replication.model import (
-    History,
-    Outcome,
-    ReplicationSpec,
-    ReplicationView,
-    ServerView,
-    SwitchoverState,
-)
+from valkeyctl.dataplane.replication.model import History, Outcome, ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.state import Lineage
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import Absent, ReplicaLink, Role, Unreachable, UnreachableReason
@@ -63,7 +56,6 @@ class World:
     aof_enabled: bool = False
     current: dict[Member, Server] = field(default_factory=dict[Member, Server])
     numbers: itertools.count[int] = field(default_factory=lambda: itertools.count(1))
-    promoted: int = 0
     now: int = 0
 
     def __post_init__(self) -> None:
@@ -164,7 +156,6 @@ class World:
                 for other in self.all
                 if other.upstream == member and other.linked
             ),
-            switchover=SwitchoverState.NONE,
             uptime_s=self.now - server.started_at,
             link_down_s=self.now - server.disconnected_at if server.was_linked and not server.linked else None,
             has_backlog=not replica and server.followed,
@@ -225,7 +216,6 @@ class World:
             )
         server.role, server.upstream, server.linked = Role.PRIMARY, None, False
         server.history = self._shifted(server.history)
-        self.promoted += 1
 
     def _replicate(self, server: Server, primary: Server, *, announced: bool) -> None:
         _ensure(server is not primary, "a server cannot replicate itself")

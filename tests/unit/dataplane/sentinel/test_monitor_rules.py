@@ -9,6 +9,7 @@ from tests.unit.dataplane.sentinel.views import (
     SPEC,
     actions,
     monitoring,
+    planned,
     unreachable_sentinel,
     with_cached_replica,
     with_server,
@@ -16,7 +17,8 @@ from tests.unit.dataplane.sentinel.views import (
 )
 from tests.unit.dataplane.sentinel.world import NAME, address, formed, member, spec_of
 from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.reconcile.plan import Blocked, Steps
+from valkeyctl.dataplane.reconcile.plan import Blocked
+from valkeyctl.dataplane.replication.model import SwitchoverState
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.conditions import AGREE, report_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, SentinelsView, sentinel
@@ -36,20 +38,14 @@ def test_unconfigured_sentinels_are_all_configured_at_once() -> None:
 def test_wrong_sentinels_are_corrected_one_at_a_time_after_delay(wrong_address: Address) -> None:
     world = formed(spec_of(sentinels=5))
     view = monitoring(monitoring(world.view(), 1, address=wrong_address), 3, address=wrong_address)
-    next_plan = plan(world.spec, view)
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == (steps.Remonitor(sentinel(1), NAME, address(0), 3, Parameters()),)
-    assert next_plan.actions[0].confirm_after_s >= 3 * 2, (
-        "the Sentinels get three hello periods to correct it themselves"
-    )
+    assert planned(view, world.spec) == (steps.Remonitor(sentinel(1), NAME, address(0), 3, Parameters()),)
+    assert steps.Remonitor.confirm_after_s >= 3 * 2, "the Sentinels get three hello periods to correct it themselves"
 
 
 def test_wrong_primary_with_higher_epoch_is_removed_first() -> None:
     world = formed()
     view = monitoring(world.view(), 2, address=FOREIGN_ADDRESS, config_epoch=4)
-    next_plan = plan(world.spec, view)
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == (steps.RemoveWrongPrimary(sentinel(2), NAME),)
+    assert planned(view, world.spec) == (steps.RemoveWrongPrimary(sentinel(2), NAME),)
 
 
 def test_no_correction_while_majority_is_unreachable() -> None:
@@ -57,9 +53,7 @@ def test_no_correction_while_majority_is_unreachable() -> None:
     view = monitoring(world.view(), 0, address=FOREIGN_ADDRESS)
     for ordinal in (2, 3, 4):
         view = unreachable_sentinel(view, ordinal)
-    next_plan = plan(world.spec, view)
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == ()
+    assert planned(view, world.spec) == ()
 
 
 @pytest.mark.parametrize("flag", ["down", "objectively_down", "failing_over"])
@@ -68,27 +62,24 @@ def test_failover_is_not_disturbed(flag: str) -> None:
     world = formed()
     world.sentinels[1] = None  # would otherwise get a Monitor step
     view = monitoring(without_server(world.view(), 0), 0, **{flag: True})
-    next_plan = plan(world.spec, view)
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == ()
-    assert next_plan.waits
+    assert planned(view) == ()
 
 
 @pytest.mark.parametrize("ordinal", [0, 1])
 def test_no_steps_while_sentinel_or_server_reports_failover(ordinal: int) -> None:
     world = formed()
     view = monitoring(world.view(), 2, parameters=Parameters(1, 1, 1))
-    busy = monitoring(view, 0, failing_over=True) if ordinal else with_server(view, 0, failing_over=True)
-    assert isinstance(plan(world.spec, view), Steps)
-    next_plan = plan(world.spec, busy)
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == ()
+    busy = (
+        monitoring(view, 0, failing_over=True) if ordinal else with_server(view, 0, switchover=SwitchoverState.WAITING)
+    )
+    assert planned(view)
+    assert planned(busy, world.spec) == ()
     assert report_sentinels(world.spec, busy).condition(AGREE).reason == "FailingOver"
 
 
 def two_primaries(newer: int, older: int) -> SentinelsView:
     """Return a view in which member 1 was promoted, one Sentinel knows it, and member 0 is still a primary."""
-    view = with_server(formed().view(), 1, role=Role.PRIMARY, primary=None, link=None)
+    view = with_server(formed().view(), 1, role=Role.PRIMARY, upstream=None, link=None)
     view = monitoring(view, 0, address=address(1), config_epoch=newer)
     for ordinal in (1, 2):
         view = monitoring(view, ordinal, config_epoch=older)
@@ -118,7 +109,7 @@ def test_highest_epoch_is_ignored_if_server_is_not_primary() -> None:
 
 def test_two_unmonitored_primaries_block() -> None:
     world = formed()
-    view = with_server(world.view(), 1, role=Role.PRIMARY, primary=None, link=None)
+    view = with_server(world.view(), 1, role=Role.PRIMARY, upstream=None, link=None)
     for ordinal in range(3):
         view = monitoring(view, ordinal, address=FOREIGN_ADDRESS)
     next_plan = plan(world.spec, view)
@@ -130,18 +121,15 @@ def test_two_unmonitored_primaries_block() -> None:
 
 def test_other_primary_is_not_adopted_while_monitored_one_is_absent() -> None:
     """An empty server may start as a primary before the Sentinels fail over."""
-    view = with_server(without_server(formed().view(), 0), 1, role=Role.PRIMARY, primary=None, link=None)
+    view = with_server(without_server(formed().view(), 0), 1, role=Role.PRIMARY, upstream=None, link=None)
     assert SentinelState(SPEC, view).primary is None
-    next_plan = plan(SPEC, view)
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == ()
+    assert planned(view) == ()
 
 
 def test_foreign_primary_is_removed_everywhere_before_monitoring() -> None:
     world = formed()
     for ordinal in range(3):
-        state = world.sentinels[ordinal]
-        assert state is not None
+        state = world.at(ordinal)
         state.at, state.epoch, state.replicas = FOREIGN_ADDRESS, 3, {}
     assert [type(step) for step in actions(world)] == [steps.RemoveWrongPrimary] * 3
     world.apply(actions(world)[0])
@@ -159,11 +147,8 @@ def test_moved_primary_is_followed_after_priorities_are_set() -> None:
         (steps.SetPriority, member(0)),
         (steps.SetPriority, member(1)),
     ]
-    next_plan = plan(
-        world.spec, with_cached_replica(with_cached_replica(world.view(), 0, priority=101), 1, priority=101)
-    )
-    assert isinstance(next_plan, Steps)
-    assert {type(step) for step in next_plan.actions} == {steps.SetPriority}, "cached priorities can change at any time"
+    cached = with_cached_replica(with_cached_replica(world.view(), 0, priority=101), 1, priority=101)
+    assert {type(step) for step in planned(cached)} == {steps.SetPriority}, "cached priorities can change at any time"
     for step in actions(world):
         world.apply(step)
     world.settle()

@@ -1,17 +1,15 @@
-"""Tests for parsing Sentinel and server replies, and for rejecting malformed ones."""
+"""Tests for parsing Sentinel replies, and for rejecting malformed ones."""
 
 from __future__ import annotations
 
 import pytest
 
-from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.model import Address, Endpoint
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
 from valkeyctl.dataplane.sentinel.parse import sentinel_reply
-from valkeyctl.dataplane.view import Role
 
 ENDPOINT = Endpoint(sentinel(0), "t-sentinel-0", "t-sentinel-0.t", "10.1.0.1", 26379)
-SERVER_ENDPOINT = Endpoint(Member(0, 1), "t-s0-1", "t-s0-1.t", "10.0.0.1")
 ID, OTHER = b"a" * 40, b"b" * 40
 INFO = b"# Server\r\nredis_version:7.2.4\r\nvalkey_version:9.1.2\r\n# Sentinel\r\nsentinel_tilt:0\r\n"
 MASTER = (
@@ -29,22 +27,12 @@ PEER = (
 ).split()
 PERIODS = [b"INFO-PERIOD", b"10000", b"PING-PERIOD", b"1000"]
 REPLIES: list[object] = [INFO, ID, MASTER, [REPLICA], [PEER], b"OK 2 usable Sentinels.", PERIODS]
-REPLICATION = (
-    b"valkey_version:8.1.8\r\nrun_id:z\r\nuptime_in_seconds:7\r\nloading:0\r\nasync_loading:0\r\nrole:slave\r\nmaster_host:t-s0-0.t\r\nmaster_port:6379\r\n"
-    b"master_link_status:up\r\nmaster_sync_in_progress:0\r\nslave_repl_offset:12\r\nmaster_repl_offset:12\r\n"
-    b"master_failover_state:no-failover\r\n"
-)
-PRIORITY = [b"replica-priority", b"100"]
 
 
 def test_sentinel_replies_are_parsed() -> None:
     parsed = observe.sentinel_view(ENDPOINT, REPLIES, {})
-    assert (parsed.sentinel_id, parsed.version, parsed.in_tilt, parsed.reaches_quorum) == (
-        "a" * 40,
-        "9.1.2",
-        False,
-        True,
-    )
+    assert (parsed.sentinel_id, parsed.version) == ("a" * 40, "9.1.2")
+    assert (parsed.in_tilt, parsed.reaches_quorum) == (False, True)
     monitored = parsed.monitored
     assert monitored is not None
     assert monitored.address == Address("t-s0-0.t", 6379)
@@ -120,30 +108,3 @@ def test_only_the_planner_requires_every_field() -> None:
     assert sentinel_reply(primary, [], [], strict=False).run_ids == (("a", "x", 0),)
     with pytest.raises(KeyError):
         observe.sentinel_view(ENDPOINT, [INFO, ID, primary, *REPLIES[3:]], {})
-
-
-def test_server_replies_are_parsed() -> None:
-    parsed = observe.server_view(SERVER_ENDPOINT, [REPLICATION, PRIORITY])
-    assert parsed is not None
-    assert (parsed.role, parsed.primary, parsed.priority, parsed.offset) == (
-        Role.REPLICA,
-        Address("t-s0-0.t", 6379),
-        100,
-        12,
-    )
-    assert (parsed.run_id, parsed.uptime_s) == ("z", 7)
-    assert parsed.link is not None
-    assert parsed.link.up
-    primary = REPLICATION.replace(b"role:slave", b"role:master").replace(b"no-failover", b"waiting-for-sync")
-    parsed = observe.server_view(
-        SERVER_ENDPOINT, [primary + b"slave0:ip=t-s0-1.t,port=6379,state=online\r\nslave_priority:1\r\n", PRIORITY]
-    )
-    assert parsed is not None
-    assert (parsed.role, parsed.replicas, parsed.failing_over) == (Role.PRIMARY, (Address("t-s0-1.t", 6379),), True)
-    assert observe.server_view(SERVER_ENDPOINT, [REPLICATION.replace(b"\nloading:0", b"\nloading:1"), PRIORITY]) is None
-
-
-@pytest.mark.parametrize("replies", [[b"", PRIORITY], [REPLICATION, []], [REPLICATION, b"100"], [7, PRIORITY]])
-def test_malformed_server_reply_is_rejected(replies: list[object]) -> None:
-    with pytest.raises((ValueError, LookupError)):
-        observe.server_view(SERVER_ENDPOINT, replies)

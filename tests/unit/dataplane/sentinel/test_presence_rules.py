@@ -21,7 +21,7 @@ def test_reconcile_waits_until_every_sentinel_reaches_replicas(fields: dict[str,
     """After a rollout, the last Sentinel cannot promote a replica until it has connected to one."""
     world = formed()
     pool = ConnectionPool(DirectDialer(Credentials()), timeout_s=1, max_parallel=1)
-    reconciler = MonitorReconciler(world.spec, dict, dict, (pool, pool))
+    reconciler = MonitorReconciler(world.spec, dict, dict, (pool, pool), Credentials())
     assert reconciler.plan(world.view()) == Done()
 
     def change(current: SentinelView) -> SentinelView:

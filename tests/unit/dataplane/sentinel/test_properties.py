@@ -24,11 +24,8 @@ MAX_PASSES = 60
 @st.composite
 def worlds(draw: st.DrawFn) -> World:
     """Generate Sentinels that are correct, unconfigured or monitoring the wrong server, with stale entries."""
-    members, count, leaving_count = (
-        draw(st.integers(2, 4)),
-        draw(st.sampled_from([3, 5])),
-        draw(st.sampled_from([0, 2])),
-    )
+    members, count = draw(st.integers(2, 4)), draw(st.sampled_from([3, 5]))
+    leaving_count = draw(st.sampled_from([0, 2]))
     primary = draw(st.integers(0, members - 1))
     requested = draw(st.none() | st.integers(0, members - 1))
     spec = spec_of(
@@ -90,12 +87,7 @@ def test_planner_converges_when_plans_are_partly_applied(world: World, data: st.
         assert result.primary == world.spec.requested_primary
     assert {server.priority for server in world.servers.values()} == {100}
     for ordinal in range(world.spec.sentinels):
-        state = world.sentinels[ordinal]
-        assert state is not None
-        assert (state.at, state.quorum, state.parameters) == (
-            address(world.primary),
-            world.spec.quorum,
-            world.spec.parameters,
-        )
+        state, spec = world.at(ordinal), world.spec
+        assert (state.at, state.quorum, state.parameters) == (address(world.primary), spec.quorum, spec.parameters)
         assert not state.stale_sentinels
         assert not state.stale_replicas

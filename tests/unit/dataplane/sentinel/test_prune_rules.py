@@ -9,9 +9,9 @@ import pytest
 
 from tests.unit.dataplane.sentinel.views import (
     FOREIGN_ADDRESS,
-    SPEC,
     actions,
     monitoring,
+    planned,
     unreachable_sentinel,
     with_sentinel,
     with_server,
@@ -30,15 +30,12 @@ def test_sentinels_rejected_by_peer_are_reset_one_at_a_time() -> None:
         return replace(current, others=tuple(others))
 
     view = with_sentinel(with_sentinel(formed().view(), 0, rejected), 2, rejected)
-    next_plan = plan(SPEC, view)
-    assert isinstance(next_plan, Steps)
-    assert [(type(step), step.member) for step in next_plan.actions] == [(steps.Reset, sentinel(0))]
+    assert [(type(step), step.member) for step in planned(view)] == [(steps.Reset, sentinel(0))]
 
 
 def stale(world: World, *ordinals: int) -> World:
     for ordinal in ordinals:
-        state = world.sentinels[ordinal]
-        assert state is not None
+        state = world.at(ordinal)
         state.stale_sentinels, state.stale_replicas = {"gone"}, {"lost"}
     return world
 
@@ -80,9 +77,7 @@ def test_reset_proceeds_when_stale_entries_prevent_quorum() -> None:
     """Three replaced Sentinels that still list their three predecessors cannot win any election."""
     world = formed()
     for ordinal in range(3):
-        state = world.sentinels[ordinal]
-        assert state is not None
-        state.stale_sentinels = {"gone-1", "gone-2", "gone-3"}
+        world.at(ordinal).stale_sentinels = {"gone-1", "gone-2", "gone-3"}
     assert not any(current.reaches_quorum for current in world.view().sentinels.values())
     (step,) = actions(world)
     assert isinstance(step, steps.Reset)
@@ -91,9 +86,9 @@ def test_reset_proceeds_when_stale_entries_prevent_quorum() -> None:
 def test_leaving_sentinel_with_wrong_primary_stops_immediately() -> None:
     world = formed(spec_of(sentinels=5))
     world.spec = spec_of(sentinels=3, leaving=(sentinel(3), sentinel(4)))
-    next_plan = plan(world.spec, unreachable_sentinel(monitoring(world.view(), 4, address=FOREIGN_ADDRESS), 1))
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == (steps.RemoveWrongPrimary(sentinel(4), NAME),)
+    assert planned(unreachable_sentinel(monitoring(world.view(), 4, address=FOREIGN_ADDRESS), 1), world.spec) == (
+        steps.RemoveWrongPrimary(sentinel(4), NAME),
+    )
 
 
 def test_no_reset_for_running_node_outside_spec() -> None:
@@ -105,10 +100,7 @@ def test_no_reset_for_running_node_outside_spec() -> None:
         replica = replace(current.replicas[0], address=FOREIGN_ADDRESS)
         return replace(current, others=(*current.others, other), replicas=(*current.replicas, replica))
 
-    next_plan = plan(world.spec, with_sentinel(world.view(), 0, change))
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == ()
-    assert "Sentinel 10.1.0.1:26379" in next_plan.waits[0].describe()
+    assert planned(with_sentinel(world.view(), 0, change)) == ()
 
 
 def test_leaving_sentinels_stop_before_others_are_reset() -> None:
@@ -136,8 +128,5 @@ def test_former_address_of_a_running_replica_is_removed() -> None:
 
         return with_sentinel(with_server(formed().view(), 1, run_id="member"), 0, add)
 
-    of_member, of_other = plan(SPEC, with_alias("member")), plan(SPEC, with_alias("other"))
-    assert isinstance(of_member, Steps)
-    assert isinstance(of_other, Steps)
-    assert [(type(step), step.member) for step in of_member.actions] == [(steps.Reset, sentinel(0))]
-    assert of_other.actions == ()
+    assert [(type(step), step.member) for step in planned(with_alias("member"))] == [(steps.Reset, sentinel(0))]
+    assert planned(with_alias("other")) == ()

@@ -2,59 +2,49 @@
 
 from __future__ import annotations
 
-from tests.unit.dataplane.sentinel.views import FOREIGN_ADDRESS, SPEC, monitoring, unreachable_sentinel, with_sentinel
+import pytest
+
+from tests.unit.dataplane.sentinel.views import (
+    FOREIGN_ADDRESS,
+    SPEC,
+    monitoring,
+    unconfigured,
+    unreachable_sentinel,
+)
 from tests.unit.dataplane.sentinel.world import address, formed, member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel import observe
+from valkeyctl.dataplane.sentinel.model import SentinelsView
 from valkeyctl.dataplane.sentinel.state import ReportedPrimary, primary_reported_by
 
-
-def test_converged_sentinels_report_primary() -> None:
-    assert primary_reported_by(SPEC, formed().view().outcomes) == ReportedPrimary(authoritative=True, primary=member(0))
+HEALTHY = formed().view()
 
 
-def test_highest_config_epoch_wins() -> None:
-    view = monitoring(formed().view(), 2, address=address(1), config_epoch=7)
-    assert primary_reported_by(SPEC, view.outcomes) == ReportedPrimary(authoritative=True, primary=member(1))
+def alone(view: SentinelsView) -> SentinelsView:
+    """Return `view` with all Sentinels but the first unreachable."""
+    return unreachable_sentinel(unreachable_sentinel(view, 1), 2)
 
 
-def test_foreign_primary_is_authoritative_but_maps_to_no_member() -> None:
-    view = monitoring(formed().view(), 0, address=FOREIGN_ADDRESS, config_epoch=9)
-    assert primary_reported_by(SPEC, view.outcomes) == ReportedPrimary(authoritative=True, primary=None)
+#: The primary that is reported, and whether that is uncertain.
+REPORTS = {
+    "converged": (HEALTHY, member(0), False),
+    "highest epoch wins": (monitoring(HEALTHY, 2, address=address(1), config_epoch=7), member(1), False),
+    "foreign primary": (monitoring(HEALTHY, 0, address=FOREIGN_ADDRESS, config_epoch=9), None, False),
+    "failover": (monitoring(HEALTHY, 1, failing_over=True), member(0), True),
+    "minority": (alone(HEALTHY), member(0), True),
+    "unconfigured minority": (alone(unconfigured(HEALTHY, 0)), None, True),
+    "all unreachable": (alone(unreachable_sentinel(HEALTHY, 0)), None, True),
+}
+
+
+@pytest.mark.parametrize(("view", "primary", "uncertain"), REPORTS.values(), ids=REPORTS)
+def test_sentinels_are_authoritative(view: SentinelsView, primary: Member | None, *, uncertain: bool) -> None:
+    expected = ReportedPrimary(authoritative=True, primary=primary, uncertain=uncertain)
+    assert primary_reported_by(SPEC, view.outcomes) == expected
 
 
 def test_unconfigured_sentinels_are_not_authoritative() -> None:
-    view = formed().view()
-    for ordinal in range(3):
-        view = with_sentinel(view, ordinal, lambda old: old.__class__(old.endpoint, old.sentinel_id, old.version))
-    assert primary_reported_by(SPEC, view.outcomes) == ReportedPrimary(authoritative=False)
-
-
-def test_unconfigured_minority_is_uncertain() -> None:
-    view = formed().view()
-    view = with_sentinel(view, 0, lambda old: old.__class__(old.endpoint, old.sentinel_id, old.version))
-    view = unreachable_sentinel(unreachable_sentinel(view, 1), 2)
-    assert primary_reported_by(SPEC, view.outcomes) == ReportedPrimary(authoritative=True, primary=None, uncertain=True)
-
-
-def test_report_is_uncertain_during_failover() -> None:
-    view = monitoring(formed().view(), 1, failing_over=True)
-    assert primary_reported_by(SPEC, view.outcomes) == ReportedPrimary(
-        authoritative=True, primary=member(0), uncertain=True
-    )
-
-
-def test_report_of_minority_is_uncertain() -> None:
-    view = unreachable_sentinel(unreachable_sentinel(formed().view(), 1), 2)
-    assert primary_reported_by(SPEC, view.outcomes) == ReportedPrimary(
-        authoritative=True, primary=member(0), uncertain=True
-    )
-
-
-def test_unreachable_sentinels_remain_authoritative() -> None:
-    view = formed().view()
-    for ordinal in range(3):
-        view = unreachable_sentinel(view, ordinal)
-    assert primary_reported_by(SPEC, view.outcomes) == ReportedPrimary(authoritative=True, primary=None, uncertain=True)
+    assert primary_reported_by(SPEC, unconfigured(HEALTHY, 0, 1, 2).outcomes) == ReportedPrimary(authoritative=False)
 
 
 def test_monitored_names_are_parsed() -> None:

@@ -6,12 +6,17 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.dataplane.sentinel.views import SPEC, actions, monitoring, with_cached_replica, with_server
+from tests.unit.dataplane.sentinel.views import (
+    SPEC,
+    actions,
+    monitoring,
+    planned,
+    with_cached_replica,
+    with_server,
+)
 from tests.unit.dataplane.sentinel.world import NAME, formed, spec_of
-from valkeyctl.dataplane.connection.client import Credentials
-from valkeyctl.dataplane.reconcile.plan import Done, Steps
+from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.sentinel import steps
-from valkeyctl.dataplane.sentinel.apply import commands_of
 from valkeyctl.dataplane.sentinel.conditions import report_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, SentinelsView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
@@ -19,9 +24,7 @@ from valkeyctl.dataplane.sentinel.plan import plan
 
 def test_differing_parameters_are_set() -> None:
     world = formed(spec_of(parameters=Parameters(2000, 9000, 1)))
-    state = world.sentinels[2]
-    assert state is not None
-    state.parameters = Parameters(2000, 9000, 5)
+    world.at(2).parameters = Parameters(2000, 9000, 5)
     assert actions(world) == (steps.SetParameters(sentinel(2), NAME, Parameters(2000, 9000, 1)),)
 
 
@@ -30,21 +33,15 @@ def test_credentials_are_set_when_sentinel_cannot_reach_primary(fields: dict[str
     world = formed()
     view = monitoring(world.view(), 1, **fields)
     spec = replace(SPEC, user="watcher", authenticated=True)
-    next_plan = plan(spec, view)
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == (steps.SetAuth(sentinel(1), NAME, "watcher"),)
-    without = plan(SPEC, view)
-    assert isinstance(without, Steps)
-    assert without.actions == ()
+    assert planned(view, spec) == (steps.SetAuth(sentinel(1), NAME, "watcher"),)
+    assert planned(view) == ()
 
 
 def test_credentials_are_set_when_replica_rejects_sentinel() -> None:
     """A replica that merely does not respond needs no step."""
     spec = replace(SPEC, user="watcher", authenticated=True)
     rejected = with_cached_replica(formed().view(), 1, down=True, linked=False, rejects=True)
-    next_plan = plan(spec, rejected)
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == tuple(steps.SetAuth(each, NAME, "watcher") for each in SPEC.members)
+    assert planned(rejected, spec) == tuple(steps.SetAuth(each, NAME, "watcher") for each in SPEC.members)
     assert report_sentinels(spec, rejected).condition("SentinelsAgree").reason == "RejectedByReplica"
     unreachable = with_cached_replica(rejected, 1, rejects=False)
     assert isinstance(plan(spec, unreachable), Done)
@@ -61,14 +58,9 @@ def test_sentinel_connected_to_wrong_server_reconnects(server: int) -> None:
         return with_cached_replica(view, 1, **fields) if server else monitoring(view, 2, **fields)
 
     misdirected = view_with(run_id="another", info_age_ms=9_000, uptime_s=60)
-    next_plan = plan(spec, misdirected)
-    assert isinstance(next_plan, Steps)
     affected = SPEC.members if server else (sentinel(2),)
-    assert next_plan.actions == tuple(steps.Reconnect(each, NAME, "watcher") for each in affected)
+    assert planned(misdirected, spec) == tuple(steps.Reconnect(each, NAME, "watcher") for each in affected)
     assert report_sentinels(spec, misdirected).condition("SentinelsAgree").reason == "WrongServer"
-    assert [command[:3] for command in commands_of(next_plan.actions[0], Credentials("watcher", "secret"))] == [
-        ("SENTINEL", "SET", NAME)
-    ]
     for healthy in (
         view_with(run_id="own", info_age_ms=9_000, uptime_s=60),
         view_with(run_id="", info_age_ms=0, uptime_s=60),
@@ -89,16 +81,11 @@ def test_sentinel_connected_to_wrong_server_reconnects(server: int) -> None:
     ],
 )
 def test_quorum_changes_only_when_it_fits_known_sentinels(
-    count: int,
-    known: int,
-    old: int,
-    new: int,
-    changes: bool,  # noqa: FBT001
+    count: int, known: int, old: int, new: int, *, changes: bool
 ) -> None:
     world = formed(spec_of(sentinels=count))
     for ordinal in range(count):
-        state = world.sentinels[ordinal]
-        assert state is not None
+        state = world.at(ordinal)
         state.quorum = old
         state.others = set(range(min(known + 1, count))) - {ordinal}
         state.stale_sentinels = {f"gone-{number}" for number in range(known - len(state.others))}

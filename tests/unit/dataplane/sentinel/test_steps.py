@@ -20,6 +20,7 @@ ALL_STEPS: list[steps.Action] = [
     steps.SetParameters(sentinel(0), NAME, Parameters()),
     steps.SetQuorum(sentinel(0), NAME, 2),
     steps.SetAuth(sentinel(0), NAME, "watcher"),
+    steps.Reconnect(sentinel(0), NAME, "watcher"),
     steps.Reset(sentinel(0), NAME, ("replica lost:6379",)),
     steps.FollowPrimary(sentinel(0), NAME, member(1)),
     steps.SetPriority(member(0), 100),
@@ -38,5 +39,5 @@ def test_step_names_its_member_and_uses_only_listed_commands(step: steps.Action)
 
 def test_only_monitor_and_auth_steps_send_password() -> None:
     with_password = {type(step).__name__ for step in ALL_STEPS if "hunter2" in repr(commands_of(step, SECRET))}
-    assert with_password == {"Monitor", "Remonitor", "SetAuth"}
+    assert with_password == {"Monitor", "Remonitor", "SetAuth", "Reconnect"}
     assert commands_of(ALL_STEPS[6], Credentials()) == []

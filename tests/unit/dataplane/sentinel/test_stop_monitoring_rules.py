@@ -11,15 +11,18 @@ from tests.unit.dataplane.sentinel.views import (
     FOREIGN_ADDRESS,
     SPEC,
     monitoring,
+    unconfigured,
     unreachable_sentinel,
     with_cached_replica,
     with_sentinel,
+    with_sentinels,
     with_server,
     without_server,
 )
 from tests.unit.dataplane.sentinel.world import address, formed, spec_of
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Steps
+from valkeyctl.dataplane.replication.model import SwitchoverState
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView, SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
@@ -29,23 +32,19 @@ from valkeyctl.dataplane.view import ReplicaLink, Role
 def without_a_primary(view: SentinelsView | None = None) -> SentinelsView:
     """Return a view in which the primary was manually made a replica of a nonexistent server."""
     link = ReplicaLink(up=False, syncing=False, was_up=True)
-    return with_server(view or formed().view(), 0, role=Role.REPLICA, primary=FOREIGN_ADDRESS, link=link)
+    return with_server(view or formed().view(), 0, role=Role.REPLICA, upstream=FOREIGN_ADDRESS, link=link)
 
 
 def isolated(view: SentinelsView) -> SentinelsView:
     """Return `view` with no Sentinel knowing its peers, as when the servers reject their credentials."""
-    for ordinal in range(3):
-        view = with_sentinel(view, ordinal, lambda old: replace(old, others=()))
-    return view
+    return with_sentinels(view, lambda old: replace(old, others=()))
 
 
 def no_eligible_replica(view: SentinelsView) -> SentinelsView:
     def change(old: SentinelView) -> SentinelView:
         return replace(old, replicas=tuple(replace(replica, priority=0) for replica in old.replicas))
 
-    for ordinal in range(3):
-        view = with_sentinel(view, ordinal, change)
-    return view
+    return with_sentinels(view, change)
 
 
 def scattered(view: SentinelsView) -> SentinelsView:
@@ -55,26 +54,20 @@ def scattered(view: SentinelsView) -> SentinelsView:
 
 def stopping(view: SentinelsView, spec: SentinelSpec = SPEC) -> list[Member]:
     next_plan = plan(spec, view)
-    return (
-        [s.member for s in next_plan.actions if isinstance(s, steps.StopMonitoring)]
-        if isinstance(next_plan, Steps)
-        else []
-    )
+    actions = next_plan.actions if isinstance(next_plan, Steps) else ()
+    return [step.member for step in actions if isinstance(step, steps.StopMonitoring)]
 
 
 STUCK = pytest.mark.parametrize("stuck", [isolated, no_eligible_replica, scattered])
 
 
 @STUCK
-def test_sentinels_that_cannot_elect_stop_monitoring(
-    stuck: Callable[[SentinelsView], SentinelsView],
-) -> None:
+def test_sentinels_that_cannot_elect_stop_monitoring(stuck: Callable[[SentinelsView], SentinelsView]) -> None:
     view = stuck(without_a_primary())
     assert stopping(view) == list(SPEC.members)
     assert steps.StopMonitoring.confirm_after_s >= 3 * 2, "the Sentinels get three hello periods to find each other"
     # An interrupted run resumes with the remaining Sentinels.
-    view = with_sentinel(view, 1, lambda old: SentinelView(old.endpoint, old.sentinel_id, old.version))
-    assert stopping(view) == [sentinel(0), sentinel(2)]
+    assert stopping(unconfigured(view, 1)) == [sentinel(0), sentinel(2)]
 
 
 def test_sentinels_that_can_elect_keep_monitoring() -> None:
@@ -87,8 +80,8 @@ def test_sentinels_that_can_elect_keep_monitoring() -> None:
 @pytest.mark.parametrize(
     "change",
     [
-        lambda view: with_server(view, 1, role=Role.PRIMARY, primary=None, link=None),
-        lambda view: with_server(view, 1, failing_over=True),
+        lambda view: with_server(view, 1, role=Role.PRIMARY, upstream=None, link=None),
+        lambda view: with_server(view, 1, switchover=SwitchoverState.WAITING),
         lambda view: monitoring(view, 1, failing_over=True),
         lambda view: monitoring(view, 1, address=FOREIGN_ADDRESS),
         lambda view: unreachable_sentinel(view, 1),
@@ -112,19 +105,11 @@ def lost_primary(count: int = 3) -> SentinelsView:
     return view
 
 
-def unconfigured(view: SentinelsView, *ordinals: int) -> SentinelsView:
-    """Return `view` with these Sentinels monitoring nothing. Their peers still list them."""
-    for ordinal in ordinals:
-        view = with_sentinel(view, ordinal, lambda old: SentinelView(old.endpoint, old.sentinel_id, old.version))
-    return view
-
-
 def test_sentinels_reset_during_primary_outage_stop_monitoring() -> None:
     """They know no replicas, and can discover them only through the primary."""
     view = lost_primary()
     assert stopping(view) == [], "they can fail over"
-    for ordinal in range(3):
-        view = with_sentinel(view, ordinal, lambda old: replace(old, replicas=(), others=()))
+    view = with_sentinels(view, lambda old: replace(old, replicas=(), others=()))
     assert stopping(view) == list(SPEC.members)
     assert_none_stop_if_primary_may_be_alive(view)
 
@@ -137,7 +122,7 @@ def assert_none_stop_if_primary_may_be_alive(view: SentinelsView) -> None:
         monitoring(view, 0, failing_over=True),
         unreachable_sentinel(view, 1),
         with_server(view, 1, link=ReplicaLink(up=True, syncing=False, was_up=True)),
-        with_server(view, 1, role=Role.PRIMARY, primary=None, link=None),
+        with_server(view, 1, role=Role.PRIMARY, upstream=None, link=None),
         without_server(view, 1),
         without_server(without_server(view, 1), 2),
     ):
@@ -169,9 +154,7 @@ def test_isolated_sentinels_stop_monitoring_lost_primary() -> None:
     def peers_down(old: SentinelView) -> SentinelView:
         return replace(old, others=tuple(replace(other, down=True) for other in old.others))
 
-    view = lost_primary()
-    for ordinal in range(3):
-        view = with_sentinel(view, ordinal, peers_down)
+    view = with_sentinels(lost_primary(), peers_down)
     assert stopping(view) == list(SPEC.members)
     # Two Sentinels that reach each other can elect a primary.
     assert stopping(with_sentinel(view, 1, lambda _: lost_primary().sentinels[sentinel(1)])) == []
@@ -180,9 +163,5 @@ def test_isolated_sentinels_stop_monitoring_lost_primary() -> None:
 def test_sentinels_with_quorum_are_awaited_without_eligible_replica() -> None:
     """A replica is ineligible just after it starts, until its agent enables it, or after a long disconnect."""
     assert stopping(no_eligible_replica(lost_primary())) == []
-    assert (
-        stopping(
-            with_cached_replica(with_cached_replica(lost_primary(), 1, link_down_ms=90_000), 2, link_down_ms=90_000)
-        )
-        == []
-    )
+    disconnected = with_cached_replica(lost_primary(), 1, link_down_ms=90_000)
+    assert stopping(with_cached_replica(disconnected, 2, link_down_ms=90_000)) == []

@@ -4,9 +4,17 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.unit.dataplane.sentinel.views import actions, monitoring, with_cached_replica, with_sentinel, with_server
+from tests.unit.dataplane.sentinel.views import (
+    actions,
+    monitoring,
+    planned,
+    with_cached_replica,
+    with_sentinel,
+    with_server,
+)
 from tests.unit.dataplane.sentinel.world import NAME, formed, member, spec_of
-from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.reconcile.plan import Done
+from valkeyctl.dataplane.replication.model import History
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.conditions import AGREE, report_sentinels
 from valkeyctl.dataplane.sentinel.model import SentinelView, sentinel
@@ -15,19 +23,15 @@ from valkeyctl.dataplane.view import ReplicaLink
 
 
 def test_no_switchover_while_failover_is_imminent() -> None:
-    world = formed(spec_of(members=2))
-    world.spec = replace(world.spec, requested_primary=member(1))
+    world = formed(spec_of(members=2, requested_primary=member(1)))
     view = world.view()
     for ordinal in range(2):
         view = monitoring(view, ordinal, down=True, objectively_down=True)
-    next_plan = plan(world.spec, view)
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == ()
+    assert planned(view, world.spec) == ()
 
 
 def test_isolated_sentinel_does_not_lead_switchover() -> None:
-    world = formed(spec_of(members=2))
-    world.spec = replace(world.spec, requested_primary=member(1))
+    world = formed(spec_of(members=2, requested_primary=member(1)))
     for step in actions(world):
         world.apply(step)
 
@@ -35,9 +39,8 @@ def test_isolated_sentinel_does_not_lead_switchover() -> None:
         return replace(current, others=tuple(replace(other, linked=False) for other in current.others))
 
     view = with_sentinel(world.view(), 2, change)
-    next_plan = plan(world.spec, view)
-    assert isinstance(next_plan, Steps)
-    assert [step.sentinel for step in next_plan.actions if isinstance(step, steps.SentinelFailover)] == [sentinel(1)]
+    leaders = [step.sentinel for step in planned(view, world.spec) if isinstance(step, steps.SentinelFailover)]
+    assert leaders == [sentinel(1)]
     assert (
         "sentinel-2 has not discovered sentinel-0, sentinel-1"
         in report_sentinels(world.spec, view).condition(AGREE).message
@@ -45,16 +48,12 @@ def test_isolated_sentinel_does_not_lead_switchover() -> None:
 
 
 def test_no_switchover_to_lagging_replica() -> None:
-    world = formed(spec_of(members=2))
-    world.spec = replace(world.spec, requested_primary=member(1))
-    next_plan = plan(world.spec, with_server(world.view(), 0, offset=1 << 30))
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == ()
+    world = formed(spec_of(members=2, requested_primary=member(1)))
+    assert planned(with_server(world.view(), 0, history=History("stream", 1 << 30)), world.spec) == ()
 
 
 def test_priorities_are_set_before_switchover_and_restored_after() -> None:
-    world = formed()
-    world.spec = replace(world.spec, requested_primary=member(2))
+    world = formed(spec_of(requested_primary=member(2)))
     first = actions(world)
     assert first[0] == steps.SetPriority(member(1), 101), "the primary's priority is unchanged"
     assert first[1:] == tuple(steps.SetInfoPeriod(sentinel(one), 1000) for one in range(3)), "the Sentinels poll faster"
@@ -74,16 +73,13 @@ def test_priorities_are_set_before_switchover_and_restored_after() -> None:
 
 def test_cached_priority_is_not_trusted() -> None:
     """Sentinels poll every 10 s, so a cached priority may change at the next poll."""
-    world = formed()
-    world.spec = replace(world.spec, requested_primary=member(2))
-    next_plan = plan(world.spec, with_cached_replica(world.view(), 1, priority=101))
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions[0] == steps.SetPriority(member(1), 101)
+    world = formed(spec_of(requested_primary=member(2)))
+    cached = with_cached_replica(world.view(), 1, priority=101)
+    assert planned(cached, world.spec)[0] == steps.SetPriority(member(1), 101)
 
 
 def test_single_replica_needs_no_priority_change() -> None:
-    world = formed(spec_of(members=2))
-    world.spec = replace(world.spec, requested_primary=member(1))
+    world = formed(spec_of(members=2, requested_primary=member(1)))
     for step in actions(world):
         assert isinstance(step, steps.SetInfoPeriod)
         world.apply(step)
@@ -93,8 +89,8 @@ def test_single_replica_needs_no_priority_change() -> None:
 
 
 def test_priorities_left_by_interrupted_run_are_restored() -> None:
-    world = formed(spec_of(priorities={member(1): 7}))
-    world.servers[1].priority, world.servers[2].priority = 7, 101
+    world = formed()
+    world.servers[2].priority = 101
     assert actions(world) == (steps.SetPriority(member(2), 100),)
 
 
@@ -107,18 +103,6 @@ def test_replica_keeps_priority_0_during_initial_sync() -> None:
     assert plan(world.spec, syncing) == Done()
 
 
-def test_switchover_to_member_with_priority_0_is_blocked() -> None:
-    world = formed(spec_of(priorities={member(1): 0}))
-    world.servers[1].priority = 0
-    world.spec = replace(world.spec, requested_primary=member(1))
-    next_plan = plan(world.spec, world.view())
-    assert isinstance(next_plan, Blocked)
-    assert "s0-1" in next_plan.reason
-
-
 def test_no_switchover_to_out_of_sync_replica() -> None:
-    world = formed()
-    world.spec = replace(world.spec, requested_primary=member(2))
-    next_plan = plan(world.spec, with_server(world.view(), 2, link=None))
-    assert isinstance(next_plan, Steps)
-    assert next_plan.actions == ()
+    world = formed(spec_of(requested_primary=member(2)))
+    assert planned(with_server(world.view(), 2, link=None), world.spec) == ()

@@ -9,7 +9,7 @@ from tests.unit.dataplane.sentinel.world import World, address, member, spec_of
 from valkeyctl.dataplane.model import Address, Endpoint
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.sentinel import steps
-from valkeyctl.dataplane.sentinel.model import MonitoredServerView, SentinelsView, SentinelView, sentinel
+from valkeyctl.dataplane.sentinel.model import SentinelSpec, SentinelsView, SentinelView, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 from valkeyctl.dataplane.view import Absent, Unreachable, UnreachableReason
 
@@ -17,24 +17,38 @@ SPEC = spec_of()
 FOREIGN_ADDRESS = Address("elsewhere", 6379)
 
 
-def actions(world: World) -> tuple[steps.Action, ...]:
-    """Return the steps of the current plan."""
-    next_plan = plan(world.spec, world.view())
+def planned(view: SentinelsView, spec: SentinelSpec = SPEC) -> tuple[steps.Action, ...]:
+    """Assert that the plan is neither done nor blocked, and return its steps."""
+    next_plan = plan(spec, view)
     assert isinstance(next_plan, Steps), next_plan
     return next_plan.actions
 
 
+def actions(world: World) -> tuple[steps.Action, ...]:
+    """Return the steps of the current plan."""
+    return planned(world.view(), world.spec)
+
+
 def with_sentinel(view: SentinelsView, ordinal: int, change: Callable[[SentinelView], SentinelView]) -> SentinelsView:
     """Return `view` with `change` applied to one Sentinel."""
-    observed = view.outcomes[sentinel(ordinal)]
-    assert isinstance(observed, SentinelView)
-    return SentinelsView({**view.outcomes, sentinel(ordinal): change(observed)}, view.servers)
+    return replace(view, outcomes={**view.outcomes, sentinel(ordinal): change(view.sentinels[sentinel(ordinal)])})
+
+
+def with_sentinels(view: SentinelsView, change: Callable[[SentinelView], SentinelView]) -> SentinelsView:
+    """Return `view` with `change` applied to every Sentinel that answered."""
+    return replace(view, outcomes={**view.outcomes, **{name: change(one) for name, one in view.sentinels.items()}})
+
+
+def unconfigured(view: SentinelsView, *ordinals: int) -> SentinelsView:
+    """Return `view` with these Sentinels monitoring nothing. Their peers still list them."""
+    for ordinal in ordinals:
+        view = with_sentinel(view, ordinal, lambda old: SentinelView(old.endpoint, old.sentinel_id, old.version))
+    return view
 
 
 def with_server(view: SentinelsView, ordinal: int, **fields: object) -> SentinelsView:
     """Return `view` with fields of one server replaced."""
-    observed = view.servers[member(ordinal)]
-    assert isinstance(observed, MonitoredServerView)
+    observed = view.nodes[member(ordinal)]
     return SentinelsView(view.outcomes, {**view.servers, member(ordinal): replace(observed, **fields)})  # type: ignore[arg-type]
 
 
@@ -55,9 +69,7 @@ def with_cached_replica(view: SentinelsView, server: int, **fields: object) -> S
         replicas = (replace(one, **fields) if one.address == address(server) else one for one in current.replicas)  # type: ignore[arg-type]
         return replace(current, replicas=tuple(replicas))
 
-    for ordinal in range(3):
-        view = with_sentinel(view, ordinal, change)
-    return view
+    return with_sentinels(view, change)
 
 
 def without_server(view: SentinelsView, ordinal: int) -> SentinelsView:

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 
+from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.replication.model import History, ServerView
 from valkeyctl.dataplane.sentinel import steps
 from valkeyctl.dataplane.sentinel.model import (
     KnownReplica,
     KnownSentinel,
     Monitored,
-    MonitoredServerView,
     Parameters,
     Sentinel,
     SentinelOutcome,
@@ -94,6 +95,12 @@ class World:
         (only,) = (ordinal for ordinal, server in self.servers.items() if server.upstream is None)
         return only
 
+    def at(self, ordinal: int) -> MonitorState:
+        """Return the state of a Sentinel that monitors the name."""
+        state = self.sentinels[ordinal]
+        assert state is not None
+        return state
+
     def settle(self) -> None:
         """Let the Sentinels poll the servers and exchange hello messages until their state has spread."""
         for _ in range(4):
@@ -130,8 +137,7 @@ class World:
                 )
                 self.sentinels[ordinal] = None
             case steps.SetParameters(parameters=parameters):
-                assert state is not None
-                state.parameters = parameters
+                self.at(ordinal).parameters = parameters
             case steps.SetQuorum(quorum=quorum):
                 assert state is not None
                 known = len(state.others) + len(state.stale_sentinels) + 1
@@ -141,8 +147,7 @@ class World:
                 assert state is not None
                 ordinals = range(self.spec.sentinels)
                 for other in ordinals:
-                    peer = self.sentinels[other]
-                    assert peer is not None
+                    peer = self.at(other)
                     assert peer.at == primary_address, "no reset while a Sentinel monitors the wrong server"
                     if other != ordinal:
                         assert peer.others >= set(ordinals) - {other}, (
@@ -150,13 +155,10 @@ class World:
                         )
                 state.others, state.replicas, state.stale_sentinels, state.stale_replicas = set(), {}, set(), set()
             case steps.SetPriority(priority=priority):
-                assert (priority == 0) == (self.spec.priority(step.member) == 0), (
-                    "failover eligibility must match the spec"
-                )
+                assert priority > 0, "every replica must stay eligible for a failover"
                 self.servers[ordinal].priority = priority
             case steps.SetInfoPeriod(period_ms=period_ms):
-                assert state is not None
-                state.info_period_ms = period_ms
+                self.at(ordinal).info_period_ms = period_ms
             case steps.FollowPrimary(to=to):
                 assert state is not None
                 assert to.ordinal == self.primary
@@ -165,8 +167,7 @@ class World:
                 )
                 self._fail_over(state, to.ordinal)
             case steps.SentinelFailover(to=to, sentinel=initiator):
-                leader = self.sentinels[initiator.ordinal]
-                assert leader is not None
+                leader = self.at(initiator.ordinal)
                 assert leader.at == primary_address
                 assert self._selected_replica(initiator) == to.ordinal, "the Sentinel would select another replica"
                 self.servers[self.primary].upstream = to.ordinal
@@ -253,15 +254,23 @@ class World:
             reaches_quorum=usable >= state.quorum and usable > (usable + len(state.stale_sentinels)) // 2,
         )
 
-    def _server_view(self, ordinal: int) -> MonitoredServerView:
+    def _server_view(self, ordinal: int) -> ServerView:
         server = self.servers[ordinal]
-        endpoint = Endpoint(member(ordinal), f"t-s0-{ordinal}", address(ordinal).host, f"10.0.0.{ordinal}")
+        followers = [address(o) for o, other in self.servers.items() if other.upstream == ordinal]
+        view = ServerView(
+            endpoint=Endpoint(member(ordinal), f"t-s0-{ordinal}", address(ordinal).host, f"10.0.0.{ordinal}"),
+            role=Role.PRIMARY,
+            run_id="",
+            version=self.version,
+            keys=1,
+            history=History("stream", 10),
+            replicas=tuple(ListedReplica(at, online=True, offset=10) for at in followers),
+            priority=server.priority,
+        )
         if server.upstream is None:
-            replicas = tuple(address(o) for o, other in self.servers.items() if other.upstream == ordinal)
-            return MonitoredServerView(endpoint, Role.PRIMARY, self.version, 10, server.priority, replicas=replicas)
+            return view
         link = ReplicaLink(up=True, syncing=False, was_up=True)
-        at = address(server.upstream)
-        return MonitoredServerView(endpoint, Role.REPLICA, self.version, 10, server.priority, primary=at, link=link)
+        return replace(view, role=Role.REPLICA, upstream=address(server.upstream), link=link)
 
 
 def formed(spec: SentinelSpec | None = None, version: str = "9.1.2") -> World:

@@ -26,7 +26,7 @@ from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.connection.client import Client, Command, Reply, raise_errors
-from valkeyctl.dataplane.connection.pool import ConnectionPool, fan_out
+from valkeyctl.dataplane.connection.pool import ConnectionPool, fan_out, parsing_replies
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint, pluralize
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 
@@ -125,7 +125,7 @@ class _MigrationPass:
         """Start atomic migrations with `CLUSTER MIGRATESLOTS` on the sources."""
         self._each(
             self.pool,
-            self._group_by(moves, lambda move: move.member),
+            self._group_by(moves, _source),
             lambda move: [("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *move.slots.bounds, "NODE", move.to_id)],
         )
 
@@ -136,7 +136,7 @@ class _MigrationPass:
         """
         counts = self._each(
             self.pool,
-            self._group_by(moves, lambda move: move.to),
+            self._group_by(moves, _target),
             lambda move: [parse.count_keys(slot) for slot in move.slots - move.begun],
         )
         for move, slot_counts in counts.items():
@@ -148,21 +148,13 @@ class _MigrationPass:
                     where=describe_endpoint(self.endpoints[move.to]),
                     remedy="Back up the keys if you need them, and then delete them (CLUSTER GETKEYSINSLOT, DEL).",
                 )
-        self._set_slots(
-            self._group_by(moves, lambda move: move.to),
-            lambda move: move.slots,
-            lambda move: ("IMPORTING", move.member_id),
-        )
-        self._set_slots(
-            self._group_by(moves, lambda move: move.member),
-            lambda move: move.slots,
-            lambda move: ("MIGRATING", move.to_id),
-        )
+        self._set_slots(moves, _target, lambda move: move.slots, lambda move: ("IMPORTING", move.member_id))
+        self._set_slots(moves, _source, lambda move: move.slots, lambda move: ("MIGRATING", move.to_id))
 
     def send(self, moves: Sequence[MigrateKeys]) -> None:
         """Run `MIGRATE` on every source for about `SEND_DURATION_S` seconds, and record the slots that become empty."""
         credentials = self.slow_pool.credentials
-        by_source = self._group_by(moves, lambda move: move.member)
+        by_source = self._group_by(moves, _source)
 
         def query(session: Client) -> Mapping[MigrateKeys, SlotSet | errors.ValkeyctlError]:
             until = time.monotonic() + SEND_DURATION_S / len(by_source[session.endpoint.member])
@@ -194,26 +186,21 @@ class _MigrationPass:
     def assign(self, moves: Sequence[MigrateKeys]) -> None:
         """Assign the emptied slots to the target with `CLUSTER SETSLOT NODE`, on the target first."""
         emptied = [move for move in moves if self.emptied.get(move)]
-        for by_member in (
-            self._group_by(emptied, lambda move: move.to),
-            self._group_by(emptied, lambda move: move.member),
-        ):
-            remaining = {
-                member: [move for move in member_moves if move not in self.failed]
-                for member, member_moves in by_member.items()
-            }
-            self._set_slots(remaining, lambda move: self.emptied[move], lambda move: ("NODE", move.to_id))
+        self._set_slots(emptied, _target, lambda move: self.emptied[move], lambda move: ("NODE", move.to_id))
+        self._set_slots(emptied, _source, lambda move: self.emptied[move], lambda move: ("NODE", move.to_id))
 
     def _set_slots(
         self,
-        by_member: Mapping[Member, Sequence[MigrateKeys]],
+        moves: Sequence[MigrateKeys],
+        end: Callable[[MigrateKeys], Member],
         slots: Callable[[MigrateKeys], SlotSet],
         arguments: Callable[[MigrateKeys], Command],
     ) -> None:
-        """Run `CLUSTER SETSLOT` over `LANES` connections per member.
+        """Run `CLUSTER SETSLOT` on one `end` of the migrations that have not failed, over `LANES` connections each.
 
         The server blocks a connection until its replicas have acknowledged each SETSLOT.
         """
+        by_member = self._group_by(moves, end)
 
         def one(lane: int) -> None:
             self._each(
@@ -266,6 +253,14 @@ class _MigrationPass:
         member_of = {move: member for member, move in members.items()}
         results = self._each(self.pool, by_member, lambda move: commands(member_of[move]))
         return {member_of[move]: replies for move, replies in results.items()}
+
+
+def _source(move: Move) -> Member:
+    return move.member
+
+
+def _target(move: Move) -> Member:
+    return move.to
 
 
 class _Sender:
@@ -368,12 +363,8 @@ def measure_slots(
     def query(session: Client) -> tuple[list[int], float]:
         slots = list(outgoing[session.endpoint.member])
         result, *counts = raise_errors(session.execute([parse.DATASET, *(parse.count_keys(slot) for slot in slots)]))
-        try:
+        with parsing_replies(session, "cannot parse the key counts"):
             return parse.numbers(counts), parse.bytes_per_key(result)
-        except (ValueError, LookupError) as e:
-            raise errors.InvalidReplyError(
-                "cannot parse the key counts", where=describe_endpoint(session.endpoint)
-            ) from e
 
     sources = {member: endpoints[member] for member in outgoing if member in endpoints}
     for member, result in pool.each(sources, query).items():

@@ -33,7 +33,7 @@ from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterS
 from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots, format_slots
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.info import minor_version
-from valkeyctl.dataplane.model import Member, pluralize
+from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.plan import Blocked, PlanBuilder
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import NodeView
@@ -115,10 +115,9 @@ def _transfers(state: ClusterState, shards: Sequence[Shard]) -> Iterator[Transfe
 def _block_on_misplaced_slots(transfers: Sequence[Transfer], builder: PlanBuilder[Action]) -> None:
     if not transfers:
         return
-    summary = ", ".join(f"{len(t.slots)} from {t.source.member} to {t.target.member}" for t in transfers[:4])
-    more = f" and {len(transfers) - 4} more" if len(transfers) > 4 else ""
+    summary = join_names([f"{len(t.slots)} from {t.source.member} to {t.target.member}" for t in transfers], 4)
     builder.block(
-        f"{pluralize(sum(len(t.slots) for t in transfers), 'slot')} must move to another shard: {summary}{more}",
+        f"{pluralize(sum(len(t.slots) for t in transfers), 'slot')} must move to another shard: {summary}",
         "Run `pulumi up` to migrate them.",
         *dict.fromkeys(t.source.member for t in transfers),
     )

@@ -33,15 +33,8 @@ def close_open_slots(state: ClusterState, shards: Sequence[Shard], builder: Plan
     finish: dict[tuple[Member, Member], list[int]] = {}
     candidates = [candidate for shard in shards for candidate in shard.candidates]
     for slot in sorted(openers):
-        candidate = next(
-            (
-                candidate
-                for candidate in candidates
-                if slot in candidate.importing and candidate.open_slot_keys.get(slot, 0)
-            ),
-            None,
-        )
-        if candidate is not None:
+        holders = (one for one in candidates if slot in one.importing and one.open_slot_keys.get(slot, 0))
+        if (candidate := next(holders, None)) is not None:
             builder.symptom(candidate.member, f"it is promoted: it has keys of slot {slot}")
             continue
         pair = _resolve_slot(state, shards, slot, openers[slot], builder)
@@ -101,9 +94,8 @@ class MigrationRoles:
         for node in state.view.nodes.values():
             for job in node.running_jobs:
                 roles.sources.add(node.member)
-                roles.targets |= {
-                    member for member in (state.view.member_of_id.get(job.other_id),) if member is not None
-                }
+                if (target := state.view.member_of_id.get(job.other_id)) is not None:
+                    roles.targets.add(target)
         for step in builder.actions:
             if isinstance(step, MigrateKeys):
                 roles.sources.add(step.member)
