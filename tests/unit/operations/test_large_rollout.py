@@ -141,7 +141,7 @@ class LargeCluster(Rollout[Spec, View, Action]):
         def plan(view: View) -> Plan[Action]:
             return planner(SPEC, view)
 
-        work = Mock(observe=self.observe, plan=plan)
+        work = Mock(observe=self.observe, plan=plan, background_failures=lambda _: (), records=lambda *_: ())
         return reconcile.run(work, deadline_s=float("inf"), deadline=self.deadline)
 
     def _current_spec(self) -> Spec:
