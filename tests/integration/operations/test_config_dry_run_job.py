@@ -11,11 +11,9 @@ from tests.example_module import compile_module
 from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode
-from tests.unit.operations.test_config_dry_run import GOOD, dry_run_of
-from valkeyctl.dataplane.operation import SILENT
+from tests.unit.operations.test_config_dry_run import GOOD, dry_run
 from valkeyctl.dataplane.settings import loadmodule_directive
-from valkeyctl.kube.api.client import Api
-from valkeyctl.operations.config.dry_run_job import DryRunResult, run_dry_run_job
+from valkeyctl.operations.config.dry_run_job import DryRunResult
 
 pytestmark = pytest.mark.core
 
@@ -35,8 +33,8 @@ def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> DryRu
     ],
     ids=["good", "locale", "range", "unknown"],
 )
-def test_job_reports_server_config_error(api: Api, node: DryRunNode, tmp_path: Path, extra: str, refusal: str) -> None:
-    outcome = run_dry_run_job(api, dry_run_of(GOOD + extra), SILENT)
+def test_job_reports_server_config_error(node: DryRunNode, tmp_path: Path, extra: str, refusal: str) -> None:
+    outcome = dry_run(node.fake, GOOD + extra)
     assert outcome.skip_reason == ""
     assert outcome.refusal.startswith(refusal)
     assert bool(outcome.refusal) is bool(refusal)
@@ -46,10 +44,9 @@ def test_job_reports_server_config_error(api: Api, node: DryRunNode, tmp_path: P
 
 
 @pytest.mark.parametrize(("arguments", "loads"), [(['say "hi"'], True), ([], False)], ids=["good", "argument missing"])
-@pytest.mark.usefixtures("node")
-def test_job_loads_modules(api: Api, tmp_path: Path, arguments: list[str], *, loads: bool) -> None:
+def test_job_loads_modules(node: DryRunNode, tmp_path: Path, arguments: list[str], *, loads: bool) -> None:
     path = str(compile_module(tmp_path))
-    outcome = run_dry_run_job(api, dry_run_of(f"{GOOD}{loadmodule_directive([path, *arguments])}\n"), SILENT)
+    outcome = dry_run(node.fake, f"{GOOD}{loadmodule_directive([path, *arguments])}\n")
     assert outcome.skip_reason == ""
     assert outcome.refusal == "" if loads else f"Can't load module from {path}" in outcome.refusal
 
@@ -64,7 +61,7 @@ def test_job_loads_modules(api: Api, tmp_path: Path, arguments: list[str], *, lo
     ids=["no server", "no client", "too old"],
 )
 def test_job_reports_an_unsupported_image(
-    api: Api, fake: FakeApi, tmp_path: Path, *, program: str, script: str | None, problem: str
+    fake: FakeApi, tmp_path: Path, *, program: str, script: str | None, problem: str
 ) -> None:
     DryRunNode(fake, real_server(NEWEST, tmp_path))
     path = tmp_path / "bin" / program
@@ -72,4 +69,4 @@ def test_job_reports_an_unsupported_image(
     if script:
         path.write_text(f"#!/bin/sh\n{script}\n")
         path.chmod(0o755)
-    assert run_dry_run_job(api, dry_run_of(), SILENT) == DryRunResult(image_problem=problem)
+    assert dry_run(fake) == DryRunResult(image_problem=problem)

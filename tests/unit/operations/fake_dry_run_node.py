@@ -14,7 +14,7 @@ Status = Callable[[Object], Object]
 
 @dataclass
 class DryRunNode:
-    """A hook in `fake` that creates the Pod of a Job when a client first lists it.
+    """A hook in `fake` that creates the Pod of a Job when a client first lists it, and deletes it with the Job.
 
     Attributes:
         status: Maps the Pod's spec to its status.
@@ -31,14 +31,17 @@ class DryRunNode:
     def _on_request(self, method: str, target: str) -> None:
         parts = urlsplit(target)
         selector = parse_qs(parts.query).get("labelSelector", [""])[0]
-        _, has_job_label, job = selector.removesuffix(")").partition("batch.kubernetes.io/job-name in (")
-        if method != "GET" or parts.path != PODS or not has_job_label or f"{PODS}/{job}-abcde" in self.fake.objects:
+        label, _, uid = selector.partition("=")
+        if method != "GET" or parts.path != PODS or label != "batch.kubernetes.io/controller-uid":
             return
-        manifest = self.fake.objects[f"{JOBS}/{job}"]
-        self.jobs.append(manifest)
-        spec = manifest["spec"]["template"]["spec"]
-        metadata = {"labels": {"batch.kubernetes.io/job-name": job}}
-        self.fake.put(f"{PODS}/{job}-abcde", {"metadata": metadata, "spec": spec, "status": self.status(spec)})
+        job = next((item for item in self.fake.objects.values() if item["metadata"]["uid"] == uid), None)
+        path = f"{PODS}/{uid}"
+        if job is None:
+            self.fake.objects.pop(path, None)
+        elif path not in self.fake.objects:
+            self.jobs.append(job)
+            spec = job["spec"]["template"]["spec"]
+            self.fake.put(path, {"metadata": {"labels": {label: uid}}, "spec": spec, "status": self.status(spec)})
 
 
 def ended(code: int, message: str = "", reason: str = "") -> Object:

@@ -1,41 +1,54 @@
-"""Tests of the dry-run Job, which starts a server once to validate its configuration."""
+"""Tests of the temporary Jobs of `Preflight`: the dry run of a config or an image, and the trial Pods."""
 
 from __future__ import annotations
 
-from contextlib import suppress
+import json
+from contextlib import nullcontext
 from typing import Any
 
 import pytest
 
 from tests.operation import ProgressLog
+from tests.unit.components.test_backup import declare
 from tests.unit.kube.fake_api import FakeApi, Object
-from tests.unit.kube.pod_builders import waiting
+from tests.unit.kube.pod_builders import pod, waiting
+from tests.unit.operations.changes import change
 from tests.unit.operations.fake_dry_run_node import JOBS, PODS, DryRunNode, ended
-from valkeyctl.dataplane.errors import ReconcileInterruptedError
-from valkeyctl.dataplane.operation import SILENT
-from valkeyctl.kube.api.client import Api
+from tests.unit.providers.test_providers import props
+from valkeyctl.dataplane.errors import ChangeRefusedError, ReconcileInterruptedError
+from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import SILENT, Operation
+from valkeyctl.operations.change import parse_preflight
 from valkeyctl.operations.config import dry_run_job
-from valkeyctl.operations.config.dry_run_job import DryRun, DryRunResult, run_dry_run_job
-from valkeyctl.operations.pods.jobs import TemporaryJobs
+from valkeyctl.operations.config.dry_run import ConfigRejectedError
+from valkeyctl.operations.config.dry_run_job import DryRunResult, run_dry_run_job
+from valkeyctl.operations.preflight import trial
+from valkeyctl.providers.preflight import PreflightProvider
 
 GOOD = 'cluster-enabled "yes"\nproc-title-template "$(HOME) $$ {title}"\nappendonly "yes"\n'
 
 
-def dry_run_of(text: str = GOOD) -> DryRun:
-    return DryRun("valkey", "sessions", "acme/valkey/prod/sessions", "valkey/valkey:9.1.2", text)
+def dry_run(fake: FakeApi, text: str = GOOD, operation: Operation = SILENT) -> DryRunResult:
+    return run_dry_run_job(parse_preflight(props(fake)), "valkey/valkey:9.1.2", text, "", operation)
 
 
-def test_job_has_deadline_ttl_and_no_retries(api: Api, fake: FakeApi) -> None:
+def test_job_has_deadline_ttl_and_no_retries(fake: FakeApi) -> None:
     node = DryRunNode(fake, lambda _spec: ended(0))
-    run_dry_run_job(api, dry_run_of(), SILENT)
+    dry_run(fake)
     spec = node.jobs[0]["spec"]
     assert 0 < spec["activeDeadlineSeconds"] <= 60
     assert 0 < spec["ttlSecondsAfterFinished"] <= 60
     assert spec["backoffLimit"] == 0
+    assert {method for method, path in fake.seen if path.startswith(JOBS)} == {"POST", "DELETE"}, "as RBAC allows"
 
 
 def pending(*containers: Any, **more: Any) -> Object:
     return {"phase": "Pending", "containerStatuses": list(containers), **more}
+
+
+UNSCHEDULABLE = pending(
+    conditions=[{"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "full"}]
+)
 
 
 @pytest.mark.parametrize(
@@ -43,63 +56,53 @@ def pending(*containers: Any, **more: Any) -> Object:
     [
         (ended(137, reason="OOMKilled"), "OOMKilled"),
         (pending(*waiting("ErrImagePull", "no such host")), "ErrImagePull: no such host"),
-        (
-            pending(
-                conditions=[{"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": "full"}]
-            ),
-            "PodUnschedulable: full",
-        ),
+        (UNSCHEDULABLE, "PodUnschedulable: full"),
+        (pending(*waiting("ContainerCreating")), "the dry-run Pod did not start within 0 s"),
     ],
-    ids=["killed", "no-image", "unschedulable"],
 )
 def test_pod_failure_skips_dry_run_instead_of_rejecting_config(
-    api: Api, fake: FakeApi, status: Object, reason: str
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, status: Object, reason: str
 ) -> None:
+    monkeypatch.setattr(dry_run_job, "DRY_RUN_TIMEOUT_S", 0.0)
     DryRunNode(fake, lambda _spec: status)
-    outcome = run_dry_run_job(api, dry_run_of(), SILENT)
+    outcome = dry_run(fake)
     assert outcome.refusal == ""
     assert reason in outcome.skip_reason
     assert not any(path.startswith(JOBS) for path in fake.objects)
 
 
-def test_image_without_a_shell_is_unsupported(api: Api, fake: FakeApi) -> None:
-    message = 'runc create failed: exec: "sh": executable file not found in $PATH: unknown'
-    DryRunNode(fake, lambda _spec: ended(128, message, "StartError"))
-    assert run_dry_run_job(api, dry_run_of(), SILENT) == DryRunResult(image_problem="it has no sh")
-
-
-def test_dry_run_is_skipped_without_permission_to_create_jobs(api: Api, fake: FakeApi) -> None:
-    fake.fault = lambda method, path: 403 if method == "POST" and path.startswith(JOBS) else None
-    assert "jobs" in run_dry_run_job(api, dry_run_of(), SILENT).skip_reason
-
-
-def test_dry_run_is_skipped_if_pod_does_not_start_in_time(
-    api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(dry_run_job, "DRY_RUN_TIMEOUT_S", 0.4)
-    DryRunNode(fake, lambda _spec: pending(*waiting("ContainerCreating")))
-    assert run_dry_run_job(api, dry_run_of(), SILENT) == DryRunResult(
-        skip_reason="the dry-run Pod did not start within 0 s"
-    )
-
-
-def test_job_is_deleted_when_update_is_interrupted(api: Api, fake: FakeApi) -> None:
+def test_job_is_deleted_when_update_is_interrupted(fake: FakeApi) -> None:
     def interrupt() -> None:
         raise ReconcileInterruptedError("pulumi has ended")
 
     with pytest.raises(ReconcileInterruptedError):
-        run_dry_run_job(api, dry_run_of(), ProgressLog(interrupt))
+        dry_run(fake, operation=ProgressLog(interrupt))
     assert ("POST", JOBS) in fake.seen
     assert not any(path.startswith(JOBS) for path in fake.objects)
 
 
-def test_temporary_jobs_are_deleted_after_an_error_and_their_pods_stay_visible(api: Api, fake: FakeApi) -> None:
-    jobs = TemporaryJobs(api, "valkey", "sessions", "owner", {})
-    with suppress(ZeroDivisionError), jobs:
-        names = [jobs.create("trial", {}) for _ in range(2)]
-        for name in (*names, "foreign"):
-            fake.put(f"{PODS}/{name}-abcde", {"metadata": {"labels": {"batch.kubernetes.io/job-name": name}}})
-        assert len(api.items(JOBS)) == 2
-        raise ZeroDivisionError
-    assert api.items(JOBS) == []
-    assert jobs.pods().keys() == set(names)
+def test_sentinel_image_without_a_shell_is_refused_before_the_update(fake: FakeApi) -> None:
+    program = declare(
+        "failover", sentinel={"image": "example.com/sentinel:stable", "imagePullSecrets": [{"name": "pull"}]}
+    )
+    olds = props(fake, objects=[], architecture="failover")
+    news = {**olds, "sentinel_start": program["Preflight sessions"].inputs["sentinel_start"]}
+    node = DryRunNode(fake, lambda _spec: ended(128, 'exec: "sh": executable file not found in $PATH', "StartError"))
+    with pytest.raises(ConfigRejectedError, match=r"sentinel:stable is not a supported Valkey.*it has no sh"):
+        PreflightProvider().on_update(olds, news)
+    assert node.jobs[0]["spec"]["template"]["spec"]["imagePullSecrets"] == [{"name": "pull"}]
+
+
+@pytest.mark.parametrize("has_room", [True, False])
+def test_trial_needs_room_for_every_temporary_replica(
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, *, has_room: bool
+) -> None:
+    monkeypatch.setattr(trial, "temporary_replicas", lambda _: [Member(0, 1), Member(1, 1)])
+    started = pod(0)["status"]
+    statuses = iter((started, started if has_room else UNSCHEDULABLE))
+    node = DryRunNode(fake, lambda _spec: next(statuses))
+    templates = json.dumps([["sessions-s0", "", {"metadata": {"labels": {}}, "spec": {"containers": [{"name": "a"}]}}]])
+    with nullcontext() if has_room else pytest.raises(ChangeRefusedError, match=r"replica s1-1.*PodUnschedulable"):
+        trial.run_trials(change({}, props(fake, pod_templates=templates, timeout_s=0.1)))
+    assert len(node.jobs) == 2
+    assert not any(path.startswith((JOBS, PODS) if has_room else JOBS) for path in fake.objects)

@@ -31,12 +31,12 @@ from valkeyctl.operations.pods.jobs import (
     JobState,
     container_state,
     delete_job,
+    follow_job,
     is_same_job,
     job_path,
     job_state,
     main_container,
     phase_of,
-    pods_of,
     unfinished_pods,
 )
 
@@ -141,13 +141,10 @@ class _Run:
     def follow(self, started: Object) -> Mapping[str, Any]:
         """Report the Job's progress until it ends, and return its result."""
         self._advance(f"starting Job {self._name}")
-        for _ in Poll(f"Job {self._name}", self._deadline, POLL_INTERVAL_S):
+        for job, pod in follow_job(self.api, started, Poll(f"Job {self._name}", self._deadline, POLL_INTERVAL_S)):
             self.operation.check_interrupted()
-            job = self.api.find(job_path(self._namespace, self._name))
-            if job is None or job["metadata"]["uid"] != started["metadata"]["uid"]:
+            if job is None:
                 raise JobFailedError(f"{self.action} failed", cause=f"Job {self._name} was deleted while it ran")
-            pods = pods_of(self.api, job)
-            pod = pods[-1] if pods else None
             if pod is not None:
                 self._read_log(job, pod)
             # The Pod succeeds a moment before the Job does.

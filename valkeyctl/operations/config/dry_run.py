@@ -15,11 +15,12 @@ from valkeyctl.dataplane.auth.acl import render_users
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.connection.client import Client, Dialer
 from valkeyctl.dataplane.errors import ReplyError, ValkeyctlError
+from valkeyctl.dataplane.info import minor_version, parse_info
 from valkeyctl.dataplane.model import Endpoint
 from valkeyctl.dataplane.settings import changed_settings, directive, loadmodule_directive, parse_config_get
 from valkeyctl.operations.auth.user_check import RulesRejectedError, rules_rejected, try_rules
 from valkeyctl.operations.change import Change, PreflightInputs, StartInputs
-from valkeyctl.operations.config.dry_run_job import ACL_ERROR, DryRun, run_dry_run_job
+from valkeyctl.operations.config.dry_run_job import ACL_ERROR, run_dry_run_job
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.session import dialer_of
 
@@ -90,8 +91,7 @@ def _test_in_job(new: PreflightInputs, start: StartInputs, users: Sequence[UserS
     users = () if start.lacks_modules else users
     # Rename the users, because the script needs the server's own `default` to stop it.
     acl = render_users(replace(user, name=f"user-{index}").to_user() for index, user in enumerate(users))
-    job = DryRun(new.namespace, new.instance, new.owner, start.image, text, new.dry_run_placement, acl, new.pod_labels)
-    outcome = run_dry_run_job(new.api, job, engine)
+    outcome = run_dry_run_job(new, start.image, text, acl, engine)
     if outcome.image_problem:
         raise ConfigRejectedError(
             f"image {start.image} is not a supported Valkey; no Pod was changed",
@@ -118,7 +118,8 @@ def _refused(server: str, cause: str, where: str = "", keys: str = "`config`") -
 
 def _try_settings(session: Client, settings: Mapping[str, str]) -> None:
     """Apply the settings with `CONFIG SET` and revert them. Raises ConfigRejectedError, or as `Client.execute`."""
-    current = _config_get(session, settings) if settings else {}
+    reply = session.execute([("CONFIG", "GET", *settings)])[0] if settings else None
+    current = parse_config_get(reply) if isinstance(reply, list) else {}
     # A directive that this server lacks belongs to another version. Unknown names are reported elsewhere.
     testable = {name: value for name, value in settings.items() if name in current and name not in _UNSAFE_TO_TEST}
     changed = changed_settings(testable, current)
@@ -140,22 +141,12 @@ def _pick_test_server(dialer: Dialer, endpoints: list[Endpoint], version: str) -
                 reply = session.execute([("INFO", "server", "replication")])[0]
         except ValkeyctlError:
             continue
-        info = reply.decode(errors="replace") if isinstance(reply, bytes) else ""
-        if _same_minor_version(info, version):
-            if "role:slave" in info:
+        info = parse_info(reply) if isinstance(reply, bytes) else {}
+        if minor_version(version) and minor_version(info.get("valkey_version", "")) == minor_version(version):
+            if info["role"] == "slave":
                 return endpoint
             primary = primary or endpoint
     return primary
-
-
-def _same_minor_version(info: str, version: str) -> bool:
-    minor_version = ".".join(version.split(".")[:2])
-    return bool(minor_version) and f"valkey_version:{minor_version}." in info
-
-
-def _config_get(session: Client, settings: Mapping[str, str]) -> dict[str, str]:
-    reply = session.execute([("CONFIG", "GET", *settings)])[0]
-    return parse_config_get(reply) if isinstance(reply, list) else {}
 
 
 def _config_args(settings: Mapping[str, str]) -> Iterator[str]:

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 from valkeyctl.dataplane.model import Member, one_line
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import Poll
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.pods.state import NO_CAPACITY_REASONS, exit_message_of, pod_state_of
-from valkeyctl.operations.pods.jobs import TemporaryJobs
+from valkeyctl.operations.change import PreflightInputs
+from valkeyctl.operations.pods.jobs import follow_job, temporary_job
 
 #: Seconds to wait for the dry-run Pod: long enough to pull the image without delaying the update too much.
 DRY_RUN_TIMEOUT_S = 30.0
@@ -40,24 +40,6 @@ ACL_ERROR = re.compile(r"users\.acl:(?P<line>\d+): (?P<cause>.*?)\s*(users\.acl:
 
 
 @dataclass(frozen=True)
-class DryRun:
-    """A dry run of `image` with `text` as its `valkey.conf`, and `acl` as its ACL file.
-
-    `placement` holds extra Pod spec fields, so that the Pod is admitted, is scheduled and pulls its image like the
-    instance's Pods.
-    """
-
-    namespace: str
-    instance: str
-    owner: str
-    image: str
-    text: str
-    placement: Mapping[str, Any] = field(default_factory=dict[str, Any])
-    acl: str = ""
-    pod_labels: Mapping[str, str] = field(default_factory=dict[str, str])
-
-
-@dataclass(frozen=True)
 class DryRunResult:
     """The result of a dry run. All fields are "" if the server started.
 
@@ -72,23 +54,22 @@ class DryRunResult:
     skip_reason: str = ""
 
 
-def run_dry_run_job(api: Api, job: DryRun, operation: Operation) -> DryRunResult:
+def run_dry_run_job(inputs: PreflightInputs, image: str, text: str, acl: str, operation: Operation) -> DryRunResult:
     """Start an empty, isolated server in a Job, return the outcome, and delete the Job.
 
-    A Kubernetes error is returned in `DryRunResult.skip_reason` instead of raised.
+    The server runs `image` with `text` as its `valkey.conf`, and `acl` as its ACL file. A Kubernetes error is returned
+    in `DryRunResult.skip_reason` instead of raised.
     """
-    description = f"a temporary server with image {job.image} to test the config"
-    reason = "the dry-run Job created no Pod"
+    poll = Poll(f"a temporary server with image {image} to test the config", DRY_RUN_TIMEOUT_S, _POLL_S, operation)
+    pod = None
     try:
-        with TemporaryJobs(api, job.namespace, job.instance, job.owner, job.pod_labels) as jobs:
-            jobs.create("dry-run", _pod(job))
-            for _ in Poll(description, DRY_RUN_TIMEOUT_S, _POLL_S, operation):
-                for pod in jobs.pods().values():
-                    if (outcome := outcome_of(pod)) is not None:
-                        return outcome
-                    reason = "the dry-run Pod did not start"
+        with temporary_job(inputs.api, inputs, "dry-run", _pod(image, text, acl, inputs.dry_run_placement)) as job:
+            for _, pod in follow_job(inputs.api, job, poll, is_temporary=True):
+                if pod is not None and (outcome := outcome_of(pod)) is not None:
+                    return outcome
     except KubeError as error:
         return DryRunResult(skip_reason=error.problem)
+    reason = "the dry-run Job created no Pod" if pod is None else "the dry-run Pod did not start"
     return DryRunResult(skip_reason=f"{reason} within {DRY_RUN_TIMEOUT_S:.0f} s")
 
 
@@ -113,8 +94,12 @@ def outcome_of(pod: Object) -> DryRunResult | None:
     return None
 
 
-def _pod(job: DryRun) -> Object:
-    """Return a Pod spec that meets the `restricted` Pod Security Standard, with limits in case a quota needs them."""
+def _pod(image: str, text: str, acl: str, placement: Mapping[str, Any]) -> Object:
+    """Return a Pod spec that meets the `restricted` Pod Security Standard, with limits in case a quota needs them.
+
+    `placement` holds extra Pod spec fields, so that the Pod is admitted, is scheduled and pulls its image like the
+    instance's Pods.
+    """
     amounts = {"cpu": "250m", "memory": "128Mi"}
     return {
         "restartPolicy": "Never",
@@ -128,16 +113,16 @@ def _pod(job: DryRun) -> Object:
             "fsGroup": 999,
             "seccompProfile": {"type": "RuntimeDefault"},
         },
-        **job.placement,
+        **placement,
         "containers": [
             {
                 "name": "dry-run",
-                "image": job.image,
+                "image": image,
                 "command": ["sh", "-c", _escape_dollars(_SCRIPT)],
                 "workingDir": "/dry-run",
                 "env": [
-                    {"name": "SETTINGS", "value": _escape_dollars(job.text)},
-                    {"name": "USERS", "value": _escape_dollars(job.acl)},
+                    {"name": "SETTINGS", "value": _escape_dollars(text)},
+                    {"name": "USERS", "value": _escape_dollars(acl)},
                 ],
                 "resources": {"requests": amounts, "limits": amounts},
                 "securityContext": {

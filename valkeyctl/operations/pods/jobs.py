@@ -5,17 +5,17 @@ from __future__ import annotations
 import copy
 import json
 import secrets
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, field
+from collections.abc import Generator, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from enum import Enum
 from hashlib import sha256
-from typing import Self
 
+from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, path_of, terminating, with_added
 from valkeyctl.kube.labels import NAME_LABEL, NO_MESH_ANNOTATIONS, NO_MESH_LABELS, OWNER_ANNOTATION, instance_labels
+from valkeyctl.operations.change import PreflightInputs
 
 #: On a Job: a hash of the manifest from which it was created. The API server adds defaults, so specs do not compare.
 DIGEST_ANNOTATION = "valkeyctl/job-digest"
@@ -103,7 +103,7 @@ def job_condition(job: Object, state: JobState) -> Object | None:
 
 
 def pods_of(api: Api, job: Object) -> list[Object]:
-    """Read the Pods of an existing Job, one per attempt, oldest first. Raises KubeError."""
+    """Read the Pods of a Job that was created, one per attempt, oldest first. Raises KubeError."""
     metadata = job["metadata"]
     query = {"labelSelector": f"{_JOB_UID_LABEL}={metadata['uid']}"}
     pods = api.items(path_of("v1", "pods", metadata["namespace"]), query)
@@ -132,52 +132,50 @@ def delete_job(api: Api, namespace: str, name: str) -> None:
     api.delete(job_path(namespace, name))
 
 
-@dataclass
-class TemporaryJobs:
-    """Jobs that each run one Pod for a test, and are deleted at the end of the `with` block. Methods raise KubeError.
+def follow_job(
+    api: Api, started: Object, poll: Poll, *, is_temporary: bool = False
+) -> Iterator[tuple[Object | None, Object | None]]:
+    """Yield a Job and its latest Pod at each attempt of `poll`. Each is None if it does not exist. Raises KubeError.
 
-    Jobs are used instead of bare Pods so that Kubernetes cleans up if the update is killed. Their Pods have the
-    added metadata of `api`, and `pod_labels`.
+    The Job is read first, so the Pod is never older than the Job's conditions. A Job that `is_temporary` is not read
+    again, because a deployer without backups may only create and delete Jobs.
     """
+    metadata = started["metadata"]
+    for _ in poll:
+        job = started if is_temporary else api.find(job_path(metadata["namespace"], metadata["name"]))
+        if job is None or job["metadata"]["uid"] != metadata["uid"]:
+            yield None, None
+        else:
+            yield job, next(reversed(pods_of(api, job)), None)
 
-    api: Api
-    namespace: str
-    instance: str
-    owner: str
-    pod_labels: Mapping[str, str]
-    _names: list[str] = field(default_factory=list[str], init=False)
 
-    def create(self, purpose: str, pod: Object, *, ttl_s: int = _TEMPORARY_TTL_S) -> str:
-        """Create a Job with the Pod spec `pod`, and return its name. Kubernetes stops it after `ttl_s` seconds."""
-        name = f"{self.instance}-{purpose}-{secrets.token_hex(3)}"
-        # A different name label keeps the instance's Services, PodDisruptionBudget and NetworkPolicy from selecting it.
-        labels = {**instance_labels(self.instance, "dry-run"), NAME_LABEL: "valkey-dry-run"}
-        metadata = {"labels": {**self.pod_labels, **labels, **NO_MESH_LABELS}, "annotations": NO_MESH_ANNOTATIONS}
-        job = {
-            "apiVersion": "batch/v1",
-            "kind": "Job",
-            "metadata": {"name": name, "labels": labels, "annotations": {OWNER_ANNOTATION: self.owner}},
-            "spec": {
-                "backoffLimit": 0,
-                "activeDeadlineSeconds": ttl_s,
-                "ttlSecondsAfterFinished": _TEMPORARY_TTL_S,
-                "template": {"metadata": with_added(metadata, self.api.added_metadata), "spec": pod},
-            },
-        }
-        self.api.create(job_path(self.namespace), job)
-        self._names.append(name)
-        return name
+@contextmanager
+def temporary_job(
+    api: Api, inputs: PreflightInputs, purpose: str, pod: Object, *, ttl_s: int = _TEMPORARY_TTL_S
+) -> Generator[Object]:
+    """Create a Job that runs the Pod spec `pod` for a test, and delete it at the end of the block. Raises KubeError.
 
-    def pods(self) -> dict[str, Object]:
-        """Read the Pod of each Job that has one, by the Job's name. Also works after the `with` block."""
-        query = {"labelSelector": f"{_JOB_NAME_LABEL} in ({','.join(self._names)})"}
-        pods = self.api.items(path_of("v1", "pods", self.namespace), query) if self._names else []
-        return {pod["metadata"]["labels"][_JOB_NAME_LABEL]: pod for pod in pods}
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        with suppress(KubeError):  # The Jobs' deadline and TTL remove them otherwise.
-            for name in self._names:
-                delete_job(self.api, self.namespace, name)
+    Jobs are used instead of bare Pods so that Kubernetes cleans up after `ttl_s` seconds if the update is killed. The
+    Pod has the added metadata of `api`, and the instance's `podLabels`.
+    """
+    name = f"{inputs.instance}-{purpose}-{secrets.token_hex(3)}"
+    # A different name label keeps the instance's Services, PodDisruptionBudget and NetworkPolicy from selecting it.
+    labels = {**instance_labels(inputs.instance, "dry-run"), NAME_LABEL: "valkey-dry-run"}
+    metadata = {"labels": {**inputs.pod_labels, **labels, **NO_MESH_LABELS}, "annotations": NO_MESH_ANNOTATIONS}
+    job = {
+        "apiVersion": "batch/v1",
+        "kind": "Job",
+        "metadata": {"name": name, "labels": labels, "annotations": {OWNER_ANNOTATION: inputs.owner}},
+        "spec": {
+            "backoffLimit": 0,
+            "activeDeadlineSeconds": ttl_s,
+            "ttlSecondsAfterFinished": _TEMPORARY_TTL_S,
+            "template": {"metadata": with_added(metadata, api.added_metadata), "spec": pod},
+        },
+    }
+    created = api.create(job_path(inputs.namespace), job)
+    try:
+        yield created
+    finally:
+        with suppress(KubeError):  # The Job's deadline and TTL remove it otherwise.
+            delete_job(api, inputs.namespace, name)

@@ -8,12 +8,15 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.wait import Poll
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import AddedMetadata, Object
 from valkeyctl.kube.labels import DATA_VOLUME, SHARD_LABEL
@@ -24,7 +27,7 @@ from valkeyctl.kube.pods.workloads import revision_of
 from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.pods.jobs import TemporaryJobs
+from valkeyctl.operations.pods.jobs import follow_job, pods_of, temporary_job
 from valkeyctl.operations.pods.watch import stuck_timeout_s
 from valkeyctl.operations.preflight.tls import check_certificates
 from valkeyctl.operations.preflight.volumes import plan_volumes
@@ -121,7 +124,7 @@ def run_trials(change: Change) -> None:
         )
         for plan in volumes
     ]
-    _TrialRun(new, change.engine).run(trials)
+    _run_at_once(trials, new, change.engine)
 
 
 def _volume_pod(spec: Object, storage: Storage, added: AddedMetadata | None) -> Object:
@@ -164,48 +167,43 @@ def _replica_pod(spec: Object, shard: int, storage: Storage, added: AddedMetadat
     }
 
 
-class _TrialRun:
-    """The Jobs of one call of `run_trials`."""
+def _run_at_once(trials: Sequence[_Trial], new: PreflightInputs, engine: Engine) -> None:
+    api, ttl_s = kube_client(new, retry_s=WRITE_RETRY_S), int(new.timeout_s + _CLEANUP_TIMEOUT_S)
+    jobs: list[Object] = []
+    try:
+        with ExitStack() as stack:
+            for trial in trials:
+                job = temporary_job(api, new, "trial", trial.pod, ttl_s=ttl_s)
+                jobs.append(stack.enter_context(job))
+            poll = Poll("the trial Pods", Deadline.after(new.timeout_s), _POLL_S, engine)
+            for trial, job in zip(trials, jobs, strict=True):
+                _await_start(api, job, trial, new, poll)
+    except ApiForbiddenError as error:
+        engine.warn(f"skipped the trial of {trials[0].subject}: {error.cause}")
+    # The members need the room and the quota of these Pods.
+    poll = Poll("the trial Pods to stop", _CLEANUP_TIMEOUT_S, _POLL_S, engine)
+    poll.until(lambda: not any(pods_of(api, job) for job in jobs))
 
-    def __init__(self, new: PreflightInputs, engine: Engine) -> None:
-        self._ref, self._engine = new, engine
-        self._api = kube_client(self._ref, retry_s=WRITE_RETRY_S)
-        self._timeout_s = new.timeout_s
 
-    def run(self, trials: Sequence[_Trial]) -> None:
-        jobs = TemporaryJobs(self._api, self._ref.namespace, self._ref.instance, self._ref.owner, self._ref.pod_labels)
-        ttl_s = int(self._timeout_s + _CLEANUP_TIMEOUT_S)
-        try:
-            with jobs:
-                self._wait(jobs, {jobs.create("trial", trial.pod, ttl_s=ttl_s): trial for trial in trials})
-        except ApiForbiddenError as error:
-            self._engine.warn(f"skipped the trial of {trials[0].subject}: {error.cause}")
-        # The members need the room and the quota of these Pods.
-        Poll("the trial Pods to stop", _CLEANUP_TIMEOUT_S, _POLL_S, self._engine).until(lambda: not jobs.pods())
-
-    def _wait(self, jobs: TemporaryJobs, trials: Mapping[str, _Trial]) -> None:
-        started_at, poll = time.monotonic(), Poll("the trial Pods", self._timeout_s, _POLL_S, self._engine)
-        trial, cause = next(iter(trials.values())), ""
-        for _ in poll:
-            pods = {name: pod_state_of(Member(0, 0), pod, None) for name, pod in jobs.pods().items()}
-            name = next((name for name in trials if name not in pods or not pods[name].started), None)
-            if name is None:
-                return
-            trial, pod = trials[name], pods.get(name)
-            if pod is None:
-                cause = creation_error(self._api, self._ref.namespace, "Job", name)
-                if rejection_of(cause) is Rejection.QUOTA_FULL:
-                    break
-                if cause:
-                    raise ApiForbiddenError("admission rejects the trial Pod", cause=cause)
-            else:
-                cause = f"{pod.reason}: {pod.message}" if pod.reason else ""
-                if pod.phase == "Failed" or (pod.stuck and time.monotonic() - started_at >= stuck_timeout_s(pod)):
-                    break
-            poll.description = f"a Pod that tries out {trial.subject}" + (f" ({cause})" if cause else "")
-        raise ChangeRefusedError(
-            f"Kubernetes cannot provide {trial.subject}; nothing was changed",
-            where=self._ref.instance,
-            cause=cause or f"the trial Pod did not start within {self._timeout_s:.0f} s",
-            remedy=trial.remedy,
-        )
+def _await_start(api: Api, job: Object, trial: _Trial, new: PreflightInputs, poll: Poll) -> None:
+    started_at, cause = time.monotonic(), ""
+    for _, found in follow_job(api, job, poll, is_temporary=True):
+        if found is None:
+            cause = creation_error(api, new.namespace, "Job", job["metadata"]["name"])
+            if rejection_of(cause) is Rejection.QUOTA_FULL:
+                break
+            if cause:
+                raise ApiForbiddenError("admission rejects the trial Pod", cause=cause)
+        elif (pod := pod_state_of(Member(0, 0), found, None)).started:
+            return
+        else:
+            cause = f"{pod.reason}: {pod.message}" if pod.reason else ""
+            if pod.phase == "Failed" or (pod.stuck and time.monotonic() - started_at >= stuck_timeout_s(pod)):
+                break
+        poll.description = f"a Pod that tries out {trial.subject}" + (f" ({cause})" if cause else "")
+    raise ChangeRefusedError(
+        f"Kubernetes cannot provide {trial.subject}; nothing was changed",
+        where=new.instance,
+        cause=cause or f"the trial Pod did not start within {new.timeout_s:.0f} s",
+        remedy=trial.remedy,
+    )
