@@ -96,7 +96,7 @@ def _compare_running(topology: Topology, status: InstanceStatus | None, query: D
     """Compare an instance that is not paused. Without replicas, Pulumi does not notice surplus Pods (ADR 32)."""
     desired = topology.desired
     if not desired.replicas and has_temporary_replica(status):
-        observation = topology.with_desired(with_temporary_replica(desired)).compare(status, query)
+        observation = replace(topology, desired=with_temporary_replica(desired)).compare(status, query)
         return replace(observation, up_to_date=False, rollout=(*observation.rollout, "remove the temporary replicas"))
     observation = topology.compare(status, query)
     has_surplus = not desired.replicas and departing_members(desired.ref, 0)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 
 from valkeyctl.dataplane.model import join_names, pluralize
 from valkeyctl.dataplane.operation import Operation
@@ -206,37 +205,8 @@ def _namespaced_kinds(api: Api) -> Iterable[tuple[str, str, str]]:
                 yield version, str(resource["name"]), str(resource["kind"])
 
 
-@dataclass(frozen=True)
-class RemovedInstance:
-    """An instance that the stack owns but no longer declares.
-
-    Attributes:
-        kept: The number of PVCs that are retained.
-        deleted: The number of PVCs that are deleted with the instance.
-        written: Whether the servers persist their data to those volumes.
-    """
-
-    instance: str
-    kept: int = 0
-    deleted: int = 0
-    written: bool = True
-
-    def describe(self) -> str:
-        """Return a preview line for the deletion and its effect on the data."""
-        return f"delete {self.instance}, which is no longer in the stack: {self._data()}"
-
-    def _data(self) -> str:
-        if self.deleted:
-            return f"its data and {pluralize(self.deleted, 'PVC')} are permanently deleted"
-        if self.kept and not self.written:
-            return f"its data is permanently deleted, because it is not persisted to its {pluralize(self.kept, 'PVC')}"
-        if self.kept:
-            return f"its data is retained on {pluralize(self.kept, 'PVC')} (`reclaimPolicy: Retain`)"
-        return "its data is permanently deleted, because it has no PVCs"
-
-
-def removed_instances(api: Api, namespace: str, stack: str, declared: Collection[str]) -> list[RemovedInstance]:
-    """Return the instances in a namespace that `stack` owns but that are not in `declared`, sorted by name.
+def removed_instances(api: Api, namespace: str, stack: str, declared: Collection[str]) -> dict[str, str]:
+    """Return what happens to the data of each instance that `stack` owns but that is not in `declared`, by name.
 
     `stack` has the form `<organization>/<project>/<stack>`. Read-only. Raises KubeError.
     """
@@ -245,17 +215,19 @@ def removed_instances(api: Api, namespace: str, stack: str, declared: Collection
     workloads = [item for kind in WorkloadKind for item in list_workloads(api, kind, namespace, servers)]
     owned = {_instance(item) for item in workloads if owner_of(item) == f"{stack}/{_instance(item)}"}
     removed = sorted(owned - set(declared))
-    if not removed:
-        return []
-    claims = api.items(path_of("v1", "persistentvolumeclaims", namespace), query)
+    claims = api.items(path_of("v1", "persistentvolumeclaims", namespace), query) if removed else ()
 
-    def with_volumes(instance: str) -> RemovedInstance:
+    def describe_data(instance: str) -> str:
         own = [item for item in claims if owner_of(item) == f"{stack}/{instance}" and _instance(item) == instance]
-        deleted = sum(annotation_of(claim, RECLAIM_ANNOTATION) == "Delete" for claim in own)
-        status = read_status(api, namespace, instance)
-        return RemovedInstance(instance, len(own) - deleted, deleted, written=_is_persisted(status))
+        if deleted := sum(annotation_of(claim, RECLAIM_ANNOTATION) == "Delete" for claim in own):
+            return f"its data and {pluralize(deleted, 'PVC')} are permanently deleted"
+        if not own:
+            return "its data is permanently deleted, because it has no PVCs"
+        if _is_persisted(read_status(api, namespace, instance)):
+            return f"its data is retained on {pluralize(len(own), 'PVC')} (`reclaimPolicy: Retain`)"
+        return f"its data is permanently deleted, because it is not persisted to its {pluralize(len(own), 'PVC')}"
 
-    return list(map(with_volumes, removed))
+    return {instance: describe_data(instance) for instance in removed}
 
 
 def _is_persisted(status: InstanceStatus | None) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
-from typing import Any, ClassVar, Protocol, TypeVar
+from typing import ClassVar
 
 from valkeyctl.dataplane.cluster.pause import (
     aof_problems,
@@ -188,7 +188,7 @@ def resume(ref: InstanceRef, engine: Engine) -> None:
             unpause_writes(live.dialer, live.discovery())
 
 
-def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine, *, persistent: bool) -> frozenset[Member]:
+def _await_in_sync(instance: _ClusterPause | _GroupPause, engine: Engine, *, persistent: bool) -> frozenset[Member]:
     """Wait up to `SYNC_TIMEOUT_S` seconds for all members to be in sync, and return those that are.
 
     This runs without the Lease, because the agents may need it for repairs. Raises BlockedError if a shard has running
@@ -202,10 +202,10 @@ def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine, *, persisten
             operation=PulumiOperation(engine, prefix=_PREPARING),
         )
     except DeadlineExceededError as error:
-        view = instance.observe()
-        shards = instance.shards_without_primary(view)
+        observed = instance.observe()
+        shards = observed.without_primary
         pods = read_pod_states(instance.live.discovery, sorted(m for m in instance.members if m.shard in shards))
-        safe = _safe_to_stop(instance.live, view) if persistent else ()
+        safe = _safe_to_stop(instance.live, observed.view) if persistent else ()
         running = [pod.pod for pod in pods if pod.missing_labels or (pod.server_running and pod.member not in safe)]
         if running:
             raise BlockedError(
@@ -216,7 +216,7 @@ def _await_in_sync(instance: _PauseTopology[ViewT], engine: Engine, *, persisten
                 remedy="Check `valkeyctl status`. Revert the change, and run `pulumi up` until the instance is Ready.",
             ) from error
         engine.warn(f"pausing although some members are not in sync: {error.pending}")
-        return instance.members & instance.in_sync(view)
+        return instance.members & observed.in_sync
     return instance.members
 
 
@@ -235,7 +235,7 @@ def _safe_to_stop(live: LiveInstance | LiveGroup, view: View | ReplicationView) 
 
 
 def _quiesce(
-    instance: _PauseTopology[ViewT], members: frozenset[Member], settings: Mapping[str, str], operation: Operation
+    instance: _ClusterPause | _GroupPause, members: frozenset[Member], settings: Mapping[str, str], operation: Operation
 ) -> None:
     """Disable failover, pause writes, wait for the replicas to catch up, and check that the disks are writable."""
     live = instance.live
@@ -275,21 +275,21 @@ def _require_complete_aof(dialer: Dialer, endpoints: Mapping[Member, Endpoint], 
 
 
 def _pause_primaries(
-    instance: _PauseTopology[ViewT], members: frozenset[Member], operation: Operation
+    instance: _ClusterPause | _GroupPause, members: frozenset[Member], operation: Operation
 ) -> Mapping[Member, Endpoint]:
     """Pause writes on the primaries, wait for their replicas among `members` to catch up, and return the primaries.
 
     A primary that was briefly unreachable has kept accepting writes, so the procedure repeats if a new one appears.
     Raises BlockedError.
     """
-    primaries = instance.primaries(instance.observe())
+    observed = instance.observe()
     paused: dict[Member, Endpoint] = {}
     for _ in range(_WRITE_PAUSE_ATTEMPTS):
-        paused |= primaries
+        paused |= {member: observed.view.nodes[member].endpoint for member in observed.primaries}
         operation.check_interrupted()
         _refuse_on_problems(pause_writes(instance.live.dialer, paused, for_s=WRITE_PAUSE_S))
         try:
-            view = instance.wait_for_sync(members, exactly=True, timeout_s=CATCH_UP_TIMEOUT_S, operation=operation)
+            observed = instance.wait_for_sync(members, exactly=True, timeout_s=CATCH_UP_TIMEOUT_S, operation=operation)
         except DeadlineExceededError as error:
             raise BlockedError(
                 f"cannot pause: the replicas did not catch up within {CATCH_UP_TIMEOUT_S:.0f} s of CLIENT PAUSE",
@@ -297,10 +297,9 @@ def _pause_primaries(
                 cause=error.pending,
                 remedy="Check `valkeyctl status`, and run `pulumi up` again.",
             ) from error
-        primaries = instance.primaries(view)
-        if paused.keys() >= primaries.keys():
+        if paused.keys() >= set(observed.primaries):
             break
-    unpaused = primaries.keys() - paused.keys()
+    unpaused = set(observed.primaries) - paused.keys()
     _refuse_on_problems(dict.fromkeys(unpaused, "it became primary after CLIENT PAUSE; the primaries keep changing"))
     return paused
 
@@ -315,51 +314,7 @@ def _refuse_on_problems(
         raise BlockedError(_CANNOT_PAUSE, cause=cause, remedy=remedy)
 
 
-ViewT = TypeVar("ViewT", bound=View | ReplicationView)
-
-
-class _PauseTopology(Protocol[ViewT]):
-    """An existing instance that is about to be paused.
-
-    `may_promote_on_shutdown` is true if no directive keeps a replica from being promoted while the Pods stop.
-    """
-
-    may_promote_on_shutdown: ClassVar[bool]
-
-    @property
-    def live(self) -> LiveInstance | LiveGroup:
-        """Return the instance's clients."""
-        ...
-
-    @property
-    def members(self) -> frozenset[Member]:
-        """Return the members whose Pods will stop."""
-        ...
-
-    def observe(self) -> ViewT:
-        """Query every member once."""
-        ...
-
-    def wait_for_sync(
-        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, operation: Operation
-    ) -> ViewT:
-        """Wait until `members` are in sync, with equal offsets if `exactly` is set. Raises DeadlineExceededError."""
-        ...
-
-    def primaries(self, view: ViewT) -> Mapping[Member, Endpoint]:
-        """Return the reachable primaries."""
-        ...
-
-    def in_sync(self, view: ViewT) -> frozenset[Member]:
-        """Return the primaries and their in-sync replicas, allowing for the lag of ongoing writes."""
-        ...
-
-    def shards_without_primary(self, view: ViewT) -> Collection[int]:
-        """Return the shards that may hold data and do not have exactly one reachable primary."""
-        ...
-
-
-def _connect(desired: PreflightInputs, stack: ExitStack) -> _PauseTopology[Any] | None:
+def _connect(desired: PreflightInputs, stack: ExitStack) -> _ClusterPause | _GroupPause | None:
     """Return the existing instance, or None if it has no StatefulSet. Its connections close with `stack`."""
     if desired.is_replication_group:
         group = find_group(desired, retry_s=_API_RETRY_S)
@@ -374,20 +329,40 @@ def _connect(desired: PreflightInputs, stack: ExitStack) -> _PauseTopology[Any] 
 
 
 @dataclass(frozen=True)
+class _Observed:
+    """One observation of an instance that is about to be paused.
+
+    Attributes:
+        primaries: The reachable primaries.
+        in_sync: The primaries and their in-sync replicas, allowing for the lag of ongoing writes.
+        without_primary: The shards that may hold data and do not have exactly one reachable primary.
+    """
+
+    view: View | ReplicationView
+    primaries: Collection[Member]
+    in_sync: frozenset[Member]
+    without_primary: Collection[int]
+
+
+@dataclass(frozen=True)
 class _ClusterPause:
-    """The `_PauseTopology` of a cluster, where `cluster-replica-no-failover` prevents promotions."""
+    """A cluster whose `members` will stop. `cluster-replica-no-failover` prevents promotions meanwhile."""
 
     may_promote_on_shutdown: ClassVar[bool] = False
     live: LiveInstance
     members: frozenset[Member]
 
-    def observe(self) -> View:
-        return self.live.observe()
+    def observe(self, view: View | None = None) -> _Observed:
+        """Query every member once, unless `view` has the result."""
+        spec, view = self.live.spec, self.live.observe() if view is None else view
+        in_sync = in_sync_with_primary(spec, view)
+        return _Observed(view, serving_primaries(spec, view), in_sync, shards_without_primary(spec, view))
 
     def wait_for_sync(
         self, members: frozenset[Member], *, exactly: bool, timeout_s: float, operation: Operation
-    ) -> View:
-        return reconcile_cluster(
+    ) -> _Observed:
+        """Wait until `members` are in sync, with equal offsets if `exactly` is set. Raises DeadlineExceededError."""
+        view = reconcile_cluster(
             self.live.spec,
             self.live.discovery,
             self.live.dialer,
@@ -395,33 +370,31 @@ class _ClusterPause:
             operation=operation,
             planner=lambda spec, view: plan_pause(spec, view, members=members, exactly=exactly),
         )
-
-    def primaries(self, view: View) -> Mapping[Member, Endpoint]:
-        return {member: view.nodes[member].endpoint for member in serving_primaries(self.live.spec, view)}
-
-    def in_sync(self, view: View) -> frozenset[Member]:
-        return in_sync_with_primary(self.live.spec, view)
-
-    def shards_without_primary(self, view: View) -> Collection[int]:
-        return shards_without_primary(self.live.spec, view)
+        return self.observe(view)
 
 
 @dataclass(frozen=True)
 class _GroupPause:
-    """The `_PauseTopology` of a replication group, whose failover `mode` decides which server is the primary."""
+    """The same for a replication group, whose failover `mode` decides which server is the primary.
+
+    No directive keeps a replica from being promoted while the Pods stop.
+    """
 
     may_promote_on_shutdown: ClassVar[bool] = True
     live: LiveGroup
     members: frozenset[Member]
     mode: SwitchoverStrategy
 
-    def observe(self) -> ReplicationView:
-        return self.live.observe().view
+    def observe(self, view: ReplicationView | None = None) -> _Observed:
+        view = self.live.observe().view if view is None else view
+        spec = self.mode.with_primary(self.live.spec)
+        primaries = () if (primary := serving_primary(spec, view)) is None else (primary,)
+        return _Observed(view, primaries, group_in_sync(spec, view), () if primaries else (0,))
 
     def wait_for_sync(
         self, members: frozenset[Member], *, exactly: bool, timeout_s: float, operation: Operation
-    ) -> ReplicationView:
-        return reconcile_replication(
+    ) -> _Observed:
+        view = reconcile_replication(
             self.live.spec,
             self.live.discovery,
             self.live.dialer,
@@ -431,16 +404,7 @@ class _GroupPause:
                 spec_with_fresh_primary(view, self.mode, spec), view, members=members, exactly=exactly
             ),
         )
-
-    def primaries(self, view: ReplicationView) -> Mapping[Member, Endpoint]:
-        primary = serving_primary(self.mode.with_primary(self.live.spec), view)
-        return {} if primary is None else {primary: view.nodes[primary].endpoint}
-
-    def in_sync(self, view: ReplicationView) -> frozenset[Member]:
-        return group_in_sync(self.mode.with_primary(self.live.spec), view)
-
-    def shards_without_primary(self, view: ReplicationView) -> Collection[int]:
-        return () if self.primaries(view) else (0,)
+        return self.observe(view)
 
 
 def plan_group_pause(

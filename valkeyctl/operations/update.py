@@ -171,9 +171,9 @@ def _pass_through_interim_spec(topology: Topology, context: UpdateContext, disco
     interim = interim_spec(desired, discovery, context.previous, formed=context.formed)
     keeps_replicas = desired.replicas or (interim is not None and interim.has_temporary_replica)
     if has_temporary_replica(context.previous) and not keeps_replicas:
-        _run_interim(topology.with_desired(with_temporary_replica(desired)), context, rolls_out=False)
+        _run_interim(replace(topology, desired=with_temporary_replica(desired)), context, rolls_out=False)
     if interim is not None:
-        _run_interim(topology.with_desired(interim), context, rolls_out=True)
+        _run_interim(replace(topology, desired=interim), context, rolls_out=True)
 
 
 def _run_interim(topology: Topology, context: UpdateContext, *, rolls_out: bool) -> None:
@@ -221,11 +221,12 @@ def _roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateCon
     reporter.record_steps(
         restore_selector_labels(context.api, read_pod_states(session.discovery, session.spec.all_members))
     )
-    update_autoscaler_annotations(session.discovery, only_copies=True)
+    has_stale_annotations = update_autoscaler_annotations(session.discovery, only_copies=True)
     prepare_lower_limit(session, context)
     zones = record_zones(session, context.previous.zones if context.previous else {})  # For the Pods of a rollout.
     updater.reconcile()
-    update_autoscaler_annotations(session.discovery, only_copies=False)
+    if has_stale_annotations:
+        update_autoscaler_annotations(session.discovery, only_copies=False)
     updater.apply_zones(record_zones(session, zones))
     return release
 
@@ -356,14 +357,15 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
         recorder.phase(str(Phase.DEGRADED), error.problem, warning=True)
         raise
     release = _publish(topology.desired, api, formed=context.formed, rolled_out=True)
-    status, condition = topology.finish_pause(api, status, context.engine), paused_condition(())
+    status, roles = topology.finish_pause(context, status)
+    condition = paused_condition(())
     write(replace(status, phase=str(Phase.PAUSED), conditions=(condition,), finished=True, observed_at=""))
     recorder.phase(str(Phase.PAUSED), condition.message, warning=False)
     context.engine.info(f"{Phase.PAUSED}: all Pods have stopped")
     return {
         **health_outputs(Phase.PAUSED, (condition,), status.server_version),
         **endpoint_outputs(topology.desired),
-        **topology.paused_outputs(status),
+        **roles,
         "formed": status.formed,
         "release": release,
     }

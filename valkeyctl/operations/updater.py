@@ -19,12 +19,11 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.status import InstanceStatus
-from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health, ProgressReporter, PulumiOperation
 from valkeyctl.operations.pods.egress import EgressWatch
 from valkeyctl.operations.pods.watch import PodWatch
 from valkeyctl.operations.pods.zones import set_server_zones
-from valkeyctl.operations.props import AssignmentInputs
+from valkeyctl.operations.props import AssignmentInputs, Props
 from valkeyctl.operations.rollout.evict import PodReplacer
 from valkeyctl.operations.session import REPLY_TIMEOUT_S, Session, SpecT
 
@@ -247,10 +246,6 @@ class Topology(ABC):
 
     desired: AssignmentInputs
 
-    def with_desired(self, desired: AssignmentInputs) -> Topology:
-        """Return the same topology with another desired state."""
-        return type(self)(desired)
-
     @abstractmethod
     def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:
         """Query every member once, and compare the result with the desired state. Read-only.
@@ -263,9 +258,8 @@ class Topology(ABC):
         """Open a session, and return the updater of one update. Raises SecretMissingError or another KubeError."""
 
     @abstractmethod
-    def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:
-        """Clean up after the last Pod of a paused instance is gone, and return the updated status. Raises KubeError."""
+    def finish_pause(self, context: UpdateContext, status: InstanceStatus) -> tuple[InstanceStatus, Props]:
+        """Clean up after the last Pod of a paused instance is gone. Raises KubeError.
 
-    @abstractmethod
-    def paused_outputs(self, status: InstanceStatus) -> dict[str, Any]:
-        """Return the last known roles of a paused instance, as outputs. Pure."""
+        Returns the updated status, and the last known roles as outputs.
+        """

@@ -327,17 +327,8 @@ class SlotAssignment(dynamic.Resource, module="valkey", name="SlotAssignment"):
 
     def __init__(self, name: str, connection: Connection, inputs: Props, opts: pulumi.ResourceOptions) -> None:
         """Declare the desired state. `inputs` are the fields of `AssignmentInputs` and of its topology's section."""
-        props: dict[str, Any] = {
-            **connection.props(),
-            **checked_inputs(inputs),
-            # Pulumi creates output attributes only for the properties that are listed here. `check` fills in `layout`.
-            "layout": None,
-            "phase": None,
-            "conditions": None,
-            "endpoints": None,
-            "primaries": None,
-            "server_version": None,
-        }
+        # Pulumi creates output attributes only for properties. `check` fills in `layout`.
+        props = {**connection.props(), **checked_inputs(inputs), **dict.fromkeys(SlotAssignment.__annotations__)}
         super().__init__(SlotAssignmentProvider(), name, props, with_secret_outputs(opts))
 
 
@@ -367,24 +358,15 @@ class PrimaryAssignment(dynamic.Resource, module="valkey", name="PrimaryAssignme
     phase: pulumi.Output[str]
     conditions: pulumi.Output[list[dict[str, str]]]
     endpoints: pulumi.Output[dict[str, Any]]
+    formed: pulumi.Output[bool]
     primary: pulumi.Output[str]
     issued_token: pulumi.Output[str | None]
     server_version: pulumi.Output[str]
 
     def __init__(self, name: str, connection: Connection, inputs: Props, opts: pulumi.ResourceOptions) -> None:
         """Declare the desired state. `inputs` are the fields of `AssignmentInputs` and of its topology's section."""
-        props: dict[str, Any] = {
-            **connection.props(),
-            **checked_inputs(inputs),
-            # Pulumi creates output attributes only for the properties that are listed here.
-            "formed": None,
-            "phase": None,
-            "conditions": None,
-            "endpoints": None,
-            "primary": None,
-            "issued_token": None,
-            "server_version": None,
-        }
+        # Pulumi creates output attributes only for properties.
+        props = {**connection.props(), **checked_inputs(inputs), **dict.fromkeys(PrimaryAssignment.__annotations__)}
         super().__init__(PrimaryAssignmentProvider(), name, props, with_secret_outputs(opts))
 
 

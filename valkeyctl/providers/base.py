@@ -182,6 +182,15 @@ class Provider(dynamic.ResourceProvider):
                 raise
 
 
+def read_object(id_: str, props: Props, path: str) -> dynamic.ReadResult:
+    """Return the result of `read` for a resource that is the object at `path`."""
+    try:
+        return dynamic.ReadResult(None if client_of(props).find(path) is None else id_, props)
+    except ValkeyctlError as error:
+        engine().warn(str(error))
+        return dynamic.ReadResult(id_, props)
+
+
 def _is_abandoned(props: Props) -> bool:
     """Return whether this is a destroy with `DELETE_UNREACHABLE`, and the API server is unusable.
 

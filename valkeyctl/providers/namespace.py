@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pulumi
 from pulumi import dynamic
@@ -12,12 +12,9 @@ from valkeyctl.dataplane.errors import BlockedError, ValkeyctlError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import sentinel_set_name
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown
-from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.base import Connection, Props, Provider, read_object, with_secret_outputs
 from valkeyctl.providers.deferred import client_of, kube, operations
 from valkeyctl.providers.pulumi_compat import engine
-
-if TYPE_CHECKING:
-    from valkeyctl.operations.namespaces import RemovedInstance
 
 
 class NamespaceProvider(Provider):
@@ -32,7 +29,7 @@ class NamespaceProvider(Provider):
         The referencing instance would have no failover. Raises BlockedError.
         """
         sentinel_owners = {} if is_unknown(news.get("sentinel_owners")) else news.get("sentinel_owners") or {}
-        removed = {instance.instance for instance in _removed_instances(news)} if sentinel_owners else set[str]()
+        removed = _removed_instances(news) if sentinel_owners else {}
         for name, owner in sorted(sentinel_owners.items()):
             if owner in removed:
                 raise BlockedError(
@@ -55,19 +52,13 @@ class NamespaceProvider(Provider):
         This resource does so because a preview calls no provider for a deletion, and Pulumi does not mention data.
         """
         result = super().on_diff(olds, news)
-        for instance in () if result.replaces else _removed_instances(news):
-            engine().log_planned(instance.describe(), warn=True)
+        for instance, data in () if result.replaces else _removed_instances(news).items():
+            engine().log_planned(f"delete {instance}, which is no longer in the stack: {data}", warn=True)
         return result
 
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
-        ref = instance_ref_of(props)
-        try:
-            existing = client_of(props).find(path_of("v1", "namespaces", None, ref.namespace))
-        except ValkeyctlError as error:
-            engine().warn(str(error))
-            return dynamic.ReadResult(id_, props)
-        return dynamic.ReadResult(id_ if existing is not None else None, props)
+        return read_object(id_, props, path_of("v1", "namespaces", None, props["namespace"]))
 
     def on_update(self, olds: Props, news: Props) -> Props:
         """Create the namespace if it is missing, and otherwise update its owner and metadata. Idempotent."""
@@ -98,15 +89,15 @@ def _lacks_sentinels(props: Props, owner: str) -> bool:
         return False
 
 
-def _removed_instances(props: Props) -> list[RemovedInstance]:
+def _removed_instances(props: Props) -> dict[str, str]:
     """Return the stack's instances that exist but are no longer declared. Empty if that cannot be determined."""
     desired, ref = props.get("instances"), instance_ref_of(props)
     if desired is None or is_unknown([desired, ref.namespace, ref.context, ref.kubeconfig]):
-        return []
+        return {}
     try:
         return operations().namespaces.removed_instances(client_of(props), ref.namespace, ref.owner, desired)
     except ValkeyctlError:  # `Preflight` reports an unreachable API server.
-        return []
+        return {}
 
 
 class Namespace(dynamic.Resource, module="valkey", name="Namespace"):

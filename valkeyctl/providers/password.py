@@ -14,7 +14,7 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.objects import owner_of, path_of
 from valkeyctl.kube.labels import INSTANCE_LABEL, PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
 from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, is_unknown, owners
-from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.base import Connection, Props, Provider, read_object, with_secret_outputs
 from valkeyctl.providers.deferred import client_of, kube, operations
 from valkeyctl.providers.pulumi_compat import engine
 
@@ -51,12 +51,7 @@ class PasswordProvider(Provider):
 
     def on_read(self, id_: str, props: Props) -> dynamic.ReadResult:
         """Report the resource as deleted only if the API server confirms it. Only warns if the request fails."""
-        try:
-            secret = _read_secret(props)
-        except ValkeyctlError as error:
-            engine().warn(str(error))
-            return dynamic.ReadResult(id_, props)
-        return dynamic.ReadResult(id_ if secret is not None else None, props)
+        return read_object(id_, props, _path_of(props))
 
     def on_update(self, olds: Props, news: Props) -> Props:
         """Generate the password unless the Secret already has the key. Idempotent.

@@ -53,13 +53,13 @@ class Estimate:
 def estimate(api: Api, spec: BootstrapSpec, creator: Creator) -> Estimate:
     """Read the size of the origin within `TIMEOUT_S`. Raises NotReadableError, or the ValkeyctlError of the attempt."""
     with ExitStack() as cleanup:
-        reader = _Reader(Forwarder(api, creator.namespace, cleanup), creator)
+        forwarder = Forwarder(api, creator.namespace, cleanup)
 
         def attempt(_: None) -> Estimate | ValkeyctlError:
             try:
-                return reader.read(spec)
+                return _read(spec, forwarder, creator)
             except ValkeyctlError as error:
-                failure = reader.forwarder.failure
+                failure = forwarder.failure
                 return NotReadableError("the port-forward failed", cause=failure) if failure else error
 
         late = NotReadableError(f"it did not respond within {TIMEOUT_S:g} s")
@@ -69,34 +69,30 @@ def estimate(api: Api, spec: BootstrapSpec, creator: Creator) -> Estimate:
     return result
 
 
-@dataclass(frozen=True)
-class _Reader:
-    forwarder: Forwarder
-    creator: Creator
+def _read(spec: BootstrapSpec, forwarder: Forwarder, creator: Creator) -> Estimate:
+    if spec.source is not None:
+        with SourceOrigin(_source(spec.source, forwarder)).open() as contents:
+            return Estimate(contents.dataset.describe(), contents.dataset)
+    if spec.bucket is None:
+        raise NotReadableError("only a Pod can read a PVC")
+    storage = open_bucket(spec.bucket, forwarder, _RCLONE_SETTINGS)
+    if spec.rdb:
+        return _estimate_rdb(storage, spec.rdb)
+    manifest = find_backup(storage, spec.backup, creator=creator)
+    dataset = Dataset.from_manifest(manifest)
+    return Estimate(f"{manifest.name}, taken at {manifest.started_at}, {dataset.describe()}", dataset)
 
-    def read(self, spec: BootstrapSpec) -> Estimate:
-        if spec.source is not None:
-            with SourceOrigin(self._source(spec.source)).open() as contents:
-                return Estimate(contents.dataset.describe(), contents.dataset)
-        if spec.bucket is None:
-            raise NotReadableError("only a Pod can read a PVC")
-        storage = open_bucket(spec.bucket, self.forwarder, _RCLONE_SETTINGS)
-        if spec.rdb:
-            return _estimate_rdb(storage, spec.rdb)
-        manifest = find_backup(storage, spec.backup, creator=self.creator)
-        dataset = Dataset.from_manifest(manifest)
-        return Estimate(f"{manifest.name}, taken at {manifest.started_at}, {dataset.describe()}", dataset)
 
-    def _source(self, source: SourceConfig) -> Source:
-        api, namespace = self.forwarder.api, self.forwarder.namespace
-        return Source(
-            address=source.address,
-            user=source.username or "",
-            password=read_password(api, namespace, source).encode() or None,
-            tls=tls_context(api, namespace, source),
-            server_name=source.server_name or "",
-            route=self.forwarder.route,
-        )
+def _source(source: SourceConfig, forwarder: Forwarder) -> Source:
+    api, namespace = forwarder.api, forwarder.namespace
+    return Source(
+        address=source.address,
+        user=source.username or "",
+        password=read_password(api, namespace, source).encode() or None,
+        tls=tls_context(api, namespace, source),
+        server_name=source.server_name or "",
+        route=forwarder.route,
+    )
 
 
 def open_bucket(bucket: BucketAccess, forwarder: Forwarder | None, settings: Mapping[str, str]) -> Storage:

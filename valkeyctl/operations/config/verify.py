@@ -6,16 +6,16 @@ may have an older agent or less memory than the directives assume.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 from valkeyctl.dataplane.connection.client import Client, raise_errors
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY
-from valkeyctl.dataplane.model import Endpoint, Member, pluralize
+from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.settings import changed_settings, parse_config_get
 from valkeyctl.dataplane.wait import Poll
@@ -33,6 +33,8 @@ VERIFY_TIMEOUT_S = 20.0
 """Seconds that the agents have to apply the directives."""
 _VERIFY_POLL_S = 0.25
 _MAX_LISTED = 6
+T = TypeVar("T")
+
 _FIX_SETTING_REMEDY = "Correct the rejected entry under `config` or `users`, and run `pulumi up` again."
 _AGENT_LOGS_REMEDY = "Check the agent logs of these Pods with `kubectl logs <pod> -c agent`."
 
@@ -51,9 +53,6 @@ class Difference:
     member: Member
     text: str
     is_capped: bool = False
-
-    def __str__(self) -> str:
-        return self.text
 
 
 def verify_config(session: AnySession, deadline: Deadline, operation: Operation, *, locked: bool = False) -> list[str]:
@@ -75,13 +74,18 @@ def verify_config(session: AnySession, deadline: Deadline, operation: Operation,
             if not diffs:
                 return []
             pods = pluralize(len({diff.member for diff in diffs}), "Pod")
-            poll.description = f"the agents to apply the config in {pods}: {diffs[0]}"
+            poll.description = f"the agents to apply the config in {pods}: {diffs[0].text}"
     return _report_mismatches(session, diffs)
 
 
-def _endpoints(session: AnySession) -> dict[Member, Endpoint]:
-    endpoints = session.discovery()
-    return {member: endpoints[member] for member in session.members if member in endpoints}
+def _query(
+    session: AnySession, pool: ConnectionPool, request: Callable[[Client], T]
+) -> dict[Member, T | ValkeyctlError]:
+    """Run `request` on each desired member. One without a running Pod gets an error."""
+    replies = pool.each(
+        {member: at for member, at in session.discovery().items() if member in session.members}, request
+    )
+    return {member: replies.get(member, ValkeyctlError("its Pod is not running")) for member in session.members}
 
 
 def _setting_differences(session: AnySession, pool: ConnectionPool) -> list[Difference]:
@@ -92,13 +96,10 @@ def _setting_differences(session: AnySession, pool: ConnectionPool) -> list[Diff
         (reply,) = raise_errors(connection.execute([("CONFIG", "GET", *{*session.desired.live_settings, *DIRECTIVES})]))
         return parse_config_get(reply) if isinstance(reply, list) else {}
 
-    replies = pool.each(_endpoints(session), config_get)
     mismatches: list[Difference] = []
-    for member in session.members:
-        actual = replies.get(member)
-        if actual is None or isinstance(actual, ValkeyctlError):
-            cause = "its Pod is not running" if actual is None else actual.problem
-            mismatches.append(Difference(member, f"cannot read the config of {member}: {cause}"))
+    for member, actual in _query(session, pool, config_get).items():
+        if isinstance(actual, ValkeyctlError):
+            mismatches.append(Difference(member, f"cannot read the config of {member}: {actual.problem}"))
             continue
         limit = limits.get(member, PodLimits())
         for name, value in changed_settings(limit.fit(session.desired.live_settings), actual).items():
@@ -114,10 +115,8 @@ def _user_differences(session: AnySession, pool: ConnectionPool, *, locked: bool
     if not users:
         return []
     hashes = {user.name: read_user_secret(session.api, session.ref.namespace, user) for user in users if user.secret}
-    replies = pool.each(_endpoints(session), lambda connection: user_differences(connection, users, hashes))
     mismatches: list[Difference] = []
-    for member in session.members:
-        result = replies.get(member, ["the users are not reported"])
+    for member, result in _query(session, pool, lambda connection: user_differences(connection, users, hashes)).items():
         problems = [result.problem] if isinstance(result, ValkeyctlError) else result
         mismatches += [Difference(member, f"{member}: {problem}") for problem in problems]
     return mismatches
@@ -136,14 +135,12 @@ def verify_modules(session: AnySession, paths: Sequence[str]) -> None:
         modules = (dict(zip(entry[::2], entry[1::2], strict=True)) for entry in cast("list[list[Any]]", reply))
         return {module[b"path"].decode(errors="replace") for module in modules}
 
-    endpoints = {member: endpoint for member, endpoint in session.discovery().items() if member in session.members}
     with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
-        replies = pool.each(endpoints, loaded_paths)
+        replies = _query(session, pool, loaded_paths)
     problems: list[str] = []
-    for member in session.members:
-        loaded = replies.get(member)
-        if loaded is None or isinstance(loaded, ValkeyctlError):
-            problems.append(f"{member}: {loaded.problem if loaded else 'its Pod is not running'}")
+    for member, loaded in replies.items():
+        if isinstance(loaded, ValkeyctlError):
+            problems.append(f"{member}: {loaded.problem}")
         else:
             problems += [f"{member} lacks {path}" for path in paths if path not in loaded]
     if problems:
@@ -162,8 +159,8 @@ def _report_mismatches(session: AnySession, found: list[Difference]) -> list[str
     if not wrong:
         outdated = "the Pod is outdated, and gets the change when it is replaced"
         capped = "its agent lowers it while fragmentation uses up the memory limit"
-        return [f"{diff}; {outdated if diff in deferred else capped}" for diff in found]
-    shown = "; ".join(str(diff) for diff in wrong[:_MAX_LISTED])
+        return [f"{diff.text}; {outdated if diff in deferred else capped}" for diff in found]
+    shown = "; ".join(diff.text for diff in wrong[:_MAX_LISTED])
     more = f"; and {len(wrong) - _MAX_LISTED} more" if len(wrong) > _MAX_LISTED else ""
     pods = {states[diff.member].pod for diff in wrong if diff.member in states}
     refusals = _refusals(session.api, session.ref.namespace, pods)

@@ -54,24 +54,26 @@ def restore_selector_labels(api: Api, pods: Iterable[PodState]) -> list[Complete
     return steps
 
 
-def update_autoscaler_annotations(discovery: MemberDiscovery, *, only_copies: bool) -> None:
+def update_autoscaler_annotations(discovery: MemberDiscovery, *, only_copies: bool) -> bool:
     """Give Pods their template's annotations for node autoscalers, which follow `replicas`. Idempotent.
 
     With `only_copies`, protect the Pods that have the only copy, even outdated ones. Otherwise release the up-to-date
-    Pods that have a replica, which must be in sync by then.
+    Pods that have a replica, which must be in sync by then. Returns whether a Pod still has other annotations.
     """
     templates = {name_of(workload): template_of(workload) for workload in discovery.workloads()}
-    keys = (EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION)
+    keys, is_pending = (EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION), False
     for pod in discovery.pods():
         template = templates.get(identity.workload, pod) if (identity := identity_of(pod)) else pod
         is_only_copy = bool(annotation_of(template, ONLY_COPY_ANNOTATION))
         is_due = is_only_copy if only_copies else revision_of(pod) == revision_of(template)
         # A user may protect a single Pod from Karpenter, so that annotation alone is no reason for a change.
         current, desired = (annotation_of(item, EVICTABLE_VOLUMES_ANNOTATION) for item in (pod, template))
+        is_pending |= current != desired and not is_due
         if is_due and current != desired:
             patch = {"metadata": {"annotations": {key: annotation_of(template, key) or None for key in keys}}}
             with suppress(ApiNotFoundError):
                 discovery.api.merge(path_of("v1", "pods", discovery.namespace, pod["metadata"]["name"]), patch)
+    return is_pending
 
 
 def restore_replica_counts(

@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import dataclass, field
-from typing import Self
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, SENTINEL, listed_hashes, password_hash
 from valkeyctl.dataplane.connection.client import Client
@@ -23,7 +22,7 @@ from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import PASSWORD_KEY, system_credentials
-from valkeyctl.kube.pods.diagnosis import describe_pod_problems, suggest_fixes, with_pod_problems
+from valkeyctl.kube.pods.diagnosis import as_remedy, describe_pod_problems, suggest_fixes, with_pod_problems
 from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.pods.state import SCALED_DOWN, PodState
 from valkeyctl.kube.pods.workloads import is_observed, replicas_of, scale
@@ -54,7 +53,7 @@ from valkeyctl.operations.session import API_RETRY_S, kube_client
 
 
 class SentinelAuthCheck:
-    """A context manager with connections to a Sentinel set, which compares its passwords with those in the Secrets."""
+    """Connections to a Sentinel set, which compare its passwords with those in the Secrets."""
 
     def __init__(self, discovery: SentinelDiscovery, transport: str, reference: SecretReference | None) -> None:
         """Read the credentials. Raises SecretMissingError or another KubeError.
@@ -100,10 +99,8 @@ class SentinelAuthCheck:
             if (isinstance(listed, AuthFailedError) if isinstance(listed, ValkeyctlError) else wanted not in listed)
         )
 
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
+    def close(self) -> None:
+        """Close the connections."""
         self._pool.close()
 
     def _lacks_password(self, session: Client) -> bool:
@@ -138,9 +135,9 @@ class SentinelSet:
         """Return the desired Sentinels, ordered by ordinal."""
         return tuple(sentinel(ordinal) for ordinal in range(self.replicas))
 
-    def connect(self) -> SentinelAuthCheck:
+    def connect(self) -> closing[SentinelAuthCheck]:
         """Return connections to the Sentinels. Raises SecretMissingError or another KubeError."""
-        return SentinelAuthCheck(self.discovery, self.ref.transport, self.ref.credentials)
+        return closing(SentinelAuthCheck(self.discovery, self.ref.transport, self.ref.credentials))
 
     def pods(self) -> list[PodState]:
         """Return the state of the desired Sentinels' Pods. Raises KubeError."""
@@ -295,9 +292,7 @@ class _SentinelRollout:
                 f"the Sentinel rollout {self.deadline.timeout_message}",
                 where=self.sentinels.discovery.set_name,
                 cause=line,
-                remedy=f"{fix[0].upper()}{fix[1:]}. {TIMEOUT_REMEDY}"
-                if (fix := "; ".join(suggest_fixes(pods)))
-                else TIMEOUT_REMEDY,
+                remedy=f"{as_remedy(suggest_fixes(pods))} {TIMEOUT_REMEDY}".lstrip(),
             )
         self.engine.progress(line)
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -47,11 +46,10 @@ from valkeyctl.kube.pods.state import PodState, mark_members_without_data
 from valkeyctl.kube.pods.workloads import kind_of, name_of
 from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.memory.limits import settings_by_shard
-from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health
 from valkeyctl.operations.pods.repair import drained_workloads, scale_down_drained_shards
 from valkeyctl.operations.pods.watch import check_overloaded
-from valkeyctl.operations.props import InstanceRef, endpoint_outputs
+from valkeyctl.operations.props import Props, endpoint_outputs
 from valkeyctl.operations.rollout.canary import migration_waits_for_code
 from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout, with_placed_primaries
 from valkeyctl.operations.rollout.model import ObservedCluster, RolloutOptions, default_parallel_shards, rollout_pods
@@ -69,11 +67,6 @@ from valkeyctl.operations.updater import (
     data_loss_blocker,
     health_outputs,
 )
-
-KEY_COUNT_MAX_AGE_S = 60.0
-"""Seconds for which an update may reuse the key counts from `diff`. Capacity is rechecked before slots move."""
-#: When a `diff` in this process last found that a layout fits, and the key count of each slot to migrate.
-_fitting_key_counts: dict[tuple[InstanceRef, tuple[SlotSet, ...]], tuple[float, Mapping[int, int]]] = {}
 
 
 class ClusterTopology(Topology):
@@ -164,13 +157,10 @@ class ClusterTopology(Topology):
         """Open a session, and return the updater of one update."""
         return ClusterUpdater(self, context)
 
-    def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:  # noqa: ARG002
+    def finish_pause(self, context: UpdateContext, status: InstanceStatus) -> tuple[InstanceStatus, Props]:  # noqa: ARG002
         """Record the planned layout unless the status has one: slots cannot move while no Pod runs."""
-        return replace(status, layout=status.layout or describe_layout(self.desired.layout))
-
-    def paused_outputs(self, status: InstanceStatus) -> dict[str, Any]:
-        """Return the last known layout and primaries."""
-        return {"layout": dict(status.layout), "primaries": dict(status.primaries)}
+        status = replace(status, layout=status.layout or describe_layout(self.desired.layout))
+        return status, {"layout": dict(status.layout), "primaries": dict(status.primaries)}
 
 
 def describe_forced_steps(spec: Spec, view: View, shown: Collection[object], *, is_loss_shown: bool) -> str:
@@ -215,8 +205,6 @@ def _estimate_migration(
     over_capacity_now = overfull_shards(state, keys, {})
     # The desired settings are applied before slots migrate, so check the capacity with them too.
     over_capacity = overfull_shards(state, keys, _shard_settings(session)) if size else ()
-    if size and not size.unknown and not over_capacity_now and not over_capacity:
-        _fitting_key_counts[session.ref, session.spec.layout] = time.monotonic(), keys
     problem = capacity_warning(over_capacity)
     if (blocked := capacity_blocked(over_capacity)) is not None:
         problem = f"`pulumi up` will not migrate any slots: {blocked.reason}. {blocked.remedy}"
@@ -258,14 +246,9 @@ class ClusterUpdater(Updater[Spec]):
 
     def prepare(self) -> None:
         """Raise BlockedError if the slots to migrate do not fit. The agents must not receive an impossible spec."""
-        if not self._desired.layout_changed:
-            return
-        spec, self._capacity.settings = self.session.spec, _shard_settings(self.session)
-        checked_at, keys = _fitting_key_counts.get((self.session.ref, spec.layout), (float("-inf"), {}))
-        if time.monotonic() - checked_at < KEY_COUNT_MAX_AGE_S:
-            self._capacity.keys = keys
-        else:
-            lacks_memory = self._capacity.needs_more_memory(spec, self._observe())
+        if self._desired.layout_changed:
+            self._capacity.settings = _shard_settings(self.session)
+            lacks_memory = self._capacity.needs_more_memory(self.session.spec, self._observe())
             self._migrate_after_rollout = lacks_memory and self._desired.maxmemory_raised
 
     def reconcile(self) -> None:

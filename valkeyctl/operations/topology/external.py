@@ -29,7 +29,7 @@ def with_external_addresses(topology: Topology, api: Api) -> Topology:
     desired = topology.desired
     if desired.access is None:
         return topology
-    return topology.with_desired(replace(desired, external=_read_addresses(desired, desired.access, api)))
+    return replace(topology, desired=replace(desired, external=_read_addresses(desired, desired.access, api)))
 
 
 def await_external_addresses(topology: Topology, api: Api, engine: Engine, deadline: Deadline) -> Topology:
@@ -60,7 +60,7 @@ def await_external_addresses(topology: Topology, api: Api, engine: Engine, deadl
         )
     resolved = replace(desired, external=addresses)
     _refuse_unusable(resolved)
-    return topology.with_desired(resolved)
+    return replace(topology, desired=resolved)
 
 
 def release_node_ports(desired: AssignmentInputs, api: Api) -> None:

@@ -38,7 +38,6 @@ from valkeyctl.kube.replication import (
     observe_replication_group,
 )
 from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of
-from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import Health
 from valkeyctl.operations.pods.watch import check_overloaded
 from valkeyctl.operations.pods.zones import are_zone_hints_outdated, changed_zone_hints, zone_hints_warning
@@ -52,7 +51,7 @@ from valkeyctl.operations.primary.switchover import (
     SwitchoverStrategy,
     spec_with_fresh_primary,
 )
-from valkeyctl.operations.props import AssignmentInputs, SwitchoverSpec, endpoint_outputs
+from valkeyctl.operations.props import AssignmentInputs, Props, SwitchoverSpec, endpoint_outputs
 from valkeyctl.operations.rollout.evict import PodReplacer
 from valkeyctl.operations.rollout.execute import GroupRollout
 from valkeyctl.operations.rollout.model import (
@@ -150,23 +149,19 @@ class ReplicationTopology(Topology):
         """Open a session, and return the updater of one update."""
         return ReplicationUpdater(self.desired, context)
 
-    def finish_pause(self, api: Api, status: InstanceStatus, engine: Engine) -> InstanceStatus:
+    def finish_pause(self, context: UpdateContext, status: InstanceStatus) -> tuple[InstanceStatus, Props]:
         """Remove the group from its shared Sentinels, record the last primary, and empty the EndpointSlices.
 
         Other Pods may reuse the old addresses, and the Sentinels would then fail over a server of another monitored
         instance. Resuming registers the group with the Sentinels again.
         """
-        ref = self.desired.ref
+        api, ref = context.api, self.desired.ref
         try:
             leave_shared_sentinels(recorded_sentinels(status, ref), self.desired, api)
         except ValkeyctlError as error:
-            engine.warn(f"the Sentinels still monitor {ref.instance}, which is paused: {error}")
-        return clear_endpoints(api, ref, status)
-
-    def paused_outputs(self, status: InstanceStatus) -> dict[str, Any]:
-        """Return the last known primary."""
-        primary = status.primaries.get("s0")
-        return {"primary": primary} if primary else {}
+            context.warn(f"the Sentinels still monitor {ref.instance}, which is paused: {error}")
+        status = clear_endpoints(api, ref, status)
+        return status, {"primary": primary} if (primary := status.primaries.get("s0")) else {}
 
 
 def connect_group(
