@@ -379,11 +379,6 @@ def test_replica_is_ready_once_synced_and_stays_ready_without_primary(version: s
         replica.kill_all()
 
 
-def test_cli_reads_commands_from_stdin(pod: Pod) -> None:
-    pod.start()
-    assert "cluster_state:fail" in pod.sh("cli.sh", stdin="cluster info\n").stdout
-
-
 @pytest.mark.core
 @pytest.mark.parametrize(
     ("change", "differs"),

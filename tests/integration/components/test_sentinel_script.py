@@ -206,6 +206,8 @@ def test_valid_saved_state_is_kept_and_credentials_are_rewritten(pod: SentinelPo
         "user former on nopass ~* &* +@all",
         'requirepass "former"',
         "port 1",
+        # A second primary under the same name.
+        VALID_STATE[0].replace("s0-0", "s0-2"),
         # Malformed lines.
         f"sentinel config-epoch {NAME} many",
         f"sentinel failover-timeout {NAME} 1 2",
@@ -220,11 +222,6 @@ def test_invalid_or_foreign_saved_line_is_dropped(pod: SentinelPod, version: str
     config = pod.render_config()
     assert version not in config
     assert [valid for valid in VALID_STATE if valid not in config] == []
-
-
-def test_first_of_duplicate_monitor_lines_wins(pod: SentinelPod) -> None:
-    pod.state_file.write_text("\n".join([*VALID_STATE, VALID_STATE[0].replace("s0-0", "s0-2")]) + "\n")
-    assert [line for line in pod.render_config() if " monitor " in line] == [VALID_STATE[0]]
 
 
 @pytest.mark.parametrize("password", ["", "two\nlines"])

@@ -19,13 +19,8 @@ def go(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Go:
     found = golang.find(Progress())
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     monkeypatch.setenv("GOCACHE", str(Path(os.environ.get("GOCACHE") or Path.home() / ".cache" / "go-build")))
+    monkeypatch.setenv("TMPDIR", str(tmp_path / "none"))  # A build must not use it: /tmp may be a small tmpfs.
     return found
-
-
-def test_build_does_not_use_the_system_temp_directory(go: Go, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """On Debian 13, /tmp is a tmpfs of half the RAM, and two parallel builds write more than 1 GB."""
-    monkeypatch.setenv("TMPDIR", str(tmp_path / "none"))
-    assert (build.ensure(recipes.PAUSE, go, Progress(), label="x") / "pause").exists()
 
 
 def test_build_runs_once_and_is_cached(go: Go, capfd: pytest.CaptureFixture[str]) -> None:

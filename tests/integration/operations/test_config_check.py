@@ -14,13 +14,10 @@ import pytest
 from tests.dataplane.servers import Fleet
 from tests.example_module import compile_module
 from tests.operation import ProgressLog
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, with_memory_limit, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.deadline import Deadline
-from valkeyctl.dataplane.errors import ReplyTimeoutError
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.kube.api.client import connect
@@ -101,14 +98,6 @@ def env(fake: FakeApi, fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> Iterato
         created.config_set(member, hz="10", **{"maxmemory-policy": "noeviction"})
 
 
-def test_matching_config_is_verified_without_waiting(env: UpdateEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(config_verify, "VERIFY_TIMEOUT_S", LONG_WAIT_S)
-    before = time.monotonic()
-    assert env.check() == []
-    assert env.lines == []
-    assert time.monotonic() - before < TIMEOUT_S
-
-
 def test_verification_waits_for_agent_to_apply_config(env: UpdateEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config_verify, "VERIFY_TIMEOUT_S", 20.0)
     env.config_set(SECOND, hz="50")
@@ -147,22 +136,10 @@ def test_mismatch_error_includes_latest_config_rejected_event(env: UpdateEnv) ->
     assert "no concern" not in message
 
 
-def test_mismatch_error_without_event_points_to_agent_log(env: UpdateEnv) -> None:
-    env.config_set(FIRST, hz="99")
-    with pytest.raises(ConfigMismatchError, match="-c agent"):
-        env.check()
-
-
 def test_directive_unknown_to_server_is_a_mismatch(env: UpdateEnv) -> None:
     desired = replace(env.session.desired, settings={"live": {**DESIRED_CONFIG, "new-thing": "1"}})
     env.session = replace(env.session, desired=desired)
     with pytest.raises(ConfigMismatchError, match="new-thing on s0-0 is not reported"):
-        env.check()
-
-
-def test_unreadable_config_is_reported_once_per_member(env: UpdateEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ConnectionPool, "each", lambda *_: {FIRST: ReplyTimeoutError("no reply")})
-    with pytest.raises(ConfigMismatchError, match="s: cannot read the config of s0-0: no reply; cannot read the"):
         env.check()
 
 

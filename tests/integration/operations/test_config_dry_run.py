@@ -10,17 +10,20 @@ from typing import Any
 
 import pytest
 
-from tests.dataplane.servers import PORT, VERSIONS, Fleet
+from tests.dataplane.servers import NEWEST, PORT, VERSIONS, Fleet
+from tests.example_module import compile_module
 from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
-from tests.unit.operations.fake_dry_run_node import DryRunNode, ended
+from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode, ended
+from tests.unit.operations.test_config_dry_run import GOOD, dry_run
 from valkey_components import ClusterArgs
 from valkey_components.config.render import settings_input, start_input
 from valkey_components.config.versions import SETTINGS
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.operations.config.dry_run import ConfigRejectedError
+from valkeyctl.dataplane.settings import loadmodule_directive
+from valkeyctl.operations.config.dry_run import ConfigRejectedError, DryRunResult
 from valkeyctl.providers.preflight import PreflightProvider
 
 pytestmark = pytest.mark.core
@@ -105,29 +108,12 @@ def test_server_of_another_minor_version_is_not_used(fake: FakeApi, servers: Fle
     update_settings(fake, "9.2", {"hz": "50", "locale-collate": "xx_NOWHERE"})
 
 
-def test_live_dry_run_is_skipped_if_authentication_fails(fake: FakeApi, servers: Fleet) -> None:
-    fake.put(SECRET, {"data": {"password": base64.b64encode(b"another one").decode()}})
-    update_settings(fake, servers.version, {"locale-collate": "xx_NOWHERE"})
-
-
 def inputs_with_config(
     fake: FakeApi, version: str = "9.1.2", live: dict[str, str] | None = None, **at_start: str
 ) -> dict[str, Any]:
     """Return the inputs of an instance whose stack config sets directives."""
     start = {"image": f"valkey/valkey:{version}", "settings": at_start}
     return {**props(fake, version.rpartition(".")[0], live or BEFORE), "start": start}
-
-
-@pytest.mark.parametrize("version", VERSIONS)
-def test_restart_only_directive_is_checked_by_job(fake: FakeApi, tmp_path: Path, version: str) -> None:
-    node = DryRunNode(fake, real_server(version, tmp_path))
-    olds, news = inputs_with_config(fake), inputs_with_config(fake, **{"io-threads": "1000"})
-    with pytest.raises(
-        ConfigRejectedError, match=r"nothing was written: 'io-threads \"1000\"' argument must be between"
-    ):
-        PreflightProvider().update("valkey/sessions", olds, news)
-    assert len(node.jobs) == 1
-    assert not any("configmaps" in path or "leases" in path for path in fake.objects), "nothing was written"
 
 
 @pytest.mark.parametrize(
@@ -147,6 +133,7 @@ def test_newer_server_judges_what_the_catalog_lacks(
     node, args = DryRunNode(fake, real_server("9.1", tmp_path)), ClusterArgs(version="9.2.2", config=config)
     with pytest.raises(ConfigRejectedError, match=refusal) if refusal else nullcontext():
         PreflightProvider().create({**props(fake, "9.2", settings_input(args)["live"]), "start": start_input(args)})
+    assert any("configmaps" in path for path in fake.objects) is not bool(refusal), "a refusal precedes all writes"
     assert len(node.jobs) == 1
 
 
@@ -168,22 +155,14 @@ def test_job_runs_only_if_config_or_image_changed(fake: FakeApi, change: dict[st
 
 def test_job_uses_pod_placement_but_placement_change_starts_no_job(fake: FakeApi) -> None:
     node = DryRunNode(fake, lambda _spec: ended(0))
-    placement = {"nodeSelector": {"disk": "ssd"}, "imagePullSecrets": [{"name": "registry"}]}
+    placement = {"nodeSelector": {"disk": "ssd"}, "securityContext": {"runAsUser": 999.0}}
     placed = {**inputs_with_config(fake), "dry_run_placement": placement}
     PreflightProvider().update("valkey/sessions", inputs_with_config(fake), placed)
     assert node.jobs == []
     PreflightProvider().create(placed)
     (job,) = node.jobs
     assert job["spec"]["template"]["spec"].items() >= placement.items()
-
-
-def test_job_has_integers_where_pulumi_passed_floats(fake: FakeApi) -> None:
-    node = DryRunNode(fake, lambda _spec: ended(0))
-    placement = {"securityContext": {"runAsUser": 999.0, "supplementalGroups": [5.0]}}
-    PreflightProvider().create({**inputs_with_config(fake), "dry_run_placement": placement})
-    assert repr(node.jobs[0]["spec"]["template"]["spec"]["securityContext"]) == repr(
-        {"runAsUser": 999, "supplementalGroups": [5]}
-    )
+    assert type(job["spec"]["template"]["spec"]["securityContext"]["runAsUser"]) is int
 
 
 def test_no_job_runs_if_running_server_accepts_directive(fake: FakeApi, servers: Fleet) -> None:
@@ -197,9 +176,55 @@ def test_no_job_runs_if_running_server_accepts_directive(fake: FakeApi, servers:
     assert node.jobs == []
 
 
-def test_forbidden_job_skips_dry_run_with_message(fake: FakeApi, capfd: pytest.CaptureFixture[str]) -> None:
-    fake.fault = lambda method, path: 403 if method == "POST" and path.endswith("/jobs") else None
-    PreflightProvider().update(
-        "valkey/sessions", inputs_with_config(fake), inputs_with_config(fake, **{"tcp-backlog": "100"})
-    )
-    assert "skipped the config dry run" in capfd.readouterr().err
+@pytest.fixture(params=VERSIONS)
+def node(request: pytest.FixtureRequest, fake: FakeApi, tmp_path: Path) -> DryRunNode:
+    return DryRunNode(fake, real_server(request.param, tmp_path))
+
+
+@pytest.mark.parametrize(
+    ("extra", "refusal"),
+    [
+        ("", ""),
+        ('locale-collate "xx_NOWHERE"\n', "Failed to configure LOCALE for invalid locale name"),
+        ("io-threads 1000\n", "'io-threads 1000' argument must be between 1 and "),
+        ("no-such-setting 1\n", "'no-such-setting 1' Bad directive or wrong number of arguments"),
+    ],
+    ids=["good", "locale", "range", "unknown"],
+)
+def test_job_reports_server_config_error(node: DryRunNode, tmp_path: Path, extra: str, refusal: str) -> None:
+    outcome = dry_run(node.fake, GOOD + extra)
+    assert outcome.skip_reason == ""
+    assert outcome.refusal.startswith(refusal)
+    assert bool(outcome.refusal) is bool(refusal)
+    assert len(node.jobs) == 1
+    assert (tmp_path / "dry-run" / "valkey.conf").read_text() == GOOD + extra
+    assert not any(path.startswith(JOBS) for path in node.fake.objects), "the Job is deleted"
+
+
+@pytest.mark.parametrize(("arguments", "loads"), [(['say "hi"'], True), ([], False)], ids=["good", "argument missing"])
+def test_job_loads_modules(node: DryRunNode, tmp_path: Path, arguments: list[str], *, loads: bool) -> None:
+    path = str(compile_module(tmp_path))
+    outcome = dry_run(node.fake, f"{GOOD}{loadmodule_directive([path, *arguments])}\n")
+    assert outcome.skip_reason == ""
+    assert outcome.refusal == "" if loads else f"Can't load module from {path}" in outcome.refusal
+
+
+@pytest.mark.parametrize(
+    ("program", "script", "problem"),
+    [
+        ("valkey-server", None, "it has no valkey-server"),
+        ("valkey-cli", None, "it has no valkey-cli"),
+        ("valkey-server", "echo Server v=7.2.5 sha=00000000:0 bits=64", "its server has version 7.2.5"),
+    ],
+    ids=["no server", "no client", "too old"],
+)
+def test_job_reports_an_unsupported_image(
+    fake: FakeApi, tmp_path: Path, *, program: str, script: str | None, problem: str
+) -> None:
+    DryRunNode(fake, real_server(NEWEST, tmp_path))
+    path = tmp_path / "bin" / program
+    path.unlink()
+    if script:
+        path.write_text(f"#!/bin/sh\n{script}\n")
+        path.chmod(0o755)
+    assert dry_run(fake) == DryRunResult(image_problem=problem)

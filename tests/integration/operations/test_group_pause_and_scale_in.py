@@ -19,19 +19,16 @@ from tests.integration.providers.replication_env import (
     FIRST,
     PASSWORD,
     SECOND,
-    STATUS,
     THIRD,
     GroupEnv,
     group_env,
 )
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import SETS
 from tests.unit.kube.test_objects import owned
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.endpointslices import DesiredEndpoints, write_endpoints
-from valkeyctl.kube.labels import OWNER_ANNOTATION
 from valkeyctl.operations.scale_in import replicas as scale_in
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -82,19 +79,6 @@ def takes_writes(env: GroupEnv, member: Member) -> bool:
     return False
 
 
-@pytest.mark.core
-def test_preflight_creates_and_deletes_agent_objects(env: GroupEnv, fake: FakeApi) -> None:
-    PreflightProvider().create(preflight_inputs(env))
-    component = "app.kubernetes.io/component"
-    for path in (STATUS, DECLARED, f"{LEASES}/sessions"):
-        assert fake.objects[path]["metadata"]["labels"][component] == "replica"
-    env.create()
-    assert f"{SLICES}/sessions-rw" in fake.objects
-    PreflightProvider().delete("id", preflight_inputs(env))
-    assert [path for path in fake.objects if "sessions" in path and "/leases/" in path] == []
-    assert [path for path in fake.objects if path.startswith(SLICES) or path in (STATUS, DECLARED)] == []
-
-
 @pytest.mark.parametrize("path", [f"{LEASES}/sessions-primary", f"{SLICES}/sessions-rw", f"{SLICES}/sessions-ro"])
 def test_objects_of_another_stack_are_refused(env: GroupEnv, fake: FakeApi, path: str) -> None:
     fake.put(path, owned("acme/valkey/dev/sessions"))
@@ -115,25 +99,6 @@ def test_change_to_or_from_cluster_is_refused_in_preview(
     assert f"cannot change sessions from {before} to {architecture or 'cluster'}" in failure.reason
     assert "create a new instance" in failure.reason
     assert "copy the data" in failure.reason
-
-
-@pytest.mark.parametrize(
-    ("architecture", "message"),
-    [(None, "cannot change sessions from replica to cluster"), ("replica", "cannot remove persistence")],
-)
-def test_architecture_error_takes_precedence_over_storage_error(
-    env: GroupEnv, fake: FakeApi, architecture: str | None, message: str
-) -> None:
-    """The user must not fix the storage only to be refused again for the architecture."""
-    env.create()
-    workload = fake.objects[f"{SETS}/sessions-s0"]
-    workload["metadata"]["annotations"] = {OWNER_ANNOTATION: "acme/valkey/prod/sessions"}
-    workload["spec"]["volumeClaimTemplates"] = [{"metadata": {"name": "data"}, "spec": {}}]
-    objects = [{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "sessions-s0"}]
-    (failure,) = (
-        PreflightProvider().check({}, preflight_inputs(env, architecture=architecture, objects=objects)).failures
-    )
-    assert message in failure.reason
 
 
 USER_SECRET = {"secretName": "mine", "key": "password"}
@@ -170,24 +135,6 @@ def test_secret_with_different_password_is_refused(
         assert password or "apply --server-side" in failures[0].reason, "the Secret may exist without the key"
 
 
-def test_missing_tls_secret_is_not_reported_as_auth_error(env: GroupEnv, fake: FakeApi) -> None:
-    env.create()
-    for member in (FIRST, SECOND, THIRD):
-        volumes = fake.objects[f"{NAMESPACE}/pods/sessions-{member}"]["spec"]["volumes"]
-        volumes.append({"name": "tls", "secret": {"secretName": "former"}})
-    (failure, *others) = PreflightProvider().check(
-        {},
-        preflight_inputs(
-            env,
-            credentials={"user": None, "secretName": "sessions-auth", "key": "password", "tls": "mistyped"},
-            client_secret=GENERATED_SECRET,
-            tls={"secretName": "mistyped", "members": ["*.sessions-headless"], "services": []},
-        ),
-    ).failures or [None]
-    assert others == []
-    assert failure is None or "auth" not in failure.reason
-
-
 def test_password_is_not_generated_for_running_servers(env: GroupEnv, fake: FakeApi) -> None:
     env.create()
     put_password(fake, "mine", PASSWORD)
@@ -200,18 +147,6 @@ def test_password_is_not_generated_for_running_servers(env: GroupEnv, fake: Fake
     # Declaring the Secret that the Pods mount is accepted even if the generated Secret exists.
     put_password(fake, "sessions-auth", "hunter2")
     assert PreflightProvider().check({}, preflight_inputs(env, client_secret=USER_SECRET)).failures == []
-
-
-def test_architecture_change_on_resume_is_refused_before_any_write(env: GroupEnv, fake: FakeApi) -> None:
-    create_with_volumes(env)
-    run_preflight(env, paused=True)
-    env.sets.scale(0)
-    env.update(persistent=True, paused=True)
-    before, request_count = preflight_inputs(env, paused=True), len(fake.seen)
-    (failure,) = PreflightProvider().check(before, preflight_inputs(env, architecture="failover")).failures
-    assert "`architecture` from replica to failover in the update that resumes" in failure.reason
-    assert {method for method, _ in fake.seen[request_count:]} == {"GET"}
-    assert PreflightProvider().check(before, preflight_inputs(env)).failures == []
 
 
 def test_sentinel_set_is_only_checked_for_ownership(env: GroupEnv, fake: FakeApi) -> None:

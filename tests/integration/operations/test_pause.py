@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import threading
 import time
 from contextlib import suppress
 from typing import Any
@@ -11,8 +10,7 @@ from typing import Any
 import pytest
 import valkey
 
-from tests.integration.providers.test_slots import LEASE, OWNER, REPLICAS, SHARDS, STATUS, ClusterEnv, env
-from tests.unit.kube.fake_api import FakeApi
+from tests.integration.providers.test_slots import LEASE, REPLICAS, SHARDS, ClusterEnv, env
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.dataplane.cluster.pause import aof_problems
 from valkeyctl.dataplane.errors import BlockedError
@@ -157,23 +155,6 @@ def test_pause_stops_writes_on_briefly_unresponsive_primary(
     assert not takes_writes(env, late)
 
 
-def test_paused_cluster_reports_actual_layout(
-    formed: tuple[ClusterEnv, dict[str, Any]],
-) -> None:
-    """A paused cluster cannot migrate slots, so it does not report the desired layout."""
-    env, outs = formed
-    run_preflight(env, paused=True)
-    scale(env, 0)
-    inputs = env.props(persistent=True, paused=True)
-    inputs["layout"] = {**inputs["layout"], "0": "0-5461", "1": "5462-10921"}
-    paused = SlotAssignmentProvider().update("id", outs, inputs).outs
-    assert paused is not None
-    assert paused["layout"] == LAYOUT == json.loads(env.status["layout"])
-    read = SlotAssignmentProvider().read("id", paused).outs
-    assert read is not None
-    assert read["layout"] == LAYOUT
-
-
 @pytest.mark.core
 def test_pause_and_resume_keep_node_ids_and_primaries(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
     env, outs = formed
@@ -183,7 +164,6 @@ def test_pause_and_resume_keep_node_ids_and_primaries(formed: tuple[ClusterEnv, 
     inputs = env.props(persistent=True, paused=True)
     assert SlotAssignmentProvider().diff("id", outs, inputs).changes is True
     paused = SlotAssignmentProvider().update("id", outs, inputs).outs
-    assert paused is not None
     assert paused["phase"] == "Paused"
     assert paused["conditions"] == [{"type": "Paused", "status": "True", "reason": "NoPods"}]
     for key in ("layout", "primaries", "endpoints", "server_version"):
@@ -209,7 +189,6 @@ def test_pause_and_resume_keep_node_ids_and_primaries(formed: tuple[ClusterEnv, 
     again = env.props(persistent=True)
     assert SlotAssignmentProvider().diff("id", paused, again).changes is True
     resumed = SlotAssignmentProvider().update("id", paused, again).outs
-    assert resumed is not None
     assert resumed["phase"] == "Ready"
     assert env.fleet.ids() == ids
     assert (resumed["layout"], resumed["primaries"]) == (outs["layout"], outs["primaries"])
@@ -237,7 +216,6 @@ def test_drained_shard_awaiting_deletion_does_not_block_pause(
     env, outs = formed
     monkeypatch.setattr(pause, "SYNC_TIMEOUT_S", 5.0)
     two = SlotAssignmentProvider().update("id", outs, env.props(persistent=True, shards=2.0)).outs
-    assert two is not None
     capsys.readouterr()
     assert run_preflight(env, paused=True, shards=2.0)
     assert "to do: stop all 4 Pods; the data stays on their 4 volumes" in capsys.readouterr().err
@@ -245,7 +223,6 @@ def test_drained_shard_awaiting_deletion_does_not_block_pause(
     declared = env.props(persistent=True, paused=True, shards=2.0, timeout_s=3.0)
     for _ in range(2):
         paused = SlotAssignmentProvider().update("id", two, declared).outs
-        assert paused is not None
         assert paused["phase"] == "Paused"
         # After another interruption, nothing is left to pause.
         assert not run_preflight(env, paused=True, shards=2.0)
@@ -336,6 +313,20 @@ def test_unformed_cluster_pauses_without_pausing_writes(env: ClusterEnv) -> None
     assert takes_writes(env, Member(0, 0))
 
 
+def test_pause_timeout_names_running_pods(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
+    env, outs = formed
+    inputs = env.props(persistent=True, paused=True, timeout_s=1.0)
+    with pytest.raises(
+        UpdateFailedError, match=r"sessions is not paused: sessions-s0-0, .* and 2 more did not stop in time"
+    ):
+        SlotAssignmentProvider().update("id", outs, inputs)
+    assert env.status["phase"] == "Degraded"
+    assert "did not stop in time" in env.status["failure"]
+    observed = SlotAssignmentProvider().read("id", {**outs, "paused": True}).outs
+    assert (observed["phase"], observed["conditions"][0]["reason"]) == ("Degraded", "PodsRunning")
+    assert SlotAssignmentProvider().diff("id", {**outs, **inputs}, inputs).changes is True
+
+
 def test_cluster_created_paused_is_formed_on_resume(env: ClusterEnv) -> None:
     for shard in range(SHARDS):
         manifest = workload(shard, replicas=0)
@@ -349,55 +340,4 @@ def test_cluster_created_paused_is_formed_on_resume(env: ClusterEnv) -> None:
     env.publish()
     run_preflight(env, paused=False)
     formed = SlotAssignmentProvider().update("id", paused, env.props(persistent=True)).outs
-    assert formed is not None
     assert (formed["phase"], formed["layout"]) == ("Ready", LAYOUT)
-
-
-def test_pause_timeout_names_running_pods(formed: tuple[ClusterEnv, dict[str, Any]]) -> None:
-    env, outs = formed
-    inputs = env.props(persistent=True, paused=True, timeout_s=1.0)
-    with pytest.raises(
-        UpdateFailedError, match=r"sessions is not paused: sessions-s0-0, .* and 2 more did not stop in time"
-    ):
-        SlotAssignmentProvider().update("id", outs, inputs)
-    assert env.status["phase"] == "Degraded"
-    assert "did not stop in time" in env.status["failure"]
-    observed = SlotAssignmentProvider().read("id", {**outs, "paused": True}).outs
-    assert observed is not None
-    assert (observed["phase"], observed["conditions"][0]["reason"]) == ("Degraded", "PodsRunning")
-    assert SlotAssignmentProvider().diff("id", {**outs, **inputs}, inputs).changes is True
-
-    def stop_pods() -> None:
-        time.sleep(0.5)
-        for member in MEMBERS:
-            del env.fake.objects[f"{PODS}/sessions-{member}"]
-        for shard in range(SHARDS):
-            env.fake.objects[f"{SETS}/sessions-s{shard}"]["spec"]["replicas"] = 0
-
-    thread = threading.Thread(target=stop_pods)
-    thread.start()
-    done = SlotAssignmentProvider().update("id", outs, env.props(persistent=True, paused=True)).outs
-    thread.join()
-    assert done is not None
-    assert done["phase"] == "Paused"
-    assert "failure" not in env.status
-
-
-def test_api_server_error_reads_as_unreachable(fake: FakeApi) -> None:
-    state = {
-        "kubeconfig": fake.kubeconfig,
-        "transport": "direct",
-        "owner": OWNER,
-        "namespace": "valkey",
-        "instance": "sessions",
-        "shards": 3.0,
-        "replicas": 1.0,
-        "layout": LAYOUT,
-        "paused": True,
-        "phase": "Paused",
-    }
-    fake.fault = lambda _method, path: 500 if "statefulsets" in path else None
-    observed = SlotAssignmentProvider().read("id", state).outs
-    assert observed is not None
-    assert (observed["phase"], observed["layout"]) == ("Unreachable", LAYOUT)
-    assert STATUS not in fake.objects

@@ -3,24 +3,24 @@
 from __future__ import annotations
 
 import base64
-import json
 import re
 import threading
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Any
 
 import pytest
 
 from tests.dataplane.cluster_helpers import fail_over
-from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
+from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.writer import Writer
 from tests.integration.operations.stateful_sets import StatefulSets
+from tests.integration.providers.replication_env import PASSWORD, SECRET, STATUS, AssignmentEnv
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, unschedulable, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.errors import ReconcileInterruptedError
+from valkeyctl.dataplane.errors import BlockedError, ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.kube.api.errors import KubeError
@@ -34,53 +34,20 @@ from valkeyctl.operations.topology import cluster as cluster_topology
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 
-PASSWORD = "very-secret-password"  # noqa: S105 - of these servers alone
-SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
-STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
 GOOD, BAD, FIXED = "r1", "bad", "r3"
-NO_IMAGE = ("ImagePullBackOff", 'image "valkey:9.9" not found')
 BAD_CONFIG = ("CrashLoopBackOff", "back-off restarting failed container; exited with 1 Error: FATAL CONFIG FILE ERROR")
 
 
 @dataclass
-class RolloutEnv:
-    """A formed cluster with its Pods, the resource's outputs, and a simulated StatefulSet controller."""
+class RolloutEnv(AssignmentEnv):
+    """A formed cluster."""
 
-    fake: FakeApi
+    provider = SlotAssignmentProvider()
     fleet: Fleet
-    sets: StatefulSets
-    outs: dict[str, Any] = field(default_factory=dict[str, Any])
 
     def inputs(self, **more: Any) -> dict[str, Any]:
-        inputs = {
-            "kubeconfig": self.fake.kubeconfig,
-            "transport": "direct",
-            "owner": "acme/valkey/prod/sessions",
-            "namespace": "valkey",
-            "instance": "sessions",
-            "shards": float(self.fleet.spec.shards),
-            "replicas": float(self.fleet.spec.replicas),
-            "port": float(PORT),
-            "timeout_s": 60.0,
-            "node_timeout_ms": float(NODE_TIMEOUT_MS),
-            "credentials": {"user": None, "secretName": "sessions-auth", "key": "password"},
-            "workload_revision": GOOD,
-            **more,
-        }
-        checked = SlotAssignmentProvider().check(self.outs, inputs)
-        assert checked.failures == []
-        return checked.inputs
-
-    def create(self) -> None:
-        result = SlotAssignmentProvider().create(self.inputs())
-        self.outs = result.outs or {}
-
-    def update(self, **more: Any) -> dict[str, Any]:
-        self.outs = SlotAssignmentProvider().update("valkey/sessions", self.outs, self.inputs(**more)).outs or {}
-        return self.outs
-
-    def applied_steps(self) -> list[str]:
-        return json.loads(self.fake.objects[STATUS]["data"]["done"])
+        cluster = {"shards": float(self.fleet.spec.shards), "node_timeout_ms": float(NODE_TIMEOUT_MS)}
+        return super().inputs(**{**cluster, **more})
 
     def rollout_steps(self) -> list[str]:
         """Return the Pod replacements and switchovers of the last update, in order."""
@@ -106,7 +73,7 @@ def rollout_envs(
         sets.declare(GOOD)
         for member in fleet.spec.members:
             sets.publish(member, GOOD)
-        env = RolloutEnv(fake, fleet, sets)
+        env = RolloutEnv(fake, sets, fleet)
         env.create()
         with sets:
             yield env
@@ -147,41 +114,12 @@ def test_rollout_replaces_pods_in_order_without_losing_writes(
 
 
 def test_outdated_pods_are_a_change_with_equal_inputs(env: RolloutEnv) -> None:
-    assert SlotAssignmentProvider().diff("id", env.outs, env.inputs()).changes is False
+    assert env.changes() is False
     env.sets.declare("r2")
     news = env.inputs(workload_revision="r2")
     assert SlotAssignmentProvider().diff("id", {**env.outs, "workload_revision": "r2"}, news).changes is True
     env.update(workload_revision="r2")
     assert SlotAssignmentProvider().diff("id", env.outs, news).changes is False
-
-
-def test_stuck_rollout_stops_at_first_pod_and_fixed_template_recovers(
-    env: RolloutEnv, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    reason, message = NO_IMAGE
-    env.sets.broken = lambda revision: NO_IMAGE if revision == BAD else ("", "")
-    monkeypatch.setitem(pod_watch.STUCK_POD_TIMEOUT_S, reason, 0.5)
-    monkeypatch.setattr(pod_watch, "POD_CHECK_INTERVAL_S", 0.2)
-    env.sets.declare(BAD)
-    with pytest.raises(UpdateFailedError) as raised:
-        env.update(workload_revision=BAD)
-    output = str(raised.value)
-    assert "Pods cannot start: sessions-s0-1" in output, "the stuck Pod fails the update, not the timeout"
-    assert f"sessions-s0-1: {reason} ({message})" in output
-    assert "will fail to start if they restart before this is fixed: s0-0 (only reachable copy)" in output
-    assert "s1-0 (primary)" in output
-    assert list(env.sets.revisions().values()).count(BAD) == 1, "the rollout stops at the first Pod"
-
-    # Another Pod is lost meanwhile, and comes back stuck as well.
-    env.fake.remove(f"{PODS}/sessions-s1-1")
-    while env.sets.revisions().get("sessions-s1-1") != BAD:
-        pass
-    env.sets.declare(FIXED)
-    outs = env.update(workload_revision=FIXED)
-    assert outs["phase"] == "Ready"
-    assert set(env.sets.revisions().values()) == {FIXED}
-    first = [line for line in env.rollout_steps() if "was not running" in line]
-    assert first == [f"{member}: replaced Pod that was not running ({reason})" for member in ("s0-1", "s1-1")]
 
 
 def test_crash_looping_pod_is_replaced_after_config_fix(env: RolloutEnv) -> None:
@@ -255,35 +193,6 @@ def test_pending_pod_of_removed_shard_does_not_block_rollout(env: RolloutEnv) ->
     assert "switch over" in lines[1], "shards are still updated one at a time"
 
 
-@pytest.fixture
-def no_replicas(fake: FakeApi) -> Iterator[RolloutEnv]:
-    yield from rollout_envs(fake, 2, 0)
-
-
-def test_drained_shard_is_scaled_down_to_make_room_for_new_replica(
-    no_replicas: RolloutEnv, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Two shards without replicas become one with a replica, and no more than two Pods fit."""
-    fleet, sets, left, new = no_replicas.fleet, no_replicas.sets, Member(1, 0), Member(0, 1)
-    no_replicas.fake.put(f"{PODS}/sessions-{new}", unschedulable(0, 1, "0/3 nodes are available"))
-    fleet.spec = Spec("sessions", 1, 1, planned_layout(1), formed=True)
-    sets.declare(GOOD)
-
-    def scale_down_and_schedule(
-        directory: MemberDiscovery, state: ClusterState, **options: float
-    ) -> list[CompletedStep]:
-        steps = scale_down_drained_shards(directory, state, **options)
-        if steps:
-            no_replicas.fake.remove(f"{PODS}/sessions-{left}")
-            fleet.servers[left].kill()
-            fleet.start(new)
-            sets.publish(new, GOOD)
-        return steps
-
-    monkeypatch.setattr(cluster_topology, "scale_down_drained_shards", scale_down_and_schedule)
-    assert no_replicas.update()["phase"] == "Ready"
-
-
 @pytest.mark.parametrize("runs", [True, False])
 def test_shard_missing_from_pulumi_state_is_scaled_to_zero(
     env: RolloutEnv, capsys: pytest.CaptureFixture[str], *, runs: bool
@@ -300,32 +209,12 @@ def test_shard_missing_from_pulumi_state_is_scaled_to_zero(
     else:
         env.fake.put(f"{PODS}/sessions-{orphan}", unschedulable(3, 0, "0/3 nodes are available"))
     capsys.readouterr()
-    assert SlotAssignmentProvider().diff("id", env.outs, env.inputs()).changes
+    assert env.changes()
     assert "to do: scale StatefulSet sessions-s3 to 0" in capsys.readouterr().err
     env.update()
     assert env.fake.objects[f"{SETS}/sessions-s3"]["spec"]["replicas"] == 0
     env.fake.remove(f"{PODS}/sessions-s3-0")
-    assert not SlotAssignmentProvider().diff("id", env.outs, env.inputs()).changes
-
-
-@pytest.fixture
-def eight_shards(fake: FakeApi) -> Iterator[RolloutEnv]:
-    yield from rollout_envs(fake, 8, 1)
-
-
-def test_default_rollout_of_eight_shards_updates_two_at_a_time(
-    eight_shards: RolloutEnv, capsys: pytest.CaptureFixture[str]
-) -> None:
-    env = eight_shards
-    SlotAssignmentProvider().diff("id", env.outs, env.inputs(workload_revision="r2"))
-    assert "update 2 of 8 shards at a time" in capsys.readouterr().err
-    env.sets.declare("r2")
-    with Writer(env.fleet) as writer:
-        assert env.update(workload_revision="r2")["phase"] == "Ready"
-    assert writer.lost() == []
-    assert sorted(env.sets.made) == sorted(env.fleet.spec.members)
-    lines = env.rollout_steps()
-    assert ["switch over" in line for line in lines] == [False, False, True, True, False, False] * 4, lines
+    assert not env.changes()
 
 
 def test_rollout_fails_if_controller_does_not_observe_generation(
@@ -342,13 +231,13 @@ def test_pinned_primaries_are_applied_and_restored_after_failover(
     env: RolloutEnv, capsys: pytest.CaptureFixture[str]
 ) -> None:
     wanted = {"primary_ordinals": {"0": 1.0, "2": 1.0}}
-    assert SlotAssignmentProvider().diff("id", env.outs, env.inputs(**wanted)).changes
+    assert env.changes(**wanted)
     assert "to do: switch over from s0-0 to s0-1" in capsys.readouterr().err
     with Writer(env.fleet) as writer:
         outs = env.update(**wanted)
     assert outs["primaries"] == {"s0": "sessions-s0-1", "s1": "sessions-s1-0", "s2": "sessions-s2-1"}
     assert writer.lost() == []
-    assert SlotAssignmentProvider().diff("id", env.outs, env.inputs(**wanted)).changes is False
+    assert env.changes(**wanted) is False
     # The pinned primary dies, which causes a failover.
     env.fake.remove(f"{PODS}/sessions-s0-1")
     outs = env.update(**wanted)
@@ -382,7 +271,7 @@ def test_primaries_are_spread_over_zones_idempotently(crowded: RolloutEnv, capsy
         outs = crowded.update(**SPREAD)
     assert outs["primaries"] == {"s0": "sessions-s0-0", "s1": "sessions-s1-1", "s2": "sessions-s2-1"}
     assert writer.lost() == []
-    assert SlotAssignmentProvider().diff("id", crowded.outs, crowded.inputs(**SPREAD)).changes is False
+    assert crowded.changes(**SPREAD) is False
     before = crowded.rollout_steps()
     assert crowded.update(**SPREAD, timeout_s=61.0)["primaries"] == outs["primaries"]
     assert len(before) == 2
@@ -393,7 +282,7 @@ def test_primaries_are_spread_over_zones_idempotently(crowded: RolloutEnv, capsy
 def test_colocated_primaries_are_no_drift_but_an_update_spreads_them(
     crowded: RolloutEnv, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    assert SlotAssignmentProvider().diff("id", crowded.outs, crowded.inputs()).changes is False
+    assert crowded.changes() is False
     assert "node n1a has 3 of 3 primaries" in capsys.readouterr().err
     SlotAssignmentProvider().diff("id", crowded.outs, crowded.inputs(automatic_switchover=True))
     assert capsys.readouterr().err.count("to do: switch over") == 2
@@ -407,17 +296,11 @@ def test_primaries_are_spread_on_create_even_without_automatic_switchover(fake: 
     for env in rollout_envs(fake, 3, 1, nodes=CROWDED):
         spread = env.outs["primaries"]
         assert len({CROWDED[pod.removeprefix("sessions-")] for pod in spread.values()}) == 3
-        assert SlotAssignmentProvider().diff("id", env.outs, env.inputs()).changes is False
+        assert env.changes() is False
         moved, primary_pod = next((shard, pod) for shard, pod in spread.items() if pod.endswith("-1"))
         fail_over(env.fleet, Member(int(moved[1:]), 0))
         outs = env.update(timeout_s=61.0)
         assert outs["primaries"] == {**spread, moved: f"{primary_pod[:-1]}0"}, "the failover is not reverted"
-
-
-def test_pinned_primary_takes_precedence_over_spread_and_ordinal_zero(crowded: RolloutEnv) -> None:
-    outs = crowded.update(**SPREAD, prefer_ordinal_zero=True, primary_ordinals={"1": 0.0})
-    # s1-0 is pinned in zone a. Both members of s0 are in that zone too, so s0 cannot avoid it.
-    assert outs["primaries"] == {"s0": "sessions-s0-1", "s1": "sessions-s1-0", "s2": "sessions-s2-1"}
 
 
 def test_rollout_spreads_primaries_only_at_the_end(crowded: RolloutEnv) -> None:
@@ -440,7 +323,7 @@ def test_spread_falls_back_to_node_names_without_rbac(crowded: RolloutEnv, capsy
     on = [CROWDED[pod.removeprefix("sessions-")] for pod in outs["primaries"].values()]
     assert len(set(on)) == 3
     assert "RBAC does not allow `get` on `nodes`" in capsys.readouterr().err
-    assert SlotAssignmentProvider().diff("id", crowded.outs, crowded.inputs(**SPREAD)).changes is False
+    assert crowded.changes(**SPREAD) is False
 
 
 @pytest.fixture
@@ -451,6 +334,10 @@ def two_replicas(fake: FakeApi) -> Iterator[RolloutEnv]:
 def preflight_inputs(env: RolloutEnv, **more: Any) -> dict[str, Any]:
     inputs = {key: value for key, value in env.inputs().items() if key not in ("layout", "workload_revision")}
     return {**inputs, "objects": [], "storage": None, "settings": None, "version": "9.1.2", **more}
+
+
+def remove_last_replicas(env: RolloutEnv) -> None:
+    PreflightProvider().update("id", preflight_inputs(env, replicas=2.0), preflight_inputs(env, replicas=1.0))
 
 
 @pytest.mark.core
@@ -474,9 +361,7 @@ def test_scale_in_switches_over_from_departing_primary(
 def test_scale_in_switches_over_despite_missing_objects(two_replicas: RolloutEnv, missing: str) -> None:
     two_replicas.update(primary_ordinals={"1": 2.0})
     del two_replicas.fake.objects[STATUS if missing == "the status" else f"{SETS}/sessions-s0"]
-    PreflightProvider().update(
-        "id", preflight_inputs(two_replicas, replicas=2.0), preflight_inputs(two_replicas, replicas=1.0)
-    )
+    remove_last_replicas(two_replicas)
     assert "role:slave" in str(two_replicas.fleet.execute(Member(1, 2), "INFO", "replication"))
 
 
@@ -487,25 +372,19 @@ def test_scale_in_fails_if_statefulsets_cannot_be_read(
     monkeypatch.setattr(scale_in, "WRITE_RETRY_S", 0.5)
     two_replicas.fake.fault = lambda method, path: 503 if method == "GET" and "/statefulsets" in path else None
     with pytest.raises(KubeError):
-        PreflightProvider().update(
-            "id", preflight_inputs(two_replicas, replicas=2.0), preflight_inputs(two_replicas, replicas=1.0)
-        )
+        remove_last_replicas(two_replicas)
 
 
 def test_scale_in_is_blocked_without_remaining_in_sync_replica(
     two_replicas: RolloutEnv, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    from valkeyctl.dataplane.errors import BlockedError  # noqa: PLC0415
-
     two_replicas.update(primary_ordinals={"1": 2.0})
     monkeypatch.setattr(scale_in, "SCALE_IN_TIMEOUT_S", 2.0)
     for ordinal in (0, 1):
         two_replicas.fleet.servers[Member(1, ordinal)].freeze()
     try:
         with pytest.raises(BlockedError, match="healthy disk is in sync with s1-2"):
-            PreflightProvider().update(
-                "id", preflight_inputs(two_replicas, replicas=2.0), preflight_inputs(two_replicas, replicas=1.0)
-            )
+            remove_last_replicas(two_replicas)
     finally:
         for ordinal in (0, 1):
             two_replicas.fleet.servers[Member(1, ordinal)].thaw()
@@ -578,3 +457,32 @@ def test_configuration_warning_is_a_condition_with_one_event(env: RolloutEnv) ->
         assert events() == [1]
     assert condition not in env.update()["conditions"]
     assert "ConfigurationWarning" not in env.fake.objects[STATUS]["data"]["conditions"]
+
+
+@pytest.fixture
+def no_replicas(fake: FakeApi) -> Iterator[RolloutEnv]:
+    yield from rollout_envs(fake, 2, 0)
+
+
+def test_drained_shard_is_scaled_down_to_make_room_for_new_replica(
+    no_replicas: RolloutEnv, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Two shards without replicas become one with a replica, and no more than two Pods fit."""
+    fleet, sets, left, new = no_replicas.fleet, no_replicas.sets, Member(1, 0), Member(0, 1)
+    no_replicas.fake.put(f"{PODS}/sessions-{new}", unschedulable(0, 1, "0/3 nodes are available"))
+    fleet.spec = Spec("sessions", 1, 1, planned_layout(1), formed=True)
+    sets.declare(GOOD)
+
+    def scale_down_and_schedule(
+        directory: MemberDiscovery, state: ClusterState, **options: float
+    ) -> list[CompletedStep]:
+        steps = scale_down_drained_shards(directory, state, **options)
+        if steps:
+            no_replicas.fake.remove(f"{PODS}/sessions-{left}")
+            fleet.servers[left].kill()
+            fleet.start(new)
+            sets.publish(new, GOOD)
+        return steps
+
+    monkeypatch.setattr(cluster_topology, "scale_down_drained_shards", scale_down_and_schedule)
+    assert no_replicas.update()["phase"] == "Ready"

@@ -3,34 +3,27 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
 
 import pytest
 
 from tests.dataplane import cluster_helpers
-from tests.integration.operations.test_rollout import RolloutEnv, preflight_inputs, rollout_envs
-from tests.unit.kube.fake_api import FakeApi
+from tests.integration.operations.test_rollout import (
+    RolloutEnv,
+    env,
+    remove_last_replicas,
+    two_replicas,
+)
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.rollout import plan_roles
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.view import View
-from valkeyctl.operations.rollout import evict
-from valkeyctl.operations.rollout import execute as rollout
+from valkeyctl.operations.rollout import evict, execute
 from valkeyctl.operations.scale_in import replicas as scale_in
-from valkeyctl.providers.preflight import PreflightProvider
+
+__all__ = ["env", "two_replicas"]
 
 REFUSAL = "The disruption budget sessions needs 5 healthy pods and has 5 currently"
-
-
-@pytest.fixture
-def env(fake: FakeApi) -> Iterator[RolloutEnv]:
-    yield from rollout_envs(fake, 3, 1)
-
-
-@pytest.fixture
-def two_replicas(fake: FakeApi) -> Iterator[RolloutEnv]:
-    yield from rollout_envs(fake, 3, 2)
 
 
 def recreate_empty(env: RolloutEnv, *members: Member) -> None:
@@ -79,7 +72,7 @@ def test_empty_replica_is_rejoined_during_pdb_wait(env: RolloutEnv, monkeypatch:
 
 
 def test_empty_replica_is_rejoined_during_switchover(env: RolloutEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(rollout, "SWITCHOVER_TIMEOUT_S", 15.0)
+    monkeypatch.setattr(execute, "SWITCHOVER_TIMEOUT_S", 15.0)
     lost: list[Member] = []
 
     def planned(spec: Spec, view: View) -> ClusterPlan:
@@ -88,7 +81,7 @@ def test_empty_replica_is_rejoined_during_switchover(env: RolloutEnv, monkeypatc
             recreate_empty(env, *lost)
         return plan_roles(spec, view)
 
-    monkeypatch.setattr(rollout, "plan_roles", planned)
+    monkeypatch.setattr(execute, "plan_roles", planned)
     env.sets.declare("r2")
     assert env.update(workload_revision="r2")["phase"] == "Ready"
     assert lost
@@ -101,8 +94,6 @@ def test_empty_remaining_members_are_resynced_before_scale_in(
     two_replicas.update(primary_ordinals={"1": 2.0})
     written = cluster_helpers.write(two_replicas.fleet, Member(1, 2), two_replicas.fleet.spec.layout[1])
     recreate_empty(two_replicas, Member(1, 0), Member(1, 1))
-    PreflightProvider().update(
-        "id", preflight_inputs(two_replicas, replicas=2.0), preflight_inputs(two_replicas, replicas=1.0)
-    )
+    remove_last_replicas(two_replicas)
     assert "role:slave" in str(two_replicas.fleet.execute(Member(1, 2), "INFO", "replication"))
     assert cluster_helpers.read(two_replicas.fleet, list(written)) == written

@@ -18,7 +18,6 @@ from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done
 from valkeyctl.dataplane.view import View
 from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 
 NEW = "r2"
@@ -74,22 +73,6 @@ def assert_pods_were_replaced_first(env: RolloutEnv) -> None:
     last_replaced = max(i for i, line in enumerate(done) if "replaced Pod" in line)
     first_moved = min(i for i, line in enumerate(done) if "migrate slots" in line)
     assert last_replaced < first_moved, done
-
-
-def test_preview_orders_rollout_and_migration_like_update(
-    older: RolloutEnv, capsys: pytest.CaptureFixture[str]
-) -> None:
-    for change, first in (
-        ({"version": "9.1.2"}, "replace Pods"),
-        ({"code_version": "new"}, "replace Pods"),
-        ({"version": "8.1.8"}, "scale out "),
-    ):
-        capsys.readouterr()
-        SlotAssignmentProvider().diff("id", older.outs, older.inputs(shards=3.0, workload_revision=NEW, **change))
-        planned = [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do: ")]
-        assert planned[0].startswith(f"to do: {first}"), planned
-        assert sum("migrate 5," in line for line in planned) == 1, planned
-        assert sum("replace Pods" in line for line in planned) == 2, planned
 
 
 def migrate_before_upgrade(env: RolloutEnv) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""Test environment for the `PrimaryAssignment` resource: real servers and an in-process API server.
+"""Test environment for the assignment resources: real servers and an in-process API server.
 
 There is no DNS here, so the IP address serves as the host name.
 """
@@ -10,7 +10,7 @@ import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, ClassVar
 
 import pytest
 
@@ -21,7 +21,7 @@ from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods import discovery
 from valkeyctl.kube.records import desired_state
-from valkeyctl.providers.assignment import PrimaryAssignmentProvider
+from valkeyctl.providers.assignment import AssignmentProvider, PrimaryAssignmentProvider
 
 PASSWORD = "very-secret-password"  # noqa: S105 - only for the test servers
 SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
@@ -31,48 +31,48 @@ SLICES = "/apis/discovery.k8s.io/v1/namespaces/valkey/endpointslices"
 FIRST, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
 
 
-@dataclass
-class GroupEnv:
-    """A replication group with its Pods, the resource's outputs, and a simulated StatefulSet controller."""
+def common_inputs(fake: FakeApi, replicas: int) -> dict[str, Any]:
+    """Return the inputs that all topologies have."""
+    return {
+        "kubeconfig": fake.kubeconfig,
+        "transport": "direct",
+        "owner": "acme/valkey/prod/sessions",
+        "namespace": "valkey",
+        "instance": "sessions",
+        "replicas": float(replicas),
+        "port": float(PORT),
+        "timeout_s": 60.0,
+        "credentials": {"user": None, "secretName": "sessions-auth", "key": "password"},
+    }
 
+
+@dataclass
+class AssignmentEnv:
+    """An instance with its Pods, the outputs of its resource, and a simulated StatefulSet controller."""
+
+    provider: ClassVar[AssignmentProvider]
     fake: FakeApi
-    group: ReplicationGroup
     sets: StatefulSets
-    outs: dict[str, Any] = field(default_factory=dict[str, Any])
-    more: dict[str, Any] = field(default_factory=dict[str, Any])
+    outs: dict[str, Any] = field(default_factory=dict[str, Any], kw_only=True)
 
     def inputs(self, **more: Any) -> dict[str, Any]:
-        inputs = {
-            "kubeconfig": self.fake.kubeconfig,
-            "transport": "direct",
-            "owner": "acme/valkey/prod/sessions",
-            "namespace": "valkey",
-            "instance": "sessions",
-            "architecture": "replica",
-            "replicas": float(self.group.spec.replicas),
-            "port": float(PORT),
-            "timeout_s": 60.0,
-            "credentials": {"user": None, "secretName": "sessions-auth", "key": "password"},
-            "workload_revision": "r1",
-            **self.more,
-            **more,
-        }
-        checked = PrimaryAssignmentProvider().check(self.outs, inputs)
+        inputs = {**common_inputs(self.fake, self.sets.fleet.spec.replicas), "workload_revision": "r1", **more}
+        checked = self.provider.check(self.outs, inputs)
         assert checked.failures == []
         return checked.inputs
 
     def create(self, **more: Any) -> dict[str, Any]:
-        result = PrimaryAssignmentProvider().create(self.inputs(**more))
+        result = self.provider.create(self.inputs(**more))
         assert result.id == "valkey/sessions"
         self.outs = result.outs or {}
         return self.outs
 
     def update(self, **more: Any) -> dict[str, Any]:
-        self.outs = PrimaryAssignmentProvider().update("valkey/sessions", self.outs, self.inputs(**more)).outs or {}
+        self.outs = self.provider.update("valkey/sessions", self.outs, self.inputs(**more)).outs or {}
         return self.outs
 
     def changes(self, **more: Any) -> bool | None:
-        return PrimaryAssignmentProvider().diff("valkey/sessions", self.outs, self.inputs(**more)).changes
+        return self.provider.diff("valkey/sessions", self.outs, self.inputs(**more)).changes
 
     def preview(self, capsys: pytest.CaptureFixture[str], **more: Any) -> list[str]:
         """Run `diff`, and return the planned steps that the preview prints."""
@@ -82,6 +82,18 @@ class GroupEnv:
 
     def applied_steps(self) -> list[str]:
         return json.loads(self.fake.objects[STATUS]["data"]["done"])
+
+
+@dataclass
+class GroupEnv(AssignmentEnv):
+    """A replication group. `more` has further inputs of every call."""
+
+    provider = PrimaryAssignmentProvider()
+    group: ReplicationGroup
+    more: dict[str, Any] = field(default_factory=dict[str, Any])
+
+    def inputs(self, **more: Any) -> dict[str, Any]:
+        return super().inputs(**{"architecture": "replica", **self.more, **more})
 
     def endpoint_pods(self, service: str) -> tuple[str, ...]:
         """Return the Pods that are the endpoints of a Service."""
@@ -117,4 +129,4 @@ def group_env(
             sets.publish(member, "r1")
         # The controller thread must outlive the test: the servers that it starts are killed when the thread exits.
         with sets:
-            yield GroupEnv(fake, group, sets)
+            yield GroupEnv(fake, sets, group)

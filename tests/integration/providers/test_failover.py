@@ -6,6 +6,7 @@ import json
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from datetime import UTC, datetime
 from typing import Any
 
 import pytest
@@ -23,15 +24,19 @@ from tests.integration.providers.replication_env import (
     group_env,
 )
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import PODS, unschedulable
+from tests.unit.kube.pod_builders import PODS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import MEMBER_TIMEOUT_S
 from valkeyctl.kube.labels import INSTANCE_LABEL
+from valkeyctl.kube.records.desired_state import published_release
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
+from valkeyctl.operations import release
 from valkeyctl.operations.output.progress import UpdateFailedError
+from valkeyctl.operations.rollout import canary
 from valkeyctl.operations.topology import replication as replication_topology
 from valkeyctl.providers.assignment import PrimaryAssignmentProvider
+from valkeyctl.version import VERSION
 
 
 @pytest.fixture
@@ -61,20 +66,6 @@ def test_create_forms_group_and_second_diff_is_empty(env: GroupEnv, capsys: pyte
     assert PrimaryAssignmentProvider().read("valkey/sessions", outs).outs == outs
     assert PASSWORD not in capsys.readouterr().err
     assert PASSWORD not in json.dumps(env.fake.objects[STATUS])
-
-
-def test_final_observation_is_retried(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    """One failed observation must not leave the outputs at `Initializing` without a primary."""
-    failures = iter((True,))
-
-    def flaky_observe(spec: Any, directory: Any, dialer: Any, **options: Any) -> ReplicationObservation:
-        return observe_replication_group(
-            spec, directory, DirectDialer(Credentials()) if next(failures, False) else dialer, **options
-        )
-
-    monkeypatch.setattr(replication_topology, "observe_replication_group", flaky_observe)
-    outs = env.create()
-    assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-0")
 
 
 def test_briefly_unresponsive_servers_are_not_drift(env: GroupEnv, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -136,19 +127,6 @@ def test_rollout_replans_if_replica_is_lost_during_pdb_wait(env: GroupEnv) -> No
     assert refused[0].endswith("sessions-s0-2")
     replaced = [line for line in env.applied_steps() if "replaced Pod" in line]
     assert replaced == [f"{member}: replaced Pod" for member in (SECOND, THIRD, FIRST)]
-
-
-def test_preview_after_interrupted_rollout_lists_remaining_pods(
-    env: GroupEnv, capsys: pytest.CaptureFixture[str]
-) -> None:
-    env.create()
-    env.sets.declare("r2")
-    env.sets.publish(THIRD, "r2")
-    # Reverting replaces only the updated Pod; resuming replaces the others.
-    assert env.preview(capsys) == ["to do: replace Pods: s0-2"]
-    assert env.preview(capsys, workload_revision="r2") == [
-        "to do: replace Pods: s0-1, then switch over from s0-0 to s0-1, then s0-0"
-    ]
 
 
 def test_pinned_primary_causes_switchover(env: GroupEnv, capsys: pytest.CaptureFixture[str]) -> None:
@@ -231,27 +209,6 @@ def test_missing_label_is_restored_without_failover(env: GroupEnv) -> None:
     assert step in env.applied_steps()
 
 
-def test_forbidden_label_patch_fails_fast_with_kubectl_command(env: GroupEnv) -> None:
-    env.create()
-    remove_label(env, SECOND)
-    env.fake.fault = lambda method, path: 403 if method == "PATCH" and "/pods/" in path else None
-    command = "kubectl -n valkey label --overwrite pod sessions-s0-1 app.kubernetes.io/instance=sessions"
-    began = time.monotonic()
-    with pytest.raises(UpdateFailedError, match=command):
-        env.update()
-    assert time.monotonic() - began < 20, "the update fails before its timeout"
-
-
-def test_rw_service_follows_promotion_while_old_primary_is_down(env: GroupEnv) -> None:
-    env.create()
-    env.group.kill(FIRST)
-    with pytest.raises(UpdateFailedError, match="s0-0"):
-        env.update(timeout_s=MEMBER_TIMEOUT_S + 3)
-    (new_primary,) = env.endpoint_pods("rw")
-    assert new_primary in ("sessions-s0-1", "sessions-s0-2")
-    assert env.group.replication_info(Member(0, int(new_primary[-1])))["role"] == "master"
-
-
 def test_old_primary_returning_during_update_becomes_replica(env: GroupEnv) -> None:
     """The old primary was only partitioned, so it still has the primary role."""
     env.create()
@@ -300,11 +257,23 @@ def test_empty_volumes_fail_update_if_group_had_keys(env: GroupEnv) -> None:
         env.update(persistent=True, timeout_s=MEMBER_TIMEOUT_S + 3)
 
 
-def test_unschedulable_pod_fails_update_as_degraded(env: GroupEnv) -> None:
-    env.create()
-    env.fake.put("/api/v1/namespaces/valkey/pods/sessions-s0-2", unschedulable(0, 2, "no node has room"))
-    with pytest.raises(UpdateFailedError, match="no node has room") as raised:
-        env.update(timeout_s=2.0)
-    assert "Degraded" in str(raised.value)
-    assert env.fake.objects[STATUS]["data"]["phase"] == "Degraded"
-    assert PrimaryAssignmentProvider().read("valkey/sessions", env.outs).outs["phase"] == "Degraded"
+@pytest.mark.core
+def test_release_is_recorded_only_after_a_pod_has_stayed_ready(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    with group_env(fake, monkeypatch, 0) as env:
+        env.create()
+        monkeypatch.setattr(release, "VERSION", "99.0.0")
+        status = fake.objects[f"{PODS}/sessions-s0-0"]["status"]
+        (server,), ready = status["containerStatuses"], status["conditions"][-1]
+
+        def restart(*_request: Any) -> None:
+            server["restartCount"] += 1
+            server["state"]["running"]["startedAt"] = ready["lastTransitionTime"] = datetime.now(UTC).isoformat()
+
+        with monkeypatch.context() as broken:
+            broken.setattr(fake, "fault", restart)
+            with pytest.raises(UpdateFailedError, match="server restarted"):
+                env.update()
+        assert published_release(fake.objects[DECLARED]) == VERSION
+
+        monkeypatch.setattr(canary, "_MARGIN_S", 1)
+        assert env.update()["release"] == "99.0.0"

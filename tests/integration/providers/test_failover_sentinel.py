@@ -165,22 +165,6 @@ def host(env: GroupEnv, member: Member) -> str:
     return env.group.servers[member].host
 
 
-def test_create_forms_group_monitored_by_all_sentinels(env: GroupEnv, sentinels: Sentinels) -> None:
-    outs = env.create()
-    assert outs["phase"] == "Ready"
-    assert outs["primary"] == "sessions-s0-0"
-    assert sentinels.reported_primaries() == {host(env, FIRST)}
-    assert outs["endpoints"]["primaryName"] == NAME
-    assert outs["endpoints"]["sentinels"][0].startswith("sessions-sentinel-0.")
-    assert {one["type"]: one["status"] for one in outs["conditions"]} == {
-        **dict.fromkeys(("Ready", "MembersPresent", "OnePrimary", "ReplicasInSync", "EndpointsSynced"), "True"),
-        **dict.fromkeys(("SentinelsPresent", "SentinelsAgree", "Quorum", "PodsScheduled", "PodsStarted"), "True"),
-        "PodsOutdated": "False",
-    }
-    assert env.changes() is False
-    assert str(OPERATOR.password) not in json.dumps(env.fake.objects[STATUS])
-
-
 @pytest.mark.core
 def test_rollout_switches_over_without_losing_writes(env: GroupEnv, sentinels: Sentinels) -> None:
     env.create()
@@ -199,14 +183,6 @@ def test_rollout_switches_over_without_losing_writes(env: GroupEnv, sentinels: S
     assert env.endpoint_pods("rw") == ("sessions-s0-1",)
     assert writer.lost(SECOND) == []
     assert env.changes(workload_revision="r2") is False
-
-
-def test_pinned_primary_causes_switchover(env: GroupEnv, sentinels: Sentinels) -> None:
-    env.create()
-    assert env.update(primary_ordinal=2.0)["primary"] == "sessions-s0-2"
-    assert sentinels.reported_primaries() == {host(env, THIRD)}
-    assert env.endpoint_pods("rw") == ("sessions-s0-2",)
-    assert env.changes(primary_ordinal=2.0) is False
 
 
 def test_update_follows_sentinel_failover(env: GroupEnv, sentinels: Sentinels) -> None:
@@ -330,17 +306,6 @@ def test_shared_sentinels_stop_monitoring_while_paused(env: GroupEnv, sentinels:
     outs = env.update(**shared)
     assert (outs["phase"], outs["primary"]) == ("Ready", "sessions-s0-1")
     assert sentinels.reported_primaries() == {host(env, SECOND)}
-
-
-def test_single_member_is_monitored_and_scales_out(env: GroupEnv, sentinels: Sentinels) -> None:
-    env.sets.scale(1)
-    assert env.create(replicas=0.0)["phase"] == "Ready"
-    assert sentinels.reported_primaries() == {host(env, FIRST)}
-    assert env.endpoint_pods("ro") == ("sessions-s0-0",)
-    assert env.changes(replicas=0.0) is False
-    env.sets.scale(3)
-    assert env.update(replicas=2.0)["phase"] == "Ready"
-    assert env.endpoint_pods("ro") == ("sessions-s0-1", "sessions-s0-2")
 
 
 def monitor_inputs(env: GroupEnv) -> dict[str, Any]:

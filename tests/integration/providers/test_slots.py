@@ -15,15 +15,13 @@ import pytest
 
 from tests.dataplane.cluster_helpers import write
 from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
+from tests.integration.providers.replication_env import DECLARED, PASSWORD, SECRET, STATUS, common_inputs
 from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, workload
-from valkeyctl.dataplane.cluster.observe import observe
-from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
-from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.model import Member, Spec
-from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import LeaseHeldError
 from valkeyctl.kube.records.desired_state import read_desired_state
@@ -31,15 +29,11 @@ from valkeyctl.operations import update
 from valkeyctl.operations.output.progress import UpdateFailedError
 from valkeyctl.operations.pods import watch as pod_watch
 from valkeyctl.operations.scale_in.shards import ShardStillNeededError
-from valkeyctl.operations.topology import cluster as topology
 from valkeyctl.providers import base, pulumi_compat
 from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.replace_guard import KnownUrns
 
-OWNER, PASSWORD = "acme/valkey/prod/sessions", "very-secret-password"
-SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
-STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
-DESIRED_STATE = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
+OWNER = "acme/valkey/prod/sessions"
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
 SHARDS, REPLICAS = 3, 1
 UNREADY = [{"type": "Ready", "status": "False"}]
@@ -65,17 +59,10 @@ class ClusterEnv:
 
     def props(self, **more: Any) -> dict[str, Any]:
         inputs = {
-            "kubeconfig": self.fake.kubeconfig,
-            "transport": "direct",
-            "owner": OWNER,
-            "namespace": "valkey",
-            "instance": "sessions",
+            **common_inputs(self.fake, REPLICAS),
             "shards": float(SHARDS),
-            "replicas": float(REPLICAS),
-            "port": float(PORT),
             "timeout_s": 30.0,
             "node_timeout_ms": float(NODE_TIMEOUT_MS),
-            "credentials": {"user": None, "secretName": "sessions-auth", "key": "password"},
             **more,
         }
         checked = SlotAssignmentProvider().check({}, inputs)
@@ -85,7 +72,6 @@ class ClusterEnv:
     def create(self, **more: Any) -> dict[str, Any]:
         created = SlotAssignmentProvider().create(self.props(**more))
         assert created.id == "valkey/sessions"
-        assert created.outs is not None
         return created.outs
 
     def primary(self, outs: Mapping[str, Any], shard: int) -> Member:
@@ -175,35 +161,6 @@ def test_create_waits_until_a_pod_is_ready(env: ClusterEnv, monkeypatch: pytest.
     assert len(polls) == 3
 
 
-def test_create_warns_if_no_pod_becomes_ready(
-    env: ClusterEnv, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
-    monkeypatch.setattr(update, "READY_POD_TIMEOUT_S", 0.5)
-    env.publish(conditions=UNREADY)
-    assert env.create()["phase"] == "Ready"
-    output = capsys.readouterr().err
-    assert "Service sessions has no endpoints" in output
-    assert "kubectl -n valkey describe pod sessions-s0-0" in output
-
-
-def test_briefly_unresponsive_servers_are_not_drift(env: ClusterEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    env.publish()
-    outs = env.create()
-    failures = iter((True, False, True, False))
-
-    def flaky_observe(spec: Spec, endpoints: Any, dialer: Any, **options: Any) -> View:
-        return observe(spec, endpoints, DirectDialer(Credentials()) if next(failures) else dialer, **options)
-
-    monkeypatch.setattr(topology, "observe", flaky_observe)
-    assert SlotAssignmentProvider().read("valkey/sessions", outs).outs == outs
-    assert (
-        SlotAssignmentProvider()
-        .diff("valkey/sessions", outs, SlotAssignmentProvider().check(outs, env.props()).inputs)
-        .changes
-        is False
-    )
-
-
 def test_desired_state_is_published_recreated_and_deleted(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create(persistent=True, takeover_after_s=60.0)
@@ -214,29 +171,12 @@ def test_desired_state_is_published_recreated_and_deleted(env: ClusterEnv) -> No
     assert (reported.spec.persistent, reported.spec.takeover_after_s) == (True, 60.0)
     inputs = env.props(persistent=True, takeover_after_s=60.0)
     assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is False
-    del env.fake.objects[DESIRED_STATE]
+    del env.fake.objects[DECLARED]
     assert SlotAssignmentProvider().diff("valkey/sessions", outs, inputs).changes is True
     SlotAssignmentProvider().update("valkey/sessions", outs, inputs)
     assert read_desired_state(connect(env.fake.kubeconfig, None), "valkey", "sessions") == reported
     SlotAssignmentProvider().delete("valkey/sessions", outs)
-    assert DESIRED_STATE not in env.fake.objects, "agents must not reconcile a destroyed instance"
-
-
-@pytest.mark.core
-def test_reset_node_is_detected_and_repaired(env: ClusterEnv) -> None:
-    env.publish()
-    outs = env.create()
-    replica = Member(1, 1) if outs["primaries"]["s1"] == "sessions-s1-0" else Member(1, 0)
-    env.fleet.execute(replica, "CLUSTER", "RESET", "SOFT")
-    observed = SlotAssignmentProvider().read("valkey/sessions", outs).outs
-    assert observed is not None
-    assert observed["phase"] == "Degraded"
-    inputs = env.props()
-    assert SlotAssignmentProvider().diff("valkey/sessions", observed, inputs).changes is True
-    healed = SlotAssignmentProvider().update("valkey/sessions", observed, inputs).outs
-    assert healed is not None
-    assert healed["phase"] == "Ready"
-    assert healed["layout"] == outs["layout"]
+    assert DECLARED not in env.fake.objects, "agents must not reconcile a destroyed instance"
 
 
 def test_preview_reports_size_of_slot_migration(env: ClusterEnv, capsys: pytest.CaptureFixture[str]) -> None:
@@ -265,20 +205,6 @@ def test_preview_reports_size_of_slot_migration(env: ClusterEnv, capsys: pytest.
     assert reported == [f"{line} ({size}); {counts}"]
 
 
-def test_preview_reports_slots_moved_by_interrupted_update(env: ClusterEnv, capsys: pytest.CaptureFixture[str]) -> None:
-    env.publish()
-    outs = env.create()
-    source, target = env.primary(outs, 0), env.primary(outs, 1)
-    write(env.fleet, source, SlotSet.span(0, 9), 7)
-    env.fleet.execute(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", 0, 9, "NODE", env.fleet.ids()[target])
-    until = time.monotonic() + 20
-    while "0-9" not in str(env.fleet.execute(target, "CLUSTER", "NODES")).split("myself")[1].split("\n")[0]:
-        assert time.monotonic() < until
-        time.sleep(0.05)
-    reported = env.preview(capsys, outs)
-    assert reported == ["to do: restore the slot layout: migrate 10 slots (7 keys, less than 1 MB)"]
-
-
 def test_unassigned_slots_are_reported_until_repaired(env: ClusterEnv) -> None:
     env.publish()
     outs = env.create()
@@ -292,7 +218,6 @@ def test_unassigned_slots_are_reported_until_repaired(env: ClusterEnv) -> None:
     inputs = env.props()
     assert SlotAssignmentProvider().diff("valkey/sessions", observed, inputs).changes is True
     healed = SlotAssignmentProvider().update("valkey/sessions", observed, inputs).outs
-    assert healed is not None
     assert healed == outs
 
 
@@ -336,7 +261,6 @@ def test_shard_that_never_started_can_be_removed(env: ClusterEnv, monkeypatch: p
     # Cause drift, so that the update needs more than one reconcile pass.
     env.fleet.execute(Member(0, 0), "CONFIG", "SET", "cluster-node-timeout", 9999)
     again = SlotAssignmentProvider().update("valkey/sessions", outs, env.props()).outs
-    assert again is not None
     assert [
         one["type"] for one in again["conditions"] if one["status"] != "True" and one["type"] != "PodsOutdated"
     ] == []

@@ -19,9 +19,7 @@ from valkeyctl.dataplane.errors import ChangeRefusedError, ReconcileInterruptedE
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.operations.change import parse_preflight
-from valkeyctl.operations.config import dry_run_job
-from valkeyctl.operations.config.dry_run import ConfigRejectedError
-from valkeyctl.operations.config.dry_run_job import DryRunResult, run_dry_run_job
+from valkeyctl.operations.config.dry_run import ConfigRejectedError, DryRunResult, run_dry_run_job
 from valkeyctl.operations.preflight import trial
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -63,7 +61,7 @@ UNSCHEDULABLE = pending(
 def test_pod_failure_skips_dry_run_instead_of_rejecting_config(
     fake: FakeApi, monkeypatch: pytest.MonkeyPatch, status: Object, reason: str
 ) -> None:
-    monkeypatch.setattr(dry_run_job, "DRY_RUN_TIMEOUT_S", 0.0)
+    monkeypatch.setattr("valkeyctl.operations.config.dry_run.DRY_RUN_TIMEOUT_S", 0.0)
     DryRunNode(fake, lambda _spec: status)
     outcome = dry_run(fake)
     assert outcome.refusal == ""

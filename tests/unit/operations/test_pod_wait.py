@@ -9,7 +9,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.operation import ProgressLog
-from tests.unit.dataplane.cluster.views import S00, S01, absent, formed
+from tests.unit.dataplane.cluster.views import S00, S01
 from tests.unit.kube.pod_builders import pod, workload
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
@@ -63,37 +63,17 @@ def test_stuck_pod_fails_only_after_its_timeout(clock: list[float], reason: str)
     assert ("`pulumi up --refresh`" in str(raised.value)) is fixed_by_refresh
 
 
-def test_brief_run_of_crash_looping_pod_does_not_reset_timeout(clock: list[float]) -> None:
-    deadline = PodStartDeadline()
-    deadline.check([stuck("CrashLoopBackOff")])
-    deadline.check([stuck("")])
-    deadline.reset(absent(formed().view(), S01).nodes)
+def test_only_a_response_or_a_replacement_resets_the_timeout(clock: list[float]) -> None:
+    deadline, crashing = PodStartDeadline(), stuck("CrashLoopBackOff")
+    deadline.check([crashing])
+    deadline.check([stuck("")])  # It runs briefly.
+    deadline.reset([S00])
     clock[0] += STUCK_POD_TIMEOUT_S["CrashLoopBackOff"]
+    deadline.check([stuck("CrashLoopBackOff", outdated=True)])
     with pytest.raises(BlockedError):
-        deadline.check([stuck("CrashLoopBackOff")])
-
-
-def test_responding_server_resets_timeout(clock: list[float]) -> None:
-    deadline = PodStartDeadline()
-    deadline.check([stuck("CrashLoopBackOff")])
-    deadline.reset(absent(formed().view(), S00).nodes)
-    clock[0] += STUCK_POD_TIMEOUT_S["CrashLoopBackOff"]
-    deadline.check([stuck("CrashLoopBackOff")])
-
-
-def test_outdated_pod_never_times_out(clock: list[float]) -> None:
-    deadline = PodStartDeadline()
-    for _ in range(2):
-        deadline.check([stuck("ImagePullBackOff", outdated=True)])
-        clock[0] += 1000
-
-
-def test_replacing_pod_resets_timeout(clock: list[float]) -> None:
-    deadline = PodStartDeadline()
-    deadline.check([stuck("ImagePullBackOff")])
+        deadline.check([crashing])
     deadline.reset([S01])
-    clock[0] += STUCK_POD_TIMEOUT_S["ImagePullBackOff"]
-    deadline.check([stuck("ImagePullBackOff")])
+    deadline.check([crashing])
 
 
 def test_quota_requirement_fails_quickly_and_names_the_spec_keys(clock: list[float]) -> None:

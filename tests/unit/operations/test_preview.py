@@ -1,4 +1,4 @@
-"""Tests of the preview lines for changes of replicas, version, architecture and settings."""
+"""Tests of the preview lines for changes of size, version, architecture, settings, slots and users."""
 
 import re
 from typing import Any
@@ -7,8 +7,17 @@ import pytest
 from pulumi.runtime import rpc
 
 from tests.unit.operations.changes import change
+from valkey_components import ClusterArgs
+from valkey_components.args.users import user_specs
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, describe_layout, planned_layout
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
-from valkeyctl.operations.output.preview import describe_config_changes, describe_sentinel_changes
+from valkeyctl.dataplane.reconcile.progress import MB, SlotSizes
+from valkeyctl.kube.records.serialization import encode
+from valkeyctl.operations.output.preview import (
+    describe_config_changes,
+    describe_migration,
+    describe_sentinel_changes,
+)
 from valkeyctl.operations.preflight.preview import describe_changes
 
 
@@ -19,79 +28,23 @@ def sized(replicas: Any, shards: Any = 3.0, **more: Any) -> dict[str, Any]:
 @pytest.mark.parametrize(
     ("olds", "news", "expected"),
     [
-        (sized(0.0), sized(1.0), "add replicas s0-1, s1-1, s2-1 (full sync"),
         # Added and removed shards are reported with the slot migration.
-        (sized(1.0, 2.0), sized(2.0, 3.0), "add replicas s0-2, s1-2 ("),
-        (sized(1.0, 3.0), sized(2.0, 2.0), "add replicas s0-2, s1-2 ("),
-        (sized(1.0, None), sized(2.0, None), "add replica s0-2 (full sync"),
-        (sized(0.0, 9.0), sized(1.0, 9.0), "s7-1 and 1 more ("),
-    ],
-)
-def test_added_replicas_are_reported(olds: dict[str, Any], news: dict[str, Any], expected: str) -> None:
-    (line,) = (line for line in describe_changes(change(olds, news)) if line.startswith("add "))
-    assert expected in line
-
-
-@pytest.mark.parametrize(
-    ("olds", "news"),
-    [
-        ({}, sized(1.0)),
-        (sized(2.0), sized(1.0)),
-        (sized(1.0), sized(1.0, 4.0)),
-        (sized(1.0), sized(rpc.UNKNOWN)),
-        (sized(1.0), sized(2.0, paused=True)),
-    ],
-    ids=["new", "fewer", "more shards", "unknown", "paused"],
-)
-def test_nothing_is_reported_without_added_replicas(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    assert list(describe_changes(change(olds, news))) == []
-
-
-@pytest.mark.parametrize(
-    ("olds", "news", "expected"),
-    [
+        (sized(1.0, 2.0), sized(2.0, 3.0), "add replicas s0-2, s1-2 .*"),
+        (sized(1.0, None), sized(2.0, None), "add replica s0-2 .*"),
+        (sized(1.0, 4.0), sized(1.0, 3.0), "delete the Pods of s3 after .* have migrated"),
+        (sized(1.0, 5.0), sized(1.0, 3.0, storage={"size": "1Gi"}), "delete the Pods of s3, s4 .*`reclaimPolicy`.*"),
         ({"version": "8.1.8"}, {"version": "9.1.2"}, "upgrade Valkey from 8.1.8 to 9.1.2, .* once a primary runs it"),
         ({"version": "8.1.8"}, {"version": "9.1.2", "storage": {"size": "1Gi"}}, "upgrade .* once a server runs it"),
         ({"version": "9.1.1"}, {"version": "9.1.2"}, "change Valkey from 9.1.1 to 9.1.2"),
-        # An unfinished upgrade is reverted.
-        ({"version": "9.1.2"}, {"version": "8.1.8"}, "change Valkey from 9.1.2 to 8.1.8"),
-        (
-            {"architecture": "replica"},
-            {"architecture": "failover"},
-            "change the architecture from `replica` to `failover`, .* start monitoring it",
-        ),
-        (
-            {"architecture": "failover"},
-            {"architecture": "replica"},
-            "change the architecture from `failover` to `replica`, .*`-rw` Service",
-        ),
-        (sized(1.0, 4.0), sized(1.0, 3.0), "delete the Pods of s3 after .* have migrated"),
-        (
-            sized(1.0, 5.0),
-            sized(1.0, 3.0, storage={"size": "1Gi"}),
-            "delete the Pods of s3, s4 after .*`reclaimPolicy`.*",
-        ),
+        ({"architecture": "failover"}, {"architecture": "replica"}, "change .* to `replica`, .*`-rw` Service"),
+        ({}, sized(1.0), ""),
+        (sized(2.0, version="9.1.2"), sized(1.0, version="9.1.2"), ""),
+        (sized(1.0), sized(2.0, paused=True), ""),
+        (sized(1.0, 4.0, version="8.1.8"), sized(rpc.UNKNOWN, rpc.UNKNOWN, version=None), ""),
     ],
 )
-def test_version_architecture_and_shard_removal_are_reported(
-    olds: dict[str, Any], news: dict[str, Any], expected: str
-) -> None:
-    (line,) = describe_changes(change(olds, news))
-    assert re.fullmatch(expected, line)
-
-
-@pytest.mark.parametrize(
-    ("olds", "news"),
-    [
-        ({"version": "9.1.2", "architecture": "replica"}, {"version": "9.1.2", "architecture": "replica"}),
-        ({"version": "8.1.8"}, {"version": None}),
-        ({"version": None}, {"version": "9.1.2"}),
-        (sized(1.0, 4.0), sized(1.0, rpc.UNKNOWN)),
-    ],
-    ids=["unchanged", "new version unknown", "old version unknown", "unknown"],
-)
-def test_unchanged_or_unknown_values_are_not_reported(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    assert list(describe_changes(change(olds, news))) == []
+def test_changes_of_size_version_and_architecture(olds: dict[str, Any], news: dict[str, Any], expected: str) -> None:
+    assert re.fullmatch(expected, "\n".join(describe_changes(change(olds, news))))
 
 
 def with_settings(live: Any = None, restart: Any = None, **more: Any) -> dict[str, Any]:
@@ -107,8 +60,6 @@ def with_limit(mebibytes: int, config: dict[str, str] | None = None) -> dict[str
     ("olds", "news", "expected"),
     [
         (with_settings({"hz": "10"}), with_settings({"hz": "20"}), ["apply live: hz '20'"]),
-        (with_settings(), with_settings({"save": "", "hz": "20"}), ["apply live: hz '20', save ''"]),
-        (with_settings({"hz": "20"}), with_settings(), ["apply live: hz (reset to the default)"]),
         (
             with_limit(256),
             with_limit(512, {"proto-max-bulk-len": "9"}),
@@ -146,71 +97,85 @@ def with_limit(mebibytes: int, config: dict[str, str] | None = None) -> dict[str
                 "replace Pods to change databases, tcp-backlog",
             ],
         ),
-        (
-            with_settings(),
-            with_settings({f"s{n}": str(n) for n in range(10)}),
-            ["apply live: s0 '0', s1 '1', s2 '2', s3 '3', s4 '4', s5 '5', s6 '6', s7 '7' and 2 more"],
-        ),
+        # The value is unchanged; the new version can set it at run time.
+        (with_settings(None, {"io-threads": "2"}), with_settings({"io-threads": "2"}), []),
+        (with_settings({"shutdown-on-sigterm": "default"}), with_settings({"shutdown-on-sigterm": "failover"}), []),
+        (with_settings({"hz": "10"}), with_settings({"hz": "20"}, paused=True), []),
+        (with_settings({"hz": "10"}), {"settings": rpc.UNKNOWN}, []),
+        ({}, with_settings({"hz": "10"}), []),
     ],
 )
 def test_config_changes_are_reported(olds: dict[str, Any], news: dict[str, Any], expected: list[str]) -> None:
     assert list(describe_config_changes(olds, news)) == expected
 
 
+def test_sentinel_settings_are_reported_if_they_change_while_running() -> None:
+    olds, news = ({"sentinel": {"quorum": 2.0, "down_after_ms": value}} for value in (5000.0, 2000.0))
+    assert [*describe_sentinel_changes(olds, news)] == ["reconfigure the Sentinels: downAfterMilliseconds 5000 -> 2000"]
+    for other in (olds, {"sentinel": None}, {"sentinel": rpc.UNKNOWN}, {**news, "paused": True}):
+        assert [*describe_sentinel_changes(olds, other)] == []
+
+
+THREE = planned_layout(3)
+FOUR = planned_layout(4, THREE)
+MIGRATED = FOUR[3].lowest(1000)
+SCALE_OUT = "scale out 3 -> 4 shards: migrate 4,096 slots"
+COUNTS = "slots per shard: s0 5461 -> 4096, s1 5461 -> 4096, s2 5462 -> 4096, s3 0 -> 4096"
+
+
+def props(*layout: SlotSet) -> dict[str, Any]:
+    return {"layout": describe_layout(layout)}
+
+
+def sizes_of(slots: SlotSet, **more: Any) -> SlotSizes:
+    return SlotSizes(dict.fromkeys(slots, 2), dict.fromkeys(slots, 0.1 * MB), **more)
+
+
 @pytest.mark.parametrize(
-    ("olds", "news"),
+    ("size", "migrated", "details"),
     [
-        (with_settings({"hz": "10"}), with_settings({"hz": "10"})),
-        # The value is unchanged; the new version can set it at run time.
-        (with_settings(None, {"io-threads": "2"}), with_settings({"io-threads": "2"})),
-        (with_settings({"shutdown-on-sigterm": "default"}), with_settings({"shutdown-on-sigterm": "failover"})),
-        (with_settings({"hz": "10"}), with_settings({"hz": "20"}, paused=True)),
-        (with_settings({"hz": "10"}, paused=True), with_settings({"hz": "20"})),
-        (with_settings({"hz": "10"}), {"settings": rpc.UNKNOWN}),
-        ({}, with_settings({"hz": "10"})),
-        (with_settings({"hz": "10"}), {"settings": None}),
-    ],
-    ids=[
-        "unchanged",
-        "became live",
-        "managed by the component",
-        "pausing",
-        "resuming",
-        "unknown",
-        "not in old state",
-        "omitted",
+        (sizes_of(FOUR[3]), EMPTY, "8,192 keys, about 410 MB"),
+        (sizes_of(FOUR[3] - MIGRATED), MIGRATED, "1,000 already migrated; 6,192 keys, about 310 MB"),
+        (SlotSizes(unknown=FOUR[3]), EMPTY, "size unknown: their primaries did not respond"),
+        (None, EMPTY, "size unknown: the servers did not respond"),
     ],
 )
-def test_config_is_not_reported_unless_changed_on_running_servers(olds: dict[str, Any], news: dict[str, Any]) -> None:
-    assert list(describe_config_changes(olds, news)) == []
+def test_migration_is_reported_with_its_size(size: SlotSizes | None, migrated: SlotSet, details: str) -> None:
+    line = describe_migration(props(*THREE), props(*FOUR), size, migrated=migrated)
+    assert line == f"{SCALE_OUT} ({details}); {COUNTS}"
+    for olds, news in ((props(*FOUR), props(*FOUR)), ({}, props(*FOUR)), (props(*THREE), {"layout": rpc.UNKNOWN})):
+        assert describe_migration(olds, news, size) == ""
 
 
-def with_sentinels(**changes: Any) -> dict[str, Any]:
-    defaults = {"quorum": 2.0, "down_after_ms": 5000.0, "failover_timeout_ms": 60_000.0, "parallel_syncs": 1.0}
-    return {"sentinel": {"name": "valkey.orders", "replicas": 3.0, **defaults, **changes}}
+APP = {"name": "app", "commands": {"allow": ["get", "set"]}}
 
 
-def test_sentinel_setting_changes_are_reported() -> None:
-    changed = with_sentinels(replicas=5, quorum=3, down_after_ms=2000)
-    assert list(describe_sentinel_changes(with_sentinels(), changed)) == [
-        "reconfigure the Sentinels: quorum 2 -> 3, downAfterMilliseconds 5000 -> 2000"
+def preview(before: list[dict[str, Any]], after: list[dict[str, Any]]) -> list[str]:
+    olds, news = (
+        {"users": encode(user_specs("sessions", ClusterArgs.model_validate({"users": users}).users))}
+        for users in (before, after)
+    )
+    return list(describe_changes(change(olds, news)))
+
+
+def test_added_changed_and_removed_users_are_listed() -> None:
+    source = "password from Secret sessions-users"
+    changed = {"name": "app", "commands": {"allow": ["get", "del"]}, "passwordSecret": {"keys": ["a", "b"]}}
+    assert preview([APP, {"name": "old"}], [changed, {"name": "new", "nopass": True, "permissions": "+ping"}]) == [
+        f"change user app: {source} (app) -> {source} (a, b); remove rule +set; add rule +del",
+        "add user new: any password (nopass); rules: +ping",
+        "remove user old, and close its connections",
     ]
 
 
-@pytest.mark.parametrize(
-    ("olds", "news"),
-    [
-        (with_sentinels(), with_sentinels(replicas=3, quorum=2)),
-        ({}, with_sentinels()),
-        ({"sentinel": None}, with_sentinels()),
-        (with_sentinels(), {"sentinel": None}),
-        (with_sentinels(), with_sentinels(quorum=rpc.UNKNOWN)),
-        (with_sentinels(), {**with_sentinels(quorum=3), "paused": True}),
-        ({**with_sentinels(), "paused": True}, with_sentinels(quorum=3)),
-    ],
-    ids=["unchanged", "new", "Sentinels added", "Sentinels removed", "unknown", "pausing", "resuming"],
-)
-def test_sentinel_settings_are_not_reported_unless_changed_while_running(
-    olds: dict[str, Any], news: dict[str, Any]
-) -> None:
-    assert list(describe_sentinel_changes(olds, news)) == []
+def test_order_of_users_is_no_change_but_order_of_rules_is() -> None:
+    assert preview([APP, {"name": "b"}], [{"name": "b"}, APP]) == []
+    assert preview([APP], [{**APP, "commands": {"allow": ["set", "get"]}}]) == ["change user app: reorder the rules"]
+
+
+def test_entry_for_default_changes_the_built_in_user() -> None:
+    denied = {"name": "default", "commands": {"deny": ["flushall"]}}
+    assert preview([], [denied]) == ["change user default: add rule -flushall"]
+    (line,) = preview([], [{"name": "default", "enabled": False}])
+    assert "close its connections" in line
+    assert line.endswith("-> disabled")

@@ -1,26 +1,35 @@
-"""Tests of the error and the phase that a failed `pulumi up` reports."""
+"""Tests of the output of an update: one line per phase, and the error and the phase after a failure."""
 
 from __future__ import annotations
 
 import re
 from dataclasses import replace
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.cluster import steps
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.cluster.steps import AssignSlots
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, WaitReason
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.operation import Progress
+from valkeyctl.dataplane.reconcile.steps import BaseStep
 from valkeyctl.dataplane.view import Phase
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.events import EventRecorder
+from valkeyctl.kube.pods.diagnosis import describe_pod_problems
 from valkeyctl.kube.pods.state import PodState
-from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, ProgressReporter
+from valkeyctl.kube.records.status import read_status
+from valkeyctl.operations.output.progress import TIMEOUT_REMEDY, PhaseLog, ProgressReporter
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.providers.pulumi_compat import PulumiEngine
 
+STUCK = PodState(Member(3, 0), "sessions-s3-0", "Pending", reason="PodUnschedulable", message="Insufficient cpu")
 TIMEOUT = DeadlineExceededError("timed out. s0-0: move slots 0-9 to s3-0")
 
 
@@ -30,51 +39,25 @@ def reporter(fake: FakeApi) -> ProgressReporter:
     return ProgressReporter(api, ref, PulumiEngine(None), EventRecorder(api, "valkey", "sessions", []), Deadline(0.0))
 
 
-def test_timeout_suggests_rerun_and_timeout_seconds(reporter: ProgressReporter) -> None:
-    reported = reporter.fail(TIMEOUT, Phase.REBALANCING, [])
-    assert reported.what.startswith("sessions is Rebalancing: timed out.")
-    assert reported.remedy.endswith(TIMEOUT_REMEDY)
-    assert "`timeoutSeconds`" in reported.remedy
+def test_longer_timeout_is_suggested_only_if_it_can_help(reporter: ProgressReporter) -> None:
+    assert reporter.fail(TIMEOUT, Phase.REBALANCING, []).remedy == TIMEOUT_REMEDY
     assert reporter.status.phase == "Rebalancing", "the cluster still serves all slots"
-
-
-def test_replica_sync_timeout_suggests_larger_output_buffer(reporter: ProgressReporter) -> None:
-    timeout = DeadlineExceededError("any text", wait_reasons=frozenset({WaitReason.REPLICA_SYNC}))
-    reported = reporter.fail(timeout, Phase.DEGRADED, []).remedy
-    assert "`client-output-buffer-limit`" in reported
-    assert reported.endswith(TIMEOUT_REMEDY)
-    assert "client-output-buffer-limit" not in reporter.fail(TIMEOUT, Phase.DEGRADED, []).remedy
-
-
-def test_error_names_instance_once(reporter: ProgressReporter) -> None:
-    timeout = DeadlineExceededError("timed out", where="sessions")
-    assert str(reporter.fail(timeout, Phase.DEGRADED, [])).startswith("sessions is Degraded: ")
-    elsewhere = BlockedError("command rejected", where="sessions-s0-0 (10.0.0.1:6379)")
-    assert str(reporter.fail(elsewhere, Phase.DEGRADED, [])).startswith("sessions-s0-0 (10.0.0.1:6379): ")
-
-
-def test_blocked_migration_sets_phase_failed(reporter: ProgressReporter) -> None:
-    reporter.fail(BlockedError("the slots do not fit", remedy="Add memory."), Phase.REBALANCING, [])
-    assert reporter.status.phase == "Failed", "the migration does not resume by itself"
-
-
-def test_stuck_pod_suppresses_timeout_advice(reporter: ProgressReporter) -> None:
-    stuck = PodState(Member(3, 0), "sessions-s3-0", "Pending", reason="PodUnschedulable", message="Insufficient cpu")
-    assert "timeoutSeconds" not in reporter.fail(TIMEOUT, Phase.DEGRADED, [stuck]).remedy
-
-
-def test_step_timeout_does_not_suggest_timeout_seconds(reporter: ProgressReporter) -> None:
+    syncing = DeadlineExceededError("any text", wait_reasons=frozenset({WaitReason.REPLICA_SYNC}))
+    assert "`client-output-buffer-limit`" in reporter.fail(syncing, Phase.DEGRADED, []).remedy
+    assert "timeoutSeconds" not in reporter.fail(TIMEOUT, Phase.DEGRADED, [STUCK]).remedy
     reporter.deadline = Deadline(float("inf"))
     assert reporter.fail(TIMEOUT, Phase.DEGRADED, []).remedy.startswith("Fix the cause above")
 
 
 def test_pod_problems_become_the_cause_of_a_failure(reporter: ProgressReporter) -> None:
-    stuck = PodState(Member(3, 0), "sessions-s3-0", "Pending", reason="PodUnschedulable", message="Insufficient cpu")
-    error = reporter.fail(BlockedError("odd", cause="a reason", remedy="Do it."), Phase.DEGRADED, [stuck], "a risk")
-    what, cause, fix = error.render().splitlines()
-    assert what == "sessions is Degraded: odd"
+    blocked = BlockedError("odd", where="sessions", cause="a reason", remedy="Do it.")
+    what, cause, fix = reporter.fail(blocked, Phase.REBALANCING, [STUCK], "a risk").render().splitlines()
+    assert what == "sessions is Failed: odd", "the migration does not resume by itself"
     assert re.fullmatch(r"  cause: a reason; .*sessions-s3-0.*Insufficient cpu.*; a risk", cause)
     assert fix.endswith("Do it.")
+    details = read_status(reporter.api, "valkey", "sessions").failure_details
+    assert details.pod_problems == tuple(describe_pod_problems([STUCK]))
+    assert "Insufficient cpu" not in details.summary
 
 
 @pytest.mark.parametrize("owner_known_lost", [True, False])
@@ -84,3 +67,68 @@ def test_reassigning_slots_of_formed_cluster_warns_of_data_loss_once(
     reporter.status = replace(reporter.status, formed=True)
     reporter.record_steps([AssignSlots(Member(0, 0), SlotSet.parse("0-9"), lost=owner_known_lost).completed()])
     assert capsys.readouterr().err.count("DATA LOSS") == 1
+
+
+OLD, NEW, REPLICA = Member(0, 0), Member(1, 0), Member(1, 1)
+ALL, MOVED = SlotSet.span(0, 16383), SlotSet.span(0, 4095)
+
+
+class Run:
+    """A reporter with a fake clock and a mock engine."""
+
+    def __init__(self) -> None:
+        self.now, self.engine = 0.0, Mock()
+        self.phases = PhaseLog(lambda: self.now)
+        ref = InstanceRef("valkey", "sessions")
+        self.reporter = ProgressReporter(Mock(), ref, self.engine, Mock(), Deadline(0.0), phases=self.phases)
+
+    def apply(self, at: float, *actions: BaseStep) -> None:
+        self.now = at
+        self.reporter.progress(Progress("working", new=tuple(action.completed() for action in actions)))
+
+    def observe(self, slots: dict[Member, SlotSet], isolated: tuple[Member, ...] = ()) -> None:
+        nodes = {m: SimpleNamespace(slots=slots.get(m, EMPTY), peers=m not in isolated) for m in (OLD, NEW, REPLICA)}
+        view: Any = SimpleNamespace(nodes=nodes)
+        self.phases.observe(view)
+
+    def ready(self, at: float, *, more_to_do: bool = False) -> list[str]:
+        """End a reconcile loop, and return all info lines so far."""
+        self.now = at
+        self.reporter.progress(Progress("Ready", ready=True), more_to_do=more_to_do)
+        return [call.args[0] for call in self.engine.info.call_args_list]
+
+
+@pytest.fixture
+def run() -> Run:
+    return Run()
+
+
+def test_a_scale_out_prints_one_line_per_phase_and_records_every_step(run: Run) -> None:
+    run.observe({OLD: ALL}, isolated=(NEW, REPLICA))
+    run.apply(0.0, steps.Meet(OLD, NEW), steps.Meet(OLD, REPLICA), steps.Announce(OLD, NEW))
+    run.apply(1.2, steps.ClusterReplicate(REPLICA, NEW, "id"))
+    run.apply(1.5, steps.MigrateSlots(OLD, NEW, "id", MOVED))
+    run.observe({OLD: ALL - MOVED})
+    run.observe({OLD: ALL - MOVED, NEW: MOVED})
+    assert run.ready(71.5) == [
+        "joined 2 nodes (1.2s)",
+        "attached 1 replica (0.3s)",
+        "migrated 4,096 slots to shard 1 (1m10s)",
+    ]
+    assert run.engine.debug.call_count == len(run.reporter.status.applied_steps) == 5
+
+
+def test_rollout_is_one_phase_including_pod_rejoin(run: Run) -> None:
+    switchover = steps.ClusterSwitchover(REPLICA, NEW)
+    run.phases.add_replaced([REPLICA])
+    run.apply(2.0, steps.Meet(OLD, REPLICA), steps.Forget(OLD, "id", "old"), steps.ClusterReplicate(REPLICA, NEW, "id"))
+    assert run.ready(3.0, more_to_do=True) == []
+    run.apply(3.0, switchover)
+    run.phases.add_replaced([NEW])
+    assert run.ready(8.0) == [switchover.describe(), "replaced 2 Pods (8.0s)"]
+
+
+def test_step_that_discards_writes_logs_warning(run: Run) -> None:
+    run.apply(0.0, steps.TakeOver(REPLICA))
+    assert run.ready(1.0) == []
+    run.engine.warn.assert_called_once_with(steps.TakeOver(REPLICA).describe())

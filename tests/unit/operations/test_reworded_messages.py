@@ -12,22 +12,14 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.reconcile.heal import ReconcileReporter
-from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.steps import TakeOver
-from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.operation import Progress
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.reconcile.steps import CompletedStep, Wait
-from valkeyctl.dataplane.view import Phase
-from valkeyctl.kube.api.client import connect
-from valkeyctl.kube.pods.diagnosis import describe_pod_problems
-from valkeyctl.kube.pods.state import PodState
-from valkeyctl.kube.records.status import FailureDetails, InstanceStatus, read_status
-from valkeyctl.operations.output.progress import ProgressReporter
+from valkeyctl.kube.records.status import InstanceStatus
 from valkeyctl.operations.primary.lease import LeaseStrategy
 from valkeyctl.operations.primary.sentinel import SentinelStrategy
 from valkeyctl.operations.props import InstanceRef
@@ -35,13 +27,6 @@ from valkeyctl.operations.props import InstanceRef
 TEXT = "any text"
 FIRST, SECOND = Member(0, 0), Member(0, 1)
 REF = InstanceRef("valkey", "sessions", "owner")
-BAD_IMAGE = PodState(FIRST, "sessions-s0-0", "Pending", reason="ErrImagePull")
-
-
-@pytest.fixture
-def reporter(fake: FakeApi) -> Any:
-    """A `ProgressReporter` whose engine and Event recorder are mocks."""
-    return ProgressReporter(connect(fake.kubeconfig, None), REF, Mock(), Mock(), Deadline(0.0))
 
 
 @pytest.fixture
@@ -49,15 +34,6 @@ def agent_reporter() -> Any:
     """An agent's `ReconcileReporter` whose collaborators are mocks."""
     local = Mock(environment=SimpleNamespace(namespace="valkey", instance="sessions", pod="sessions-s0-0"))
     return ReconcileReporter(Mock(local=local), Mock(), Mock(conditions=()), InstanceStatus("Ready"), _recorder=Mock())
-
-
-def test_up_stores_the_pod_problems_of_a_failure_separately(reporter: Any) -> None:
-    reporter.fail(errors.BlockedError(TEXT, remedy="Fix it."), Phase.DEGRADED, [BAD_IMAGE])
-    status = read_status(reporter.api, "valkey", "sessions")
-    assert status is not None
-    assert status.failure_details == FailureDetails(
-        pod_problems=tuple(describe_pod_problems([BAD_IMAGE])), summary=f"{TEXT}. Fix it."
-    )
 
 
 def test_the_agent_warns_about_a_takeover(agent_reporter: Any) -> None:

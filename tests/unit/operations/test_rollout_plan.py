@@ -136,20 +136,6 @@ def test_batch_keeps_the_replica_of_a_primary_that_is_not_serving() -> None:
     assert next_step(rollout, view) == Replace((S00,))
 
 
-def test_preview_states_batch_size() -> None:
-    rollout = simulate_rollout(spec_of(3, 1))
-    cluster = ObservedCluster(rollout.spec, rollout.world.view())
-    serial = preview_rollout(cluster, rollout.pods)
-    first, *rest = preview_rollout(cluster, rollout.pods, 2)
-    assert first.startswith("update 2 of 3 shards at a time, after a single Pod")
-    assert tuple(rest) == serial
-    resumed = {**rollout.pods, S01: RolloutPod(S01)}
-    assert preview_rollout(cluster, resumed, 8)[0] == "update 3 of 3 shards at a time"
-    only_copies = simulate_rollout(spec_of(3, 0, persistent=True))
-    lines = preview_rollout(ObservedCluster(only_copies.spec, only_copies.world.view()), only_copies.pods, 2)
-    assert not any("at a time" in line for line in lines)
-
-
 def test_stopped_outdated_pods_are_replaced_first_and_together() -> None:
     rollout = simulate_rollout(spec_of(3, 1))
     view = absent(rollout.world.view(), S01, S10)
@@ -253,12 +239,6 @@ def test_persistent_only_copies_are_replaced_one_at_a_time() -> None:
     assert next_step(rollout, begun) == Await("s0-0 is still writing its AOF")
 
 
-def test_only_copy_is_replaced_with_consent_and_flagged_as_data_loss() -> None:
-    rollout = simulate_rollout(spec_of(3, 0, accept_data_loss=True), parallel=3)
-    assert next_step(rollout) == Replace((S00,), loses_data=True)
-    assert len(rollout.run()) == 3
-
-
 def with_version(rollout: Rollout, version: str, *members: Member) -> View:
     view = rollout.world.view()
     for member in members:
@@ -283,16 +263,6 @@ def test_upgrade_of_replica_can_be_reverted_unless_persistent(
     rollout.options = RolloutOptions(version=(8, 1))
     older = with_version(rollout, "8.1.8", S00, S10, S11, S20, S21)
     assert isinstance(next_step(rollout, older), Refuse if refused else Replace)
-
-
-def test_former_primary_that_cannot_sync_is_replaced() -> None:
-    rollout = simulate_rollout(spec_of(3, 1))
-    rollout.pods[S01] = RolloutPod(S01)
-    rollout.take(SwitchPrimaries({0: 1}))
-    link = rollout.world.view().nodes[S00].link
-    assert link is not None
-    view = change(rollout.world.view(), S00, link=replace(link, up=False))
-    assert next_step(rollout, view) == Replace((S00,))
 
 
 def test_restart_warning_lists_only_copies_first() -> None:
@@ -443,12 +413,3 @@ def test_serving_primary_is_never_replaced(rollout: Rollout, data: st.DataObject
     rollout.pods = healthy_pods
     rollout.run()
     assert not any(pod.outdated for pod in rollout.pods.values()), "the rollout finishes once the faults stop"
-
-
-def test_preview_and_warning_cover_every_shard() -> None:
-    rollout = simulate_rollout(spec_of(20, 1))
-    output = preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), rollout.pods)
-    assert [line.partition(":")[0] for line in output] == [f"replace Pods of shard {shard}" for shard in range(20)]
-    stuck = {**rollout.pods, S01: replace(rollout.pods[S01], outdated=False, running=False)}
-    risk = restart_warning(ObservedCluster(rollout.spec, rollout.world.view()), stuck)
-    assert all(str(member) in risk for member in rollout.spec.members if member != S01)

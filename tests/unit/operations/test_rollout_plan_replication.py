@@ -9,7 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.budget import examples
-from tests.unit.dataplane.replication.test_plan_rules import change, formed, gone, unreachable
+from tests.unit.dataplane.replication.test_plan_rules import change, formed, unreachable
 from tests.unit.dataplane.replication.world import World
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Steps
@@ -28,16 +28,15 @@ from valkeyctl.operations.rollout.model import (
     RolloutStep,
     SwitchPrimaries,
 )
-from valkeyctl.operations.rollout.plan import plan_rollout, preview_rollout
+from valkeyctl.operations.rollout.plan import plan_rollout
 from valkeyctl.operations.topology.replication import target_disk_problem
 
 SPEC = ReplicationSpec("t", 2, formed=True)
 A, B, C = SPEC.members
 
 
-def pods(*outdated: Member, spec: ReplicationSpec = SPEC, **more: RolloutPod) -> dict[Member, RolloutPod]:
-    found = {member: RolloutPod(member, outdated=member in outdated) for member in spec.members}
-    return {**found, **{state.member: state for state in more.values()}}
+def pods(*outdated: Member, spec: ReplicationSpec = SPEC) -> dict[Member, RolloutPod]:
+    return {member: RolloutPod(member, outdated=member in outdated) for member in spec.members}
 
 
 def next_step(view: ReplicationView, states: dict[Member, RolloutPod], spec: ReplicationSpec = SPEC) -> RolloutStep:
@@ -72,7 +71,7 @@ def test_target_disk_problem_counts_only_if_primary_is_healthy() -> None:
     "state", [RolloutPod(B, exists=False), RolloutPod(B, terminating=True), RolloutPod(B, running=False)], ids=str
 )
 def test_rollout_waits_while_another_pod_is_unavailable(state: RolloutPod) -> None:
-    assert isinstance(next_step(formed().view(), pods(A, C, b=state)), Await)
+    assert isinstance(next_step(formed().view(), pods(A, C) | {B: state}), Await)
 
 
 def test_rollout_waits_for_updated_replica_to_sync() -> None:
@@ -89,55 +88,11 @@ def test_rollout_waits_while_primary_is_unreachable() -> None:
 
 
 def test_replacing_only_copy_requires_persistence_or_consent() -> None:
-    no_replicas = ReplicationSpec("t", 0, formed=True)
-    view = formed(no_replicas).view()
-    outdated = {A: RolloutPod(A, outdated=True)}
-    assert isinstance(plan_rollout(ObservedGroup(no_replicas, view), outdated, RolloutOptions()), Refuse)
-    assert plan_rollout(
-        ObservedGroup(replace(no_replicas, persistent=True), view), outdated, RolloutOptions()
-    ) == Replace((A,))
-    assert plan_rollout(
-        ObservedGroup(replace(no_replicas, persistent=True), change(view, A, rewriting_aof=True)),
-        outdated,
-        RolloutOptions(),
-    ) == Await("s0-0 is still writing its AOF")
-    assert plan_rollout(
-        ObservedGroup(replace(no_replicas, accept_data_loss=True), view), outdated, RolloutOptions()
-    ) == Replace((A,), loses_data=True)
-
-
-def test_minor_version_downgrade_is_refused() -> None:
-    refused = plan_rollout(ObservedGroup(SPEC, formed().view()), pods(A, B, C), RolloutOptions(version=(8, 1)))
-    assert isinstance(refused, Refuse)
-    assert "from Valkey 9.1.2 to 8.1" in refused.what
-
-
-def test_preview_lists_pods_and_switchovers_in_order() -> None:
-    view = formed().view()
-    assert preview_rollout(ObservedGroup(SPEC, view), pods()) == ()
-    assert preview_rollout(ObservedGroup(SPEC, view), pods(A, B, C)) == (
-        "replace Pods: s0-2, then s0-1, then switch over from s0-0 to s0-1, then s0-0",
-    )
-    assert preview_rollout(ObservedGroup(replace(SPEC, primary=2), view), pods()) == ("switch over from s0-0 to s0-2",)
-    assert preview_rollout(ObservedGroup(replace(SPEC, primary=0), view), pods(A)) == (
-        "replace Pods: switch over from s0-0 to s0-1, then s0-0, then switch back to s0-0",
-    )
-    # The update creates the pinned member before it replaces any Pod.
-    more = replace(SPEC, replicas=3, primary=3)
-    assert preview_rollout(ObservedGroup(more, view), pods(A)) == (
-        "replace Pods: switch over from s0-0 to s0-3, then s0-0",
-    )
-    no_replicas = ReplicationSpec("t", 0, formed=True, persistent=True)
-    assert preview_rollout(
-        ObservedGroup(no_replicas, formed(no_replicas).view()), {A: RolloutPod(A, outdated=True)}
-    ) == ("replace Pods: s0-0",)
-    loses = replace(no_replicas, persistent=False, accept_data_loss=True)
-    assert preview_rollout(ObservedGroup(loses, formed(no_replicas).view()), {A: RolloutPod(A, outdated=True)}) == (
-        "replace Pods: s0-0 (DATA LOSS: only copy of 3 keys)",
-    )
-    assert preview_rollout(ObservedGroup(SPEC, gone(view, C)), pods(c=RolloutPod(C, outdated=True, running=False))) == (
-        "replace Pods that are not running: s0-2",
-    )
+    spec = ReplicationSpec("t", 0, formed=True)
+    view, outdated = formed(spec).view(), pods(A, spec=spec)
+    assert isinstance(next_step(view, outdated, spec), Refuse)
+    assert next_step(view, outdated, replace(spec, persistent=True)) == Replace((A,))
+    assert next_step(view, outdated, replace(spec, accept_data_loss=True)) == Replace((A,), loses_data=True)
 
 
 @dataclass

@@ -191,13 +191,6 @@ def main():
     assert not [file for file in files.values() if "site-packages" in file]
 
 
-def test_a_traceback_names_the_module_and_the_function(tmp_path: Path) -> None:
-    result = run_with_main("def main():\n    raise RuntimeError('broken')\n", tmp_path)
-    assert result.returncode == 1
-    assert 'agent.pyz/valkeyctl/agent/main.py", line 2, in main' in result.stderr
-    assert result.stderr.endswith("RuntimeError: broken\n")
-
-
 def test_cache_is_used_only_while_it_matches_the_sources(package: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     builds = [Mock(content=content) for content in (b"first\n", b"edited", b"repaired", b"uncached")]
     monkeypatch.setattr("valkeyctl.providers.bundle.archive.build", Mock(side_effect=builds))

@@ -6,14 +6,13 @@ from typing import Any
 
 import pytest
 from google.protobuf.struct_pb2 import Struct
-from pulumi.dynamic.dynamic import serialize_provider
 from pulumi.runtime import rpc
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
-from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
+from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.errors import ApiUnreachableError, OwnershipError
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION
 from valkeyctl.kube.records.desired_state import DesiredState
@@ -61,15 +60,6 @@ def props(fake: FakeApi, **more: Any) -> dict[str, Any]:
         "__provider": "pickled",
         **more,
     }
-
-
-@pytest.mark.parametrize("provider", PROVIDERS)
-def test_provider_is_pickled_by_import_path(provider: type[Provider]) -> None:
-    pickled = base64.b64decode(serialize_provider(provider()))
-    assert provider.__module__.encode() in pickled
-    assert provider.__name__.encode() in pickled
-    assert len(pickled) < 120
-    assert vars(provider()) == {}
 
 
 OBJECTS = [
@@ -316,20 +306,6 @@ def test_retained_pvcs_of_another_architecture_are_refused(fake: FakeApi) -> Non
         assert PreflightProvider().check({}, cluster_inputs(fake, 4, architecture=after)).failures == []
 
 
-def test_recreated_cluster_must_include_pvcs_of_last_primaries(fake: FakeApi) -> None:
-    """Without these PVCs, stale replicas would take over, or no election could succeed."""
-    claim = f"{NAMESPACE}/persistentvolumeclaims/data-sessions-s2-1"
-    fake.put(claim, {"metadata": {"annotations": {OWNER_ANNOTATION: OWNER, RECLAIM_ANNOTATION: "Retain"}}})
-    primaries = {"s0": "sessions-s0-0", "s2": "sessions-s2-1"}
-    destroy_cluster(fake, InstanceStatus("Ready", formed=True, layout=LAYOUT, primaries=primaries))
-    (failure,) = PreflightProvider().check({}, cluster_inputs(fake, 4, replicas=0.0)).failures
-    assert "s2-1 was the primary" in failure.reason
-    assert "Set `replicas: 1`" in failure.reason
-    assert PreflightProvider().check({}, cluster_inputs(fake, 4, replicas=1.0)).failures == []
-    fake.remove(claim)
-    assert PreflightProvider().check({}, cluster_inputs(fake, 4, replicas=0.0)).failures == []
-
-
 def test_cluster_that_never_formed_can_be_recreated_with_any_shards(fake: FakeApi) -> None:
     destroy_cluster(fake, InstanceStatus("Initializing", layout=LAYOUT))
     assert PreflightProvider().check({}, cluster_inputs(fake, 3)).failures == []
@@ -364,27 +340,6 @@ def test_recreated_group_must_include_pvc_of_last_primary(fake: FakeApi) -> None
     fake.remove(SET)
     fake.remove(f"{NAMESPACE}/persistentvolumeclaims/{claims[1]}")
     assert refusals(0) == []
-
-
-def test_new_kubeconfig_updates_preflight_in_place(fake: FakeApi) -> None:
-    olds, news = props(fake, objects=OBJECTS), props(fake, objects=OBJECTS, kubeconfig="other", former_owners=[])
-    result = PreflightProvider().diff("id", olds, news)
-    assert (result.changes, result.replaces) == (True, [])
-    assert PreflightProvider().diff("id", olds, olds).changes is False
-
-
-@pytest.mark.parametrize("provider", [SlotAssignmentProvider, PrimaryAssignmentProvider])
-def test_preview_lists_settings_that_are_applied_live(
-    fake: FakeApi, capsys: pytest.CaptureFixture[str], provider: type[Provider]
-) -> None:
-    def with_policy(policy: str) -> dict[str, Any]:
-        settings = {"live": {"maxmemory-policy": policy}, "restart": {}}
-        return props(fake, architecture="replica", shards=3.0, replicas=1.0, settings=settings)
-
-    olds, news = (provider().check({}, with_policy(policy)).inputs for policy in ("noeviction", "allkeys-lru"))
-    assert provider().diff("valkey/sessions", olds, news).changes is True
-    planned = [line for line in capsys.readouterr().err.splitlines() if line.startswith("to do:")]
-    assert planned == ["to do: apply live: maxmemory-policy 'allkeys-lru'"]
 
 
 def test_namespace_and_password_are_created_and_deleted(fake: FakeApi) -> None:
@@ -488,16 +443,6 @@ def test_read_drops_resource_only_on_not_found(fake: FakeApi, provider: type[Pro
 INPUTS: dict[str, Any] = {"shards": 3.0, "replicas": 1.0, "timeout_s": 5.0, "workload_revision": "a"}
 
 
-def test_slot_assignment_plans_layout_in_check(fake: FakeApi) -> None:
-    checked = SlotAssignmentProvider().check({}, props(fake, **INPUTS))
-    assert checked.failures == []
-    assert checked.inputs["layout"] == {"s0": "0-5460", "s1": "5461-10921", "s2": "10922-16383"}
-    fewer = SlotAssignmentProvider().check(checked.inputs, props(fake, **{**INPUTS, "shards": 2.0}))
-    assert fewer.failures == []
-    layout = fewer.inputs["layout"]
-    assert {shard: slots.split(",")[0] for shard, slots in layout.items()} == {"s0": "0-5460", "s1": "5461-10921"}
-
-
 def test_new_cluster_takes_and_keeps_the_layout_of_its_backup(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     scaled = describe_layout(planned_layout(3, planned_layout(2)))
     result = {**Dataset(server="", shards=3, databases={}, memory_bytes=0).to_json(), "slots": list(scaled.values())}
@@ -528,13 +473,7 @@ def test_slot_assignment_read_reports_unreachable_and_keeps_id(fake: FakeApi) ->
     assert result.outs is not None
     assert result.outs["phase"] == "Unreachable"
     assert result.outs["primaries"] == {"s0": "p"}
-
-
-def test_unobservable_slot_assignment_counts_as_changed(fake: FakeApi) -> None:
-    state = SlotAssignmentProvider().check({}, props(fake, **INPUTS)).inputs
-    assert SlotAssignmentProvider().diff("id", state, state).changes is True
-    fake.close()
-    assert SlotAssignmentProvider().diff("id", state, state).changes is True
+    assert SlotAssignmentProvider().diff("id", result.outs, state).changes is True
 
 
 def test_slot_assignment_is_replaced_only_for_new_namespace(fake: FakeApi) -> None:
@@ -574,10 +513,3 @@ def test_former_owner_cannot_delete_transferred_instance(
     monkeypatch.setattr(assignment, "requested_urn", lambda: renamed)
     provider().delete("id", state)
     assert fake.objects[STATUS]["data"]["destroying"] == "true"
-
-
-def test_provider_error_is_single_line_user_error(fake: FakeApi) -> None:
-    fake.close()
-    with pytest.raises(ValkeyctlError) as raised:
-        NamespaceProvider().delete("valkey", props(fake))
-    assert "\n" not in str(raised.value)

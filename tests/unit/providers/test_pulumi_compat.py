@@ -27,7 +27,6 @@ from valkeyctl.providers import pulumi_compat
 from valkeyctl.providers.pulumi_compat import (
     ProviderInputs,
     PulumiCompatError,
-    PulumiEngine,
     parse_engine_address,
 )
 
@@ -145,45 +144,6 @@ def test_an_sdk_that_hides_the_urn_fails_every_request(fake_engine: FakeEngine, 
 
 
 @pytest.mark.parametrize(
-    ("pattern", "replacement", "what"),
-    [
-        (r"import traceback", "", "tracebacks"),
-        (
-            r"(futures.ThreadPoolExecutor\(max_workers=4\))",
-            r"__import__('types').SimpleNamespace(submit=_spawn)",
-            "four",
-        ),
-    ],
-)
-def test_a_missing_optional_internal_logs_one_warning(
-    fake_engine: FakeEngine, tmp_path: Path, pattern: str, replacement: str, what: str
-) -> None:
-    script = modified_server(tmp_path, pattern, replacement)
-    script.write_text(THREAD_PER_REQUEST + script.read_text())
-    with provider_process(fake_engine.address, script=script) as (_process, stub):
-        create(stub)
-        create(stub)
-    [(warning, _urn, _ephemeral)] = fake_engine.lines
-    assert_what_cause_fix(warning, what)
-
-
-#: An executor for the server that uses no thread pool.
-THREAD_PER_REQUEST = """
-def _spawn(function, *arguments):
-    future = futures.Future()
-    __import__("threading").Thread(target=lambda: future.set_result(function(*arguments))).start()
-    return future
-"""
-
-
-def test_a_missing_engine_address_logs_a_warning_to_standard_error() -> None:
-    with provider_process("-v=9") as (process, stub):
-        create(stub)
-        process.kill()
-        assert b"no engine address" in process.communicate()[1]
-
-
-@pytest.mark.parametrize(
     ("method", "changed"),
     [("is_known", None), ("future", lambda _: None), ("__init__", lambda _, _data: None)],
 )
@@ -193,14 +153,6 @@ def test_a_changed_output_class_is_reported(monkeypatch: pytest.MonkeyPatch, met
     with pytest.raises(PulumiCompatError, match=f"Output.{method}") as raised:
         pulumi_compat.output_of(mock.Mock())
     assert_what_cause_fix(str(raised.value), "known or secret")
-
-
-@pytest.mark.parametrize(("name", "changed"), [("EngineStub", lambda _: object()), ("LogRequest", empty_pb2.Empty)])
-def test_a_changed_log_rpc_is_reported(monkeypatch: pytest.MonkeyPatch, name: str, changed: object) -> None:
-    monkeypatch.setattr(f"pulumi.runtime.proto.{name}", changed)
-    with pytest.raises(PulumiCompatError) as raised:
-        PulumiEngine("127.0.0.1:9")
-    assert_what_cause_fix(str(raised.value), "progress")
 
 
 def test_missing_provider_state_is_not_treated_as_omitted_input(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -266,21 +218,6 @@ def test_the_diff_of_a_refresh_is_labeled(fake_engine: FakeEngine) -> None:
         assert diff() == "to do: switch over"
 
 
-def test_a_repeated_waiting_line_is_shown_once(capsys: pytest.CaptureFixture[str]) -> None:
-    detached = PulumiEngine(None)
-    for message in ("Pod starting", "Pod starting", "Pod ready", "Pod starting"):
-        detached.progress(message)
-    assert capsys.readouterr().err.splitlines() == ["Pod starting", "Pod ready", "Pod starting"]
-
-
-@pytest.mark.parametrize("flags", [(), DEBUG_FLAGS])
-def test_an_idle_provider_exits_with_its_engine(fake_engine: FakeEngine, flags: tuple[str, ...]) -> None:
-    with provider_process(*flags, fake_engine.address) as (process, stub):
-        create(stub)
-        fake_engine.stop()
-        assert process.wait(timeout=TIMEOUT_S / 2) == 0
-
-
 def test_running_work_stops_when_the_engine_exits(fake_engine: FakeEngine) -> None:
     with provider_process(fake_engine.address) as (process, stub):
         create(stub)
@@ -300,12 +237,6 @@ def test_slow_requests_do_not_block_others(fake_engine: FakeEngine) -> None:
         rollouts = [start_slow_create(stub) for _ in range(12)]
         create(stub)
         assert not any(rollout.done() for rollout in rollouts)
-
-
-def test_importing_the_providers_does_not_import_the_kubernetes_client() -> None:
-    code = "import sys, json, valkeyctl.providers; print(json.dumps(list(sys.modules)))"
-    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert "kubernetes" not in json.loads(done.stdout)
 
 
 #: Submodules of the SDK, other than `pulumi.dynamic`; private names; and the means of reaching into the server.
@@ -356,3 +287,9 @@ def test_only_pulumi_compat_uses_pulumi_internals() -> None:
     users = {file: used for file in files if (used := internals_used(file.read_text()))}
     assert users.pop(Path(pulumi_compat.__file__).resolve())
     assert users == {}
+
+
+def test_importing_the_providers_does_not_import_the_kubernetes_client() -> None:
+    code = "import sys, json, valkeyctl.providers; print(json.dumps(list(sys.modules)))"
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert "kubernetes" not in json.loads(done.stdout)

@@ -1,19 +1,25 @@
-"""Tests of the guard against deleting an instance that has two URNs, e.g. after a change of parent."""
+"""Tests of the guards against deleting an instance that is only replaced, and of the connection that a delete uses."""
 
+import json
+import re
 from collections.abc import Callable
 from typing import Any
 
 import pytest
+from pulumi.runtime import rpc
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
-from tests.unit.providers.test_providers import OBJECTS, OWNER, SECRET, SET, STATUS, props
+from tests.unit.operations.changes import change
+from tests.unit.providers.test_providers import OBJECTS, OTHER, OWNER, SECRET, SET, STATUS, props
 from valkeyctl.dataplane.errors import ChangeRefusedError
+from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.operations.preflight.immutable import refuse_replaced_provider
 from valkeyctl.providers import base, preflight
-from valkeyctl.providers.assignment import SlotAssignmentProvider
+from valkeyctl.providers.assignment import ShardGuardProvider, SlotAssignmentProvider
 from valkeyctl.providers.password import PasswordProvider
 from valkeyctl.providers.preflight import PreflightProvider
-from valkeyctl.providers.replace_guard import KnownUrns
+from valkeyctl.providers.replace_guard import KnownConnections, KnownUrns
 
 OLD_URN = "urn:pulumi:prod::shop::valkey:index:Cluster$pulumi-python:dynamic/valkey:SlotAssignment::sessions"
 NEW_URN = OLD_URN.replace("valkey:index", "acme:index:Platform$valkey:index")
@@ -113,3 +119,99 @@ def test_same_name_in_another_cluster_is_separate_instance(fake: FakeApi, as_urn
         assert STATUS in fake.objects
     finally:
         elsewhere.close()
+
+
+def test_delete_uses_connection_of_remaining_resources(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kubeconfig context in the deleted resource's state was renamed after the last update."""
+    monkeypatch.setattr(base, "connections", KnownConnections())
+    fake.put(SECRET, owned(OWNER))
+    kept, deleted = props(fake), props(fake, secret_name="sessions-auth", keys=["password"], context="renamed")  # noqa: S106
+    ShardGuardProvider().check({**kept, "context": "renamed"}, kept)
+    PasswordProvider().delete("id", deleted)
+    assert SECRET not in fake.objects
+
+
+def test_only_a_destroy_with_the_variable_gives_up_on_a_cluster(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(base, "connections", KnownConnections())
+    monkeypatch.setattr(base, "urns", KnownUrns())
+    reachable = props(fake, secret_name="sessions-auth", keys=["password"])  # noqa: S106
+    gone = reachable | {"kubeconfig": re.sub(r"127.0.0.1:\d+", "127.0.0.1:9", fake.kubeconfig)}
+    with pytest.raises(KubeError, match=f"{base.DELETE_UNREACHABLE}=true pulumi destroy"):
+        PasswordProvider().delete("id", gone)
+
+    monkeypatch.setenv(base.DELETE_UNREACHABLE, "true")
+    PasswordProvider().delete("id", gone)
+    fake.put(SECRET, owned(OWNER))
+    PasswordProvider().delete("id", reachable)
+    assert SECRET not in fake.objects
+
+    ShardGuardProvider().check({}, props(fake))  # The run is an update.
+    with pytest.raises(KubeError, match="cannot be reached"):
+        PasswordProvider().delete("id", gone)
+
+
+def test_newest_connection_is_used_if_stored_one_is_rejected(fake: FakeApi) -> None:
+    """A resource whose earlier delete failed has an older token than any other resource."""
+    elsewhere = props(fake, kubeconfig=json.dumps({**json.loads(fake.kubeconfig), "clusters": []}))
+    oldest, newest = (fake.kubeconfig.replace("not-so-secret", name) for name in ("oldest", "newest"))
+    connections = KnownConnections()
+    connections.record_declared({}, props(fake, kubeconfig=newest))
+    connections.record_declared({}, elsewhere)
+    # The stored connection is preferred while it works, because the newer one may lack permissions.
+    assert connections.with_working_connection(props(fake, kubeconfig=oldest))["kubeconfig"] == oldest
+    fake.fault = lambda _method, _path: 401
+    assert connections.with_working_connection(props(fake, kubeconfig=oldest))["kubeconfig"] == newest
+    assert connections.with_working_connection(elsewhere) == elsewhere
+
+
+def test_connection_to_another_cluster_is_never_substituted(fake: FakeApi) -> None:
+    other = FakeApi()
+    try:
+        connections = KnownConnections()
+        connections.record_declared({}, props(other))
+        deleted = props(fake)
+        assert connections.with_working_connection(deleted) == deleted
+    finally:
+        other.close()
+
+
+def kubeconfig(server: str = "https://one", token: str = "first") -> str:  # noqa: S107 - not a real token
+    contexts = [{"name": "prod", "context": {"cluster": "prod", "user": "me"}}]
+    clusters = [{"name": "prod", "cluster": {"server": server}}]
+    users = [{"name": "me", "user": {"token": token}}]
+    return json.dumps({"current-context": "prod", "contexts": contexts, "clusters": clusters, "users": users})
+
+
+def inputs(config: str | None = None, provider: str | None = rpc.UNKNOWN, **more: Any) -> dict[str, Any]:
+    return {"instance": "sessions", "kubeconfig": config or kubeconfig(), "provider_id": provider, **more}
+
+
+MOVED = kubeconfig("https://two")
+
+
+def test_new_api_server_address_is_refused() -> None:
+    with pytest.raises(ChangeRefusedError, match="cluster_identifier"):
+        refuse_replaced_provider(change(inputs(), inputs(MOVED)))
+
+
+@pytest.mark.parametrize(
+    ("olds", "news"),
+    [
+        ({}, inputs()),
+        (inputs(), inputs(kubeconfig(token="second"))),  # noqa: S106
+        (inputs(), inputs(MOVED, "known-id")),
+        (inputs(), inputs(MOVED, None)),  # the managed provider has a constant identifier
+        (inputs(), inputs(MOVED, context=rpc.UNKNOWN)),
+        (inputs() | {"kubeconfig": None}, inputs() | {"kubeconfig": None, "context": "other"}),
+    ],
+)
+def test_change_that_replaces_nothing_is_accepted(olds: dict[str, Any], news: dict[str, Any]) -> None:
+    refuse_replaced_provider(change(olds, news))
+
+
+def test_unknown_provider_id_does_not_skip_preflight_checks(fake: FakeApi) -> None:
+    fake.put(SECRET, owned(OTHER))
+    checked = PreflightProvider().check({}, props(fake, objects=OBJECTS, provider_id=rpc.UNKNOWN))
+    assert len(checked.failures) == 1
+    fake.objects.clear()
+    assert "provider_id" not in PreflightProvider().check({}, props(fake, objects=[], provider_id="known")).inputs

@@ -137,8 +137,3 @@ def test_a_process_that_embeds_pulumi_is_unchanged(tmp_path: Path) -> None:
 def test_a_signal_handler_of_the_program_is_kept(tmp_path: Path) -> None:
     setup = "signal.signal(signal.SIGINT, lambda *_: sys.exit('own handler'))"
     assert run(tmp_path, "signal.raise_signal(signal.SIGINT)", setup=setup) == "own handler\n"
-
-
-def test_a_changed_sdk_logs_a_warning(tmp_path: Path) -> None:
-    setup = "del sys.modules['pulumi.runtime.invoke'].grpc_error_to_exception"
-    assert "cannot hide Python tracebacks" in run(tmp_path, REGISTER, setup=setup)

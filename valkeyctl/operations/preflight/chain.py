@@ -14,7 +14,6 @@ from valkeyctl.operations.change import Change
 from valkeyctl.operations.config import dry_run
 from valkeyctl.operations.pause import pause_or_resume
 from valkeyctl.operations.preflight import (
-    admission,
     checks,
     conflicts,
     immutable,
@@ -128,7 +127,7 @@ def check(change: Change) -> dict[str, Any] | None:
     observed = {
         "credentials_until_downtime": change.new.credentials_until_downtime,
         "larger_claims": storage.larger_claims(change),
-        "mutations": admission.find_mutations(change),
-        "restricted_endpoints": admission.check_restricted_endpoints(change.new),
+        "mutations": pod_templates.find_mutations(change),
+        "restricted_endpoints": pod_templates.check_restricted_endpoints(change.new),
     }
     return {key: value for key, value in observed.items() if value}

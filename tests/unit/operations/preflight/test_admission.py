@@ -13,7 +13,7 @@ from tests.unit.operations.changes import change
 from tests.unit.operations.preflight.test_storage import storage_inputs
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.operations.change import parse_preflight
-from valkeyctl.operations.preflight.admission import check_restricted_endpoints, find_mutations
+from valkeyctl.operations.preflight.pod_templates import check_restricted_endpoints, find_mutations
 
 Mutate = Callable[[Object], None]
 

@@ -1,19 +1,25 @@
-"""Tests of the preflight check that refuses an unsupported Kubernetes version before any write."""
+"""Tests of the inputs of `Preflight`, and of its checks of the Kubernetes version and of custom kinds."""
 
+from dataclasses import fields
 from typing import Any
 
 import pytest
 
-from tests.unit.kube.fake_api import FakeApi
+from tests.unit.components.test_backup import declare
+from tests.unit.kube.fake_api import DISCOVERY, FakeApi
+from tests.unit.operations.preflight.test_storage import storage_inputs
 from tests.unit.providers.test_providers import OBJECTS, props
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiUnreachableError
+from valkeyctl.kube.labels import WorkloadKind
+from valkeyctl.kube.ownership import ObjectRef, delete_owned
+from valkeyctl.kube.records.storage import NO_STORAGE, Storage
+from valkeyctl.operations.change import PreflightInputs, parse_preflight
 from valkeyctl.operations.preflight.checks import (
     KubernetesTooOldError,
     check_kubernetes_version,
-    parse_kubernetes_version,
 )
-from valkeyctl.providers.preflight import PreflightProvider
+from valkeyctl.operations.props import UNKNOWN
+from valkeyctl.providers.preflight import PreflightArgs, PreflightProvider, ServerInputs, TopologyInputs
 
 
 def serve_version(fake: FakeApi, version: dict[str, Any]) -> None:
@@ -26,41 +32,16 @@ def serve_version(fake: FakeApi, version: dict[str, Any]) -> None:
     fake.serve = serve  # pyright: ignore[reportAttributeAccessIssue]
 
 
-@pytest.mark.parametrize(
-    ("version", "numbers"),
-    [
-        ({"major": "1", "minor": "34", "gitVersion": "v1.34.2"}, (1, 34)),
-        ({"major": "1", "minor": "29+", "gitVersion": "v1.29.6-eks-db838b0"}, (1, 29)),
-        ({"major": "1", "minor": "28+"}, (1, 28)),
-        ({"gitVersion": "v2.0.0-alpha.1"}, (2, 0)),
-        ({"major": "", "minor": "", "gitVersion": "unknown"}, None),
-        ({}, None),
-    ],
-)
-def test_kubernetes_version_is_parsed(version: dict[str, str], numbers: tuple[int, int] | None) -> None:
-    assert parse_kubernetes_version(version) == numbers
+@pytest.mark.parametrize("version", ["v1.29.0-eks-db838b0", "v2.0.0-alpha.1", "own", None])
+def test_supported_or_unknown_version_is_accepted(fake: FakeApi, api: Api, version: str | None) -> None:
+    serve_version(fake, {"gitVersion": version})
+    fake.fault = lambda _method, _path: None if version else 403
+    check_kubernetes_version(api)
 
 
-@pytest.mark.parametrize("version", [{"gitVersion": "v1.29.0"}, {"gitVersion": "v1.35.1"}, {"gitVersion": "own"}])
-def test_supported_or_unparsable_version_is_accepted(fake: FakeApi, api: Api, version: dict[str, str]) -> None:
+@pytest.mark.parametrize("version", [{"gitVersion": "v1.28.15"}, {"major": "1", "minor": "28+"}])
+def test_old_version_is_refused_in_check_create_and_update(fake: FakeApi, version: dict[str, str]) -> None:
     serve_version(fake, version)
-    check_kubernetes_version(api)
-
-
-@pytest.mark.parametrize("status", [403, 404, 503])
-def test_failed_version_request_is_ignored(fake: FakeApi, api: Api, status: int) -> None:
-    fake.fault = lambda _method, path: status if path == "/version" else None
-    check_kubernetes_version(api)
-
-
-def test_unreachable_api_server_fails_version_check(fake: FakeApi, api: Api) -> None:
-    fake.close()
-    with pytest.raises(ApiUnreachableError):
-        check_kubernetes_version(api)
-
-
-def test_old_version_is_refused_in_check_create_and_update(fake: FakeApi) -> None:
-    serve_version(fake, {"gitVersion": "v1.28.15"})
     news = props(fake, objects=OBJECTS)
     (failure,) = PreflightProvider().check({}, news).failures
     assert "Kubernetes 1.28 is not supported" in failure.reason
@@ -71,7 +52,39 @@ def test_old_version_is_refused_in_check_create_and_update(fake: FakeApi) -> Non
     assert {method for method, _ in fake.seen} == {"GET"}
 
 
-def test_delete_succeeds_on_old_version(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.providers.base.requested_urn", lambda: "urn:pulumi:test::test::Preflight::test")
-    serve_version(fake, {"gitVersion": "v1.28.15"})
-    PreflightProvider().delete("valkey/sessions", props(fake, objects=OBJECTS))
+CERTIFICATE = {"apiVersion": "cert-manager.io/v1", "kind": "Certificate", "name": "sessions-cert"}
+
+
+def test_preview_fails_until_the_crd_is_installed(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    inputs = {**storage_inputs(fake, 1), "objects": [CERTIFICATE]}
+    (failure,) = PreflightProvider().check({}, inputs).failures
+    for fact in ("networking.tls.certificate.issuerRef", "Certificate in cert-manager.io/v1", "Install cert-manager"):
+        assert fact in failure.reason
+    monkeypatch.setitem(DISCOVERY, "cert-manager.io/v1", [("certificates", "Certificate")])
+    assert PreflightProvider().check({}, inputs).failures == []
+
+
+def test_instance_can_be_deleted_after_the_crd_was_removed(api: Api) -> None:
+    assert delete_owned(api, "valkey", [ObjectRef(*CERTIFICATE.values())], ["owner"]) == []
+
+
+def test_every_argument_has_a_field() -> None:
+    """`decode` ignores a property that has none."""
+    arguments = {one.name for record in (PreflightArgs, ServerInputs, TopologyInputs) for one in fields(record)}
+    assert arguments - {one.name for one in fields(PreflightInputs)} == {"sentinel_start"}
+
+
+@pytest.mark.parametrize(
+    ("value", "expected"), [(None, None), (False, NO_STORAGE), ({"size": "1Gi"}, Storage("1Gi"))], ids=str
+)
+def test_sentinels_without_volumes_differ_from_no_sentinels(value: object, expected: Storage | None) -> None:
+    assert parse_preflight({"sentinel_storage": value}).sentinel_storage == expected
+
+
+def test_any_property_may_be_unknown() -> None:
+    inputs = declare("cluster", workloadType="Deployment")["Preflight sessions"].inputs
+    inputs["objects"] = [{**item, "name": UNKNOWN} for item in inputs["objects"]]
+    for key in inputs.keys() - {"objects"}:
+        parsed = parse_preflight({**inputs, key: UNKNOWN})
+        assert parsed.unknown == {key, "objects"}
+        assert parsed.workload_kind is WorkloadKind.DEPLOYMENT

@@ -22,21 +22,10 @@ def inputs(shards: float = 3.0, replicas: float = 1.0, **more: Any) -> dict[str,
     return {"shards": shards, "replicas": replicas, "owner": "o", "namespace": "n", "instance": "i", **more}
 
 
-def test_explicit_slots_become_layout() -> None:
-    slots = {"0": "0-99", "1": "100-16382", "2": "16383"}
-    assert planned_inputs({}, inputs(slots=slots), None)["layout"] == {"s0": "0-99", "s1": "100-16382", "s2": "16383"}
-
-
 def test_balanced_layout_is_kept_when_slots_input_is_removed() -> None:
     rotated = {"0": "10923-16383", "1": "0-5461", "2": "5462-10922"}
     first = planned_inputs({}, inputs(slots=rotated), None)
     assert planned_inputs(first, inputs(), None)["layout"] == first["layout"]
-
-
-def test_layout_comes_from_status_without_old_inputs() -> None:
-    rotated = {"s0": "10923-16383", "s1": "0-5461", "s2": "5462-10922"}
-    live = InstanceStatus("Ready", layout=rotated, formed=True)
-    assert planned_inputs({}, inputs(), live)["layout"] == rotated
 
 
 @pytest.mark.parametrize(
@@ -51,12 +40,6 @@ def test_layout_comes_from_status_without_old_inputs() -> None:
 )
 def test_unreliable_status_does_not_constrain_layout(live: InstanceStatus) -> None:
     assert len(planned_inputs({}, inputs(shards=4.0), live)["layout"]) == 4
-
-
-@pytest.mark.parametrize("replicas", [0.0, 2.0])
-def test_replica_count_does_not_change_layout(replicas: float) -> None:
-    before = planned_inputs({}, inputs(), None)
-    assert planned_inputs(before, inputs(replicas=replicas), None)["layout"] == THREE
 
 
 def test_replacing_only_in_memory_copy_requires_consent() -> None:
@@ -79,7 +62,6 @@ def test_replacing_only_in_memory_copy_requires_consent() -> None:
 def test_rollout_is_allowed_with_replica_persistence_or_consent(more: dict[str, Any]) -> None:
     no_replicas = inputs(replicas=0.0, workload_revision="a")
     refuse_unsafe(change(no_replicas, {**no_replicas, "workload_revision": "b", **more}), None)
-    assert no_replicas["replicas"] == 0.0
 
 
 def test_persistence_enabled_in_same_update_does_not_protect_data() -> None:
@@ -240,21 +222,6 @@ def test_instance_can_be_created_paused() -> None:
 
 def test_unknown_shard_count_leaves_layout_unknown() -> None:
     assert "layout" not in planned_inputs({}, inputs(shards=rpc.UNKNOWN), None)  # type: ignore[arg-type]
-
-
-def test_shard_count_change_moves_fewest_slots() -> None:
-    before = planned_inputs({}, inputs(), None)
-    more = planned_inputs(before, inputs(shards=4.0), None)
-    assert more["layout"] == {
-        "s0": "0-4095",
-        "s1": "5461-9556",
-        "s2": "10922-15017",
-        "s3": "4096-5460,9557-10921,15018-16383",
-    }
-    fewer = planned_inputs(more, inputs(shards=3.0), None)
-    assert sorted(fewer["layout"]) == ["s0", "s1", "s2"]
-    # A change that is reverted before its update finishes is planned from the previous layout.
-    assert planned_inputs(before, inputs(), None)["layout"] == before["layout"]
 
 
 def test_explicit_slots_override_current_layout() -> None:

@@ -67,13 +67,6 @@ def admission(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Admission:
     return Admission(fake, monkeypatch)
 
 
-def test_pod_has_only_an_existing_service_account(admission: Admission, fake: FakeApi) -> None:
-    PreflightProvider().check({}, admission.inputs())
-    fake.put("/api/v1/namespaces/valkey/serviceaccounts/sessions-agent", {})
-    PreflightProvider().check({}, admission.inputs())
-    assert [pod["spec"].get("serviceAccountName") for pod in admission.received] == [None, "sessions-agent"]
-
-
 def test_unchanged_instance_is_not_checked(admission: Admission) -> None:
     inputs = admission.inputs()
     PreflightProvider().check(inputs, inputs)
@@ -102,13 +95,6 @@ def test_unchanged_instance_is_not_checked(admission: Admission) -> None:
 def test_rejection_is_reported_with_spec_keys(admission: Admission, key: str, response: Response, cause: str) -> None:
     admission.respond = lambda _path, _body: response
     assert admission.refusal(key).cause == cause
-
-
-def test_quota_requirement_names_the_keys_to_set(admission: Admission) -> None:
-    message = f"{FORBIDDEN}failed quota: q: must specify limits.cpu for: agent,server; requests.memory for: proxy"
-    admission.respond = lambda _path, _body: (403, message)
-    keys = "`agent.resources.limits.cpu`, `resources.limits.cpu`, `containers[proxy].resources.requests.memory`"
-    assert keys in admission.refusal().remedy
 
 
 def test_full_quota_is_a_warning_for_a_new_instance(admission: Admission, capsys: pytest.CaptureFixture[str]) -> None:

@@ -1,6 +1,7 @@
 """Tests of how `Preflight` validates storage changes against the existing PVCs at preview."""
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -9,6 +10,7 @@ from tests.unit.kube.test_objects import owned
 from tests.unit.operations.changes import change
 from tests.unit.providers.test_providers import NAMESPACE, OWNER, STATUS, props
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, OUTDATED_ANNOTATION, SHARD_LABEL
+from valkeyctl.operations.preflight.storage import warn_of_missing_classes
 from valkeyctl.operations.preflight.volumes import mark_outdated, plan_volumes
 from valkeyctl.providers.preflight import PreflightProvider
 
@@ -274,3 +276,25 @@ def test_unsafe_replacement_is_refused(fake: FakeApi, more: Object, message: str
     news = {**storage_inputs(fake, 1, storage_class="fast"), "replicas": 1}
     assert check_failures(storage_inputs(fake, 1), news) == ""
     assert message in check_failures(storage_inputs(fake, 1), {**news, **more})
+
+
+@pytest.mark.parametrize(
+    ("wanted", "is_default", "status", "warning"),
+    [
+        ("gp3", "true", None, "StorageClass 'gp3' (available: gp2)"),
+        ("gp2", "false", None, ""),
+        (None, "true", None, ""),
+        (None, "false", None, "no default StorageClass"),
+        ("gp3", "true", 403, ""),
+    ],
+)
+def test_missing_class_of_new_volumes_causes_a_warning(
+    fake: FakeApi, wanted: str | None, is_default: str, status: int | None, warning: str
+) -> None:
+    annotations = {"storageclass.kubernetes.io/is-default-class": is_default}
+    fake.put("/apis/storage.k8s.io/v1/storageclasses/gp2", {"metadata": {"annotations": annotations}})
+    fake.fault = lambda _method, _path: status
+    inputs, engine = storage_inputs(fake, 1, storage_class=wanted), Mock()
+    for olds in ({}, inputs):
+        warn_of_missing_classes(change(olds, inputs, engine))
+    assert [warning in call.args[0] for call in engine.warn.mock_calls] == ([True] if warning else [])

@@ -1,1 +1,0 @@
-"""Tests of the handling of memory limits during an update."""
