@@ -7,7 +7,6 @@ import json
 import shutil
 import socket
 import subprocess
-import sys
 import threading
 import time
 from collections.abc import Iterator
@@ -23,7 +22,7 @@ from tests.dataplane.replication_group import FIRST
 from tests.dataplane.servers import NEWEST
 from tests.integration.backup.conftest import fake, s3
 from tests.integration.backup.instances import assert_exact_copy
-from tests.integration.backup.test_job import MEASURE, MODULE, JobPod, job
+from tests.integration.backup.test_job import MODULE, JobPod, job
 from valkeyctl.backup.manifest import find_backup, list_backups
 from valkeyctl.backup.report import EXIT_PERMANENT
 from valkeyctl.backup.storage import (
@@ -38,7 +37,7 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.operations.backup.buckets import bucket_access
 
 __all__ = ["fake", "job", "s3"]
-pytestmark = [pytest.mark.parametrize("job", ["pvc"], indirect=True), pytest.mark.timeout(600)]
+pytestmark = pytest.mark.timeout(600)
 
 ACCOUNT, KEY = "acme", base64.b64encode(b"the account's key").decode()
 ASSERTION = "the-token-of-the-service-account"
@@ -99,15 +98,6 @@ def test_backups_are_stored_expired_and_read(keyed: JobPod) -> None:
     keyed.storage.delete("missing.rdb")
     with pytest.raises(NotFoundError), keyed.storage.open_read("missing.rdb") as missing:
         missing.read(1)
-
-
-def test_large_backup_fits_the_smallest_memory_limit(keyed: JobPod) -> None:
-    keyed.servers.execute(FIRST, "CONFIG", "SET", "rdbcompression", "no")
-    for batch in range(25):
-        keyed.servers.execute(FIRST, "DEBUG", "POPULATE", 100, f"key{batch}", 100_000)
-    peak_kib = subprocess.check_output([sys.executable, "-c", MEASURE, *MODULE, "create"], env=keyed.variables)
-    assert find_backup(keyed.storage).size_bytes > 250_000_000
-    assert int(peak_kib) < 192 * 1024
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The subcommand `bootstrap`: a restore that runs once per request, and reports its progress.
+"""The subcommands `inspect` and `bootstrap`, a restore that runs once per request and reports its progress.
 
 See `valkeyctl.operations.bootstrap.lifecycle` for the states of the record.
 """
@@ -8,15 +8,20 @@ from __future__ import annotations
 from argparse import ArgumentParser, Namespace
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from typing import cast
+from pathlib import Path
 
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.job import Job
+from valkeyctl.backup.manifest import find_backup
 from valkeyctl.backup.names import LATEST
 from valkeyctl.backup.report import PermanentError
-from valkeyctl.backup.restore.command import add_origin_arguments, instance_of, origin_of
-from valkeyctl.backup.restore.copy import Existing, check, restore
-from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.backup.restore.copy import check, restore
+from valkeyctl.backup.restore.origin import BackupOrigin, Origin, RdbOrigin, SourceOrigin
+from valkeyctl.backup.restore.source import Source
+from valkeyctl.backup.restore.target import Instance
+from valkeyctl.backup.scratch import Scratch
+from valkeyctl.dataplane.model import CLIENT_PORT, Address, Endpoint, Member
+from valkeyctl.kube.labels import SOURCE_SECRETS_DIR
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
 from valkeyctl.kube.records.lockout import LockoutState, read_lockout
 from valkeyctl.kube.records.status import read_status, write_bootstrap_progress
@@ -24,13 +29,50 @@ from valkeyctl.kube.records.status import read_status, write_bootstrap_progress
 _RUN_UP = "Run `pulumi up`, which starts this Job."
 
 
-def add_subcommand(add_parser: Callable[..., ArgumentParser]) -> None:
-    """Add `bootstrap` to the Job's command line."""
+def add_subcommands(add_parser: Callable[..., ArgumentParser]) -> None:
+    """Add `inspect` and `bootstrap` to the Job's command line."""
+    parser = add_parser("inspect", help="report the slots of an origin")
+    add_origin_arguments(parser)
+    parser.set_defaults(handler=_inspect)
     parser = add_parser("bootstrap", help="fill the instance, unless that has been done")
     parser.add_argument("--origin", required=True, help="the description of the origin in the status")
     add_origin_arguments(parser)
     parser.add_argument("--check", action="store_true", help="only check that the origin is intact and fits")
     parser.set_defaults(handler=_bootstrap)
+
+
+def add_origin_arguments(parser: ArgumentParser) -> None:
+    """Add the arguments that `origin_of` reads. They contain no secret."""
+    origin = parser.add_mutually_exclusive_group(required=True)
+    origin.add_argument("--backup", metavar="NAME", help="a backup in the Job's storage, or `latest`")
+    origin.add_argument("--rdb", metavar="FILE", help="an RDB file in the Job's storage")
+    origin.add_argument("--source", metavar="HOST", help="a running server, or any node of a cluster")
+    parser.add_argument("--sha256", default="", help="the expected checksum of the RDB file")
+    parser.add_argument("--source-port", type=int, default=CLIENT_PORT)
+    parser.add_argument("--source-user", default="")
+    parser.add_argument("--source-tls", action="store_true")
+    parser.add_argument("--source-server-name", default="", help="the name in the source's certificates")
+
+
+def origin_of(job: Job, args: Namespace) -> Origin:
+    """Return the origin that the arguments name. Raises StorageError or PermanentError."""
+    if args.source:
+        secrets = Path(job.variables.get("VALKEY_SOURCE_SECRETS", SOURCE_SECRETS_DIR))
+        address = Address(args.source, args.source_port)
+        return SourceOrigin(
+            Source.with_secrets(
+                secrets, address, user=args.source_user, tls=args.source_tls, server_name=args.source_server_name
+            )
+        )
+    storage, scratch = job.storage(), Scratch(job.scratch, job.report)
+    if args.rdb:
+        return RdbOrigin(storage, args.rdb, args.sha256, scratch)
+    return BackupOrigin(storage, find_backup(storage, args.backup, creator=job.creator()), scratch)
+
+
+def instance_of(job: Job) -> Instance:
+    """Return the Job's instance as the target of a restore."""
+    return Instance(lambda: job.endpoints().values(), job.credentials, job.encoding)
 
 
 class BackupGuard:
@@ -71,8 +113,14 @@ def _read_record(job: Job) -> BootstrapRecord | None:
     return status.bootstrap if status else None
 
 
+def _inspect(job: Job, args: Namespace) -> dict[str, object]:
+    """Return the name of the selected backup, and the slots of each of its shards. Changes nothing."""
+    with origin_of(job, args).open() as contents:
+        return {"backup": contents.dataset.backup, "slots": contents.dataset.slots}
+
+
 def _bootstrap(job: Job, args: Namespace) -> dict[str, object]:
-    """Check or restore the origin, and return what was found or copied, or {} if that is done. Idempotent."""
+    """Check or restore the origin, and return the Job's result, which is {} unless it restored. Idempotent."""
     record = _read_record(job)
     if record is not None and record.state in (BootstrapState.VERIFIED, BootstrapState.COMPLETE):
         return {}
@@ -94,8 +142,7 @@ def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, ob
         record = replace(record, state=BootstrapState.STARTED, backup=dataset.backup or "")
         write_bootstrap_progress(job.api(), job.namespace, job.instance, record)
 
-    result = restore(origin_of(job, args), instance_of(job), Existing.DISCARD, job.report, record_start)
-    keys, warnings = cast("int", result["copiedKeys"]), tuple(cast("list[str]", result["warnings"]))
-    record = replace(record, state=BootstrapState.VERIFIED, keys=keys, warnings=warnings)
+    keys, warnings = restore(origin_of(job, args), instance_of(job), job.report, record_start)
+    record = replace(record, state=BootstrapState.VERIFIED, keys=keys, warnings=tuple(warnings))
     write_bootstrap_progress(job.api(), job.namespace, job.instance, record)
-    return result
+    return {"copiedKeys": keys, "warnings": warnings}

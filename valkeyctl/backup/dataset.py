@@ -72,35 +72,10 @@ class Dataset:
             slots=tuple(shard.slots for shard in manifest.shards if shard.slots),
         )
 
-    @classmethod
-    def from_json(cls, fields: Mapping[str, Any]) -> Self:
-        """Parse the result of `to_json`, ignoring other fields."""
-        return cls(
-            server=fields["server"],
-            shards=fields["shards"],
-            databases=_total([fields["databases"]]),
-            memory_bytes=fields["memoryBytes"],
-            backup=fields["backup"],
-            encoding=fields["encoding"],
-            slots=tuple(fields.get("slots", ())),
-        )
-
     @property
     def keys(self) -> int:
         """Return the number of keys in all databases."""
         return sum(self.databases.values())
-
-    def to_json(self) -> dict[str, object]:
-        """Return the fields for a Job's result."""
-        return {
-            "server": self.server,
-            "shards": self.shards,
-            "keys": self.keys,
-            "databases": {str(database): keys for database, keys in self.databases.items()},
-            "memoryBytes": self.memory_bytes,
-            "backup": self.backup,
-            "encoding": dict(self.encoding),
-        }
 
     def describe(self) -> str:
         """Return a summary, such as "Redis 7.0.15, 3 shards, 1,000 keys, about 20 MB"."""

@@ -20,7 +20,6 @@ from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import Manifest, find_backup, hold_path, list_backups, read_listing
 from valkeyctl.backup.names import LATEST, MAX_SHRINK_PERCENT, RECORD_VARIABLE, SAFETY_SUFFIX, SHRINK_VARIABLE
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter, timestamp
-from valkeyctl.backup.restore import command as restore_command
 from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
 from valkeyctl.backup.scratch import Scratch
 from valkeyctl.backup.sources import Servers
@@ -92,8 +91,7 @@ def _parser() -> argparse.ArgumentParser:
     release.add_argument("name")
     release.set_defaults(handler=_release)
     commands.add_parser("check", help="test the destination with a small file").set_defaults(handler=_check)
-    restore_command.add_subcommands(commands.add_parser)
-    bootstrap.add_subcommand(commands.add_parser)
+    bootstrap.add_subcommands(commands.add_parser)
     return parser
 
 

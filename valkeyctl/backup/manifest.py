@@ -265,15 +265,15 @@ def read_listing(storage: Storage, warn: Callable[[str], None] | None = None) ->
 
 
 def find_backup(
-    storage: Storage, name: str | None = None, *, creator: Creator | None = None, allow_shrunken: bool = False
+    storage: Storage, name: str = LATEST, *, creator: Creator | None = None, allow_shrunken: bool = False
 ) -> Manifest:
-    """Return the backup `name`, or the newest one for None or `LATEST`.
+    """Return the backup `name`, or the newest one for `LATEST`.
 
     If `creator` has backups, the newest is chosen among those. Raises NotFoundError, InvalidManifestError, or
     PermanentError if it would have to choose among the backups of several instances, or if the newest has shrunk
     and `allow_shrunken` is not set.
     """
-    if name is None or name == LATEST:
+    if name == LATEST:
         listing = read_listing(storage)
         backups = [backup for backup in listing.backups if not backup.name.endswith(SAFETY_SUFFIX)]
         latest = _latest(storage, (creator and creator.own_backups(backups)) or backups) if backups else None

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import secrets
-import time
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from pathlib import Path
@@ -17,6 +16,7 @@ from tests.dataplane.replication_group import FIRST, SECOND, THIRD
 from tests.dataplane.servers import NEWEST, PORT, Fleet
 from tests.dataplane.test_scale import LIBRARY, fill, formed_spec, scale
 from tests.integration.backup.instances import assert_exact_copy, backup_run, cluster, group, loaded
+from tests.timeouts import wait_until
 from valkeyctl.backup import create
 from valkeyctl.backup.manifest import list_backups
 from valkeyctl.backup.report import Reporter
@@ -27,7 +27,6 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member
 
 SOURCE, TARGET = Member(0, 0), Member(1, 0)
-TIMEOUT_S = 60.0
 
 
 class OnMessage(Reporter):
@@ -43,13 +42,6 @@ class OnMessage(Reporter):
         self.messages.append(message)
         if is_first and message.startswith(self._prefix):
             self._action()
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 @core_on("8.1")

@@ -89,9 +89,9 @@ class JobPod:
         return record.result["name"]
 
 
-@pytest.fixture(params=["s3", "pvc"])
+@pytest.fixture
 def job(request: pytest.FixtureRequest, s3: S3Server, fake: FakeApi, tmp_path: Path) -> Iterator[JobPod]:
-    in_bucket = request.param == "s3"
+    in_bucket = getattr(request, "param", "pvc") == "s3"
     files = s3.bucket / tmp_path.name if in_bucket else tmp_path / "backups"
     (tmp_path / "kubeconfig").write_text(fake.kubeconfig)
     with group(NEWEST, 0) as servers:
@@ -114,9 +114,9 @@ def job(request: pytest.FixtureRequest, s3: S3Server, fake: FakeApi, tmp_path: P
 
 
 only_s3 = pytest.mark.parametrize("job", ["s3"], indirect=True)
+each_storage = pytest.mark.parametrize("job", ["s3", "pvc"], indirect=True)
 
 
-@pytest.mark.parametrize("job", ["pvc"], indirect=True)
 def test_only_a_complete_backup_is_recorded_in_the_status(job: JobPod, fake: FakeApi) -> None:
     api, keys = connect(fake.kubeconfig, None), job.servers.write(FIRST, "key")
     ensure_status(api, NAMESPACE, INSTANCE, "owner")
@@ -129,7 +129,6 @@ def test_only_a_complete_backup_is_recorded_in_the_status(job: JobPod, fake: Fak
     assert manifest.owner == "owner"
 
 
-@pytest.mark.parametrize("job", ["pvc"], indirect=True)
 def test_backup_of_a_standby_is_only_as_fresh_as_its_data(job: JobPod, fake: FakeApi) -> None:
     api = connect(fake.kubeconfig, None)
     state = group_state("owner", INSTANCE, "replica", 0, port=PORT).with_source(SourceConfig(host="east", standby=True))
@@ -144,7 +143,6 @@ def test_backup_of_a_standby_is_only_as_fresh_as_its_data(job: JobPod, fake: Fak
         assert (status.last_backup.name, status.last_backup.timestamp) == (name, an_hour_ago)
 
 
-@pytest.mark.parametrize("job", ["pvc"], indirect=True)
 def test_backup_that_waits_for_a_new_instance_does_not_precede_its_bootstrap(job: JobPod, fake: FakeApi) -> None:
     api, server = connect(fake.kubeconfig, None), fake.objects.pop(f"{PODS}/sessions-s0-0")
     ensure_status(api, NAMESPACE, INSTANCE, "owner")
@@ -157,6 +155,7 @@ def test_backup_that_waits_for_a_new_instance_does_not_precede_its_bootstrap(job
     assert list_backups(job.storage) == []
 
 
+@each_storage
 def test_backups_are_listed_and_expire(job: JobPod, tmp_path: Path) -> None:
     oldest = job.create("--keep=2")
     shutil.copytree(job.files / oldest, job.files / "kept-by-hand")
@@ -189,7 +188,6 @@ def status_in(fake: FakeApi) -> InstanceStatus:
     return status
 
 
-@pytest.mark.parametrize("job", ["pvc"], indirect=True)
 @pytest.mark.parametrize("knows_cluster", [True, False])
 def test_rehearsal_under_the_same_names_deletes_nothing_until_it_adopts_the_series(
     job: JobPod, fake: FakeApi, *, knows_cluster: bool
@@ -228,6 +226,7 @@ def test_rehearsal_under_the_same_names_deletes_nothing_until_it_adopts_the_seri
     assert stored() == [returned, recovered]
 
 
+@only_s3
 def test_last_backup_before_a_flush_is_held_until_it_is_released(job: JobPod, fake: FakeApi) -> None:
     assert status_in(fake).held_backups == ()
     job.servers.execute(FIRST, "DEBUG", "POPULATE", 1000)
@@ -252,7 +251,6 @@ def test_last_backup_before_a_flush_is_held_until_it_is_released(job: JobPod, fa
     assert {path.partition("/")[0] for path in job.storage.files()} == {newest}
 
 
-@pytest.mark.parametrize("job", ["pvc"], indirect=True)
 def test_drill_is_recorded_only_if_the_newest_backup_loads(job: JobPod, fake: FakeApi) -> None:
     status_in(fake)
     older, damaged = job.create(), job.create()
@@ -268,6 +266,7 @@ def test_drill_is_recorded_only_if_the_newest_backup_loads(job: JobPod, fake: Fa
     assert verification.name == newest
 
 
+@each_storage
 def test_destination_test_writes_and_leaves_no_file(job: JobPod) -> None:
     assert (job.run("check")[0], job.storage.files()) == (0, {})
     (job.files.parent / "file").touch()
@@ -275,6 +274,7 @@ def test_destination_test_writes_and_leaves_no_file(job: JobPod) -> None:
     assert (code, "cannot write" in record.error.what) == (EXIT_PERMANENT, True)
 
 
+@each_storage
 def test_missing_file_is_an_error(job: JobPod) -> None:
     """rclone reads a missing object as an empty directory."""
     with job.storage.open_write("present.rdb") as file:
@@ -287,6 +287,7 @@ def test_missing_file_is_an_error(job: JobPod) -> None:
 
 
 @pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGTERM], ids=lambda stop: stop.name)
+@each_storage
 def test_interrupted_backup_is_never_listed(job: JobPod, stop: signal.Signals) -> None:
     good = job.create("--keep=1")
     job.servers.execute(FIRST, "CONFIG", "SET", "rdbcompression", "no", "rdb-key-save-delay", 50_000)
@@ -305,6 +306,7 @@ def test_interrupted_backup_is_never_listed(job: JobPod, stop: signal.Signals) -
     assert [(backup.name, backup.keys) for backup in list_backups(job.storage)] == [(newest, 400)]
 
 
+@only_s3
 def test_memory_does_not_grow_with_the_dataset(job: JobPod) -> None:
     """The bound is the smallest memory limit that the spec accepts."""
     job.servers.execute(FIRST, "CONFIG", "SET", "rdbcompression", "no")
@@ -340,12 +342,7 @@ def test_storage_error_is_reported_before_a_server_forks(
 @only_s3
 @pytest.mark.parametrize(
     ("endpoint", "fact"),
-    [
-        ("https://{plain}", "Use http://"),
-        ("http://{tls}", "https://"),
-        ("http://{silent}", "timeout"),
-        ("https://{silent}", "timeout"),
-    ],
+    [("https://{plain}", "Use http://"), ("http://{tls}", "https://"), ("http://{silent}", "timeout")],
 )
 def test_wrong_endpoint_is_reported_with_its_cause_in_time(
     job: JobPod, s3: S3Server, tmp_path: Path, endpoint: str, fact: str

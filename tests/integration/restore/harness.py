@@ -7,24 +7,26 @@ import os
 import shutil
 import subprocess
 import tempfile
-import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from argparse import Namespace
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 from valkey.crc import key_slot
 
 from tests.dataplane.servers import NEWEST, PORT, Server, binary, new_address
-from tests.timeouts import TIMEOUT_S
+from tests.timeouts import TIMEOUT_S, wait_until
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
-from valkeyctl.backup import main, sources
+from valkeyctl.backup import bootstrap, main, sources
 from valkeyctl.backup.create import BackupRun
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import Creator, Manifest, read_manifest
 from valkeyctl.backup.report import Record, RecordType, Reporter, parse_record
+from valkeyctl.backup.restore.copy import restore
 from valkeyctl.backup.scratch import ENVIRONMENT, server_arguments
 from valkeyctl.backup.storage import DirectoryStorage
 from valkeyctl.dataplane.auth import acl
@@ -43,14 +45,6 @@ FAR_FUTURE_MS = 4_000_000_000_123
 FILLED = 3010
 
 Command = Sequence[str | int | bytes]
-
-
-def wait_until(condition: Callable[[], object]) -> None:
-    """Poll until `condition` is true."""
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.02)
 
 
 def execute(server: Server, *commands: Command, database: int = 0) -> list[Any]:
@@ -274,6 +268,11 @@ class Outcome:
         return self.records[-1].error
 
 
+def _restore_without_record(job: Job, args: Namespace) -> dict[str, object]:
+    keys, warnings = restore(bootstrap.origin_of(job, args), bootstrap.instance_of(job), job.report, lambda _: None)
+    return {"copiedKeys": keys, "warnings": warnings}
+
+
 @dataclass
 class JobPod:
     """The volumes and the environment of a Job's Pod, in `root`."""
@@ -304,11 +303,13 @@ class JobPod:
     def run(
         self, *arguments: str, into: Servers | None = None, scratch: ScratchServer | None = None, port: int = PORT
     ) -> Outcome:
-        """Run a subcommand in this process. `port` is that of the servers `into`."""
+        """Run a subcommand here. `restore` is `bootstrap` without its record, and `port` that of the servers `into`."""
         log = io.StringIO()
         variables = self.variables | ({"SCRATCH_DIR": str(scratch.directory)} if scratch else {})
         members = [*into.replicas, *into.primaries] if into else []
-        code = main.run(arguments, LocalJob(variables, Reporter(log), members, port))
+        words = ("bootstrap", "--origin=any", *arguments[1:]) if arguments[0] == "restore" else arguments
+        with patch.object(bootstrap, "_bootstrap", _restore_without_record):
+            code = main.run(words, LocalJob(variables, Reporter(log), members, port))
         assert PASSWORD.strip() not in log.getvalue()
         return Outcome(code, log.getvalue())
 

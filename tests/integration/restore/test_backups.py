@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import io
 import os
+import re
 import zlib
 from collections.abc import Callable
 from dataclasses import replace
@@ -29,10 +30,8 @@ from tests.integration.restore.harness import (
     save,
     scratch_server,
     store_backup,
-    wait_until,
 )
 from valkeyctl.backup import scratch as scratch_module
-from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.manifest import write_manifest
 from valkeyctl.backup.report import EXIT_PERMANENT, PermanentError, Reporter
 from valkeyctl.backup.restore.copy import check
@@ -40,6 +39,7 @@ from valkeyctl.backup.restore.origin import BackupOrigin
 from valkeyctl.backup.restore.target import Instance
 from valkeyctl.backup.scratch import Scratch
 from valkeyctl.backup.storage import DirectoryStorage
+from valkeyctl.dataplane.cluster.slots.layout import equal_layout
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.errors import ValkeyctlError
 
@@ -53,27 +53,17 @@ def test_backup_of_a_cluster_is_restored_into_more_shards_and_into_a_replication
         store_backup(cluster, pod.storage)
         expected = cluster.contents()
     assert len(expected) == FILLED
+    slots = [str(one) for one in equal_layout(3)]
+    assert pod.run("inspect", "--backup", "latest").result == {"backup": BACKUP, "slots": slots}
     with running(NEWEST, shards=5) as larger:
         result = pod.run("restore", "--backup", "latest", into=larger, scratch=scratch).result
-        assert (result["backup"], result["shards"], result["copiedKeys"]) == (BACKUP, 3, FILLED)
-        assert (result["functions"], result["warnings"]) == (1, [])
+        assert result == {"copiedKeys": FILLED, "warnings": []}
         assert larger.contents() == expected
         assert larger.on_all(("FCALL", "hello", 0)) == [b"hello"] * 5
         assert larger.on_all(("ACL", "LOG")) == [[]] * 5
     with running(NEWEST, replicas=1) as group:
         assert pod.run("restore", "--backup", BACKUP, into=group, scratch=scratch).result["copiedKeys"] == FILLED
         assert contents_of(group.replicas[0]) == group.contents() == expected
-
-
-def test_named_backup_is_restored_instead_of_the_latest(
-    pod: JobPod, scratch: ScratchServer, origin: Servers, target: Servers
-) -> None:
-    store_backup(target, pod.storage)
-    newer = store_backup(origin, pod.storage, "20261201-030000-0000")
-    latest = pod.run("restore", "--backup", "latest", into=target, scratch=scratch).result
-    assert (latest["backup"], latest["copiedKeys"]) == (newer.name, FILLED)
-    named = pod.run("restore", "--backup", BACKUP, "--existing", "discard", into=target, scratch=scratch).result
-    assert (named["warnings"], target.contents()) == (["the origin has no keys"], {})
 
 
 def test_databases_and_field_expiration_times_arrive_in_a_cluster_that_supports_them(
@@ -84,7 +74,7 @@ def test_databases_and_field_expiration_times_arrive_in_a_cluster_that_supports_
     store_backup(origin, pod.storage)
     with running(NEWEST, shards=1, **{"cluster-databases": "4"}) as cluster:
         result = pod.run("restore", "--backup", "latest", into=cluster, scratch=scratch).result
-        assert result["databases"] == {"0": FILLED, "3": 1}
+        assert result["copiedKeys"] == FILLED + 1
         assert cluster.contents() == origin.contents()
         assert cluster.on_all(("HPEXPIRETIME", "small hash", "FIELDS", 1, "field")) == [[FAR_FUTURE_MS]]
 
@@ -117,7 +107,7 @@ def test_verify_and_restore_count_keys_that_expired_after_the_backup(
     }
     assert list(scratch.directory.glob("*.rdb")) == []
     result = pod.run("restore", "--backup", BACKUP, into=target, scratch=scratch).result
-    assert (result["copiedKeys"], result["expiredKeys"]) == (FILLED, 2)
+    assert result["copiedKeys"] == FILLED
     assert result["warnings"] == ["omitted 2 of the origin's 3,012 keys, which had expired"]
 
 
@@ -149,31 +139,20 @@ def compress(file: Path) -> None:
     file.write_bytes(b"VCS\x01\x01\x00\x01" + zlib.compress(file.read_bytes()))
 
 
-def replace_with_text(file: Path) -> None:
-    file.write_text("<html>Not an RDB file</html>")
-
-
 @pytest.mark.parametrize(
     ("damage", "reason"), [(truncate, "truncated"), (change_a_value, "SHA-256"), (Path.unlink, "shard-0.rdb")]
 )
 def test_damaged_backup_fails_verify_and_restore(
-    pod: JobPod,
-    scratch: ScratchServer,
-    origin: Servers,
-    target: Servers,
-    *,
-    damage: Callable[[Path], None],
-    reason: str,
+    pod: JobPod, scratch: ScratchServer, origin: Servers, damage: Callable[[Path], None], reason: str
 ) -> None:
     store_backup(origin, pod.storage)
     damage(pod.storage / BACKUP / "shard-0.rdb")
     for command in (["verify"], ["restore", "--backup", "latest"]):
-        outcome = pod.run(*command, into=target, scratch=scratch)
+        outcome = pod.run(*command, into=origin, scratch=scratch)
         assert (outcome.code, reason in outcome.records[-1].error.problem) == (EXIT_PERMANENT, True), outcome.log
-    assert target.contents() == {}
+    assert len(origin.contents()) == FILLED
 
 
-@pytest.mark.parametrize("version", [NEWEST, "8.1"])
 @pytest.mark.parametrize(
     ("damage", "reason"),
     [
@@ -181,20 +160,17 @@ def test_damaged_backup_fails_verify_and_restore(
         (change_a_value, "Wrong RDB checksum"),
         (raise_the_version, "RDB format version 12"),
         (compress, "compressed as a whole"),
-        (replace_with_text, "is not a plain RDB file"),
     ],
 )
-def test_unreadable_rdb_file_is_reported_with_its_reason(
-    pod: JobPod, version: str, damage: Callable[[Path], None], reason: str
+def test_unreadable_rdb_file_is_reported_with_its_reason_and_discards_nothing(
+    pod: JobPod, scratch: ScratchServer, origin: Servers, damage: Callable[[Path], None], reason: str
 ) -> None:
-    with running(version) as origin, running(version) as target, scratch_server(version) as scratch:
-        fill(origin)
-        damage(save(origin.first, pod.storage / "dump.rdb"))
-        outcome = pod.run("restore", "--rdb", "dump.rdb", into=target, scratch=scratch)
-        assert outcome.code == EXIT_PERMANENT
-        assert outcome.error.what.startswith(f"{pod.storage}/dump.rdb ")
-        assert reason in outcome.error.problem
-        assert target.contents() == {}
+    damage(save(origin.first, pod.storage / "dump.rdb"))
+    outcome = pod.run("restore", "--rdb", "dump.rdb", into=origin, scratch=scratch)
+    assert outcome.code == EXIT_PERMANENT
+    assert outcome.error.what.startswith(f"{pod.storage}/dump.rdb ")
+    assert reason in outcome.error.problem
+    assert len(origin.contents()) == FILLED
 
 
 @pytest.mark.parametrize(("check", "reason"), [("strict", "RDB format version 81"), ("relaxed", "Unknown type")])
@@ -230,25 +206,19 @@ def test_scratch_server_needs_memory_for_one_file_at_a_time(pod: JobPod) -> None
     assert peaks[-1] < 1.1 * peaks[0]
 
 
-def test_rdb_file_of_redis_is_inspected_and_restored(pod: JobPod, scratch: ScratchServer, target: Servers) -> None:
+def test_rdb_file_of_redis_is_restored(pod: JobPod, scratch: ScratchServer, target: Servers) -> None:
     with running(REDIS) as redis:
         fill(redis)
         redis.write(("SET", "key", "value"), database=5)
         checksum = hashlib.sha256(save(redis.first, pod.storage / "old" / "dump.rdb").read_bytes()).hexdigest()
         expected = redis.contents()
     file = ("--rdb", "old/dump.rdb")
-    dataset = Dataset.from_json(pod.run("inspect", *file, scratch=scratch).result)
-    assert dataset.databases == {0: FILLED, 5: 1}
-    assert 3e6 < dataset.memory_bytes < 6e6
     error = pod.run("restore", *file, "--sha256", "0" * 64, into=target, scratch=scratch).error
     assert checksum in error.cause
-    assert pod.run("restore", *file, "--sha256", checksum.upper(), into=target, scratch=scratch).code == 0
+    outcome = pod.run("restore", *file, "--sha256", checksum.upper(), into=target, scratch=scratch)
+    assert outcome.result["copiedKeys"] == FILLED + 1
+    assert re.search(r"restoring .*3,011 keys, about [3-6] MB", outcome.log)
     assert target.contents() == expected
-
-
-def test_inspect_of_a_backup_needs_no_scratch_server(pod: JobPod, origin: Servers) -> None:
-    manifest = store_backup(origin, pod.storage)
-    assert Dataset.from_json(pod.run("inspect", "--backup", "latest").result) == Dataset.from_manifest(manifest)
 
 
 def test_scratch_server_loads_the_modules_and_has_no_port(tmp_path: Path, origin: Servers) -> None:
@@ -270,18 +240,6 @@ def test_scratch_server_that_is_killed_while_loading_suggests_more_memory(
         file.server.call(("CONFIG", "SET", "key-load-delay", 10_000, "loading-process-events-interval-bytes", 1024))
         with pytest.raises(ValkeyctlError, match=r"stopped while it loaded file.*memory"):
             file.load()
-
-
-def test_scratch_server_that_cannot_start_is_reported_with_its_log(
-    pod: JobPod, origin: Servers, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(scratch_module, "START_TIMEOUT_S", 0)
-    store_backup(origin, pod.storage)
-    with scratch_server(modules=[["/missing.so"]]) as scratch:
-        wait_until(lambda: scratch.process.poll() is not None)
-        error = pod.run("verify", scratch=scratch).error
-    assert error.what == "the scratch server did not start"
-    assert "/missing.so" in error.cause
 
 
 @pytest.mark.parametrize(

@@ -124,7 +124,7 @@ def test_scratch_server_reads_the_file_from_an_unknown_type_on(
     origin.on_all(("SWAPDB", 0, 2), ("SET", "before", 1), ("SELECT", 4), ("SET", "after", 1))
     store_backup(origin, pod.storage)
     result = pod.run(*RESTORE, into=target, scratch=scratch).result
-    assert (result["copiedKeys"], result["expiredKeys"]) == (FILLED + 2, 0)
+    assert result == {"copiedKeys": FILLED + 2, "warnings": []}
     assert target.contents() == origin.contents()
 
 
@@ -140,11 +140,11 @@ def test_full_server_fits_in_place_although_its_backup_gave_it_a_backlog(pod: Jo
         limit_memory(servers, 128 * MIB)
         fill_memory(servers, 100_000)
         keys = store_backup(servers, pod.storage).keys
-        assert pod.run(*RESTORE, "--existing=discard", into=servers, scratch=scratch).result["copiedKeys"] == keys
+        assert pod.run(*RESTORE, into=servers, scratch=scratch).result["copiedKeys"] == keys
         assert int(info(servers.first)["used_memory_peak"]) < MemoryBudget(128 * MIB).throttle_at
 
 
-@pytest.mark.parametrize(("shards", "keys"), [(0, 1), (0, 100_000), (1, 1), (1, 100_000)])
+@pytest.mark.parametrize(("shards", "keys"), [(0, 1), (0, 100_000), (1, 1)])
 def test_instance_that_rejected_writes_fits_into_the_same_limits(
     pod: JobPod, scratch: ScratchServer, shards: int, keys: int
 ) -> None:

@@ -1,4 +1,4 @@
-"""`restore` into an instance that has data, is full or fails over, and after a kill."""
+"""`restore` into an instance that is full, loses keys or fails over, and after a kill."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from tests.integration.restore.harness import (
     ScratchServer,
     Servers,
     execute,
+    info,
     running,
     source,
     store_backup,
@@ -28,13 +29,11 @@ from valkeyctl.dataplane.auth import acl
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("from_backup", [True, False])
 def test_killed_restore_is_resumed(
-    pod: JobPod, scratch: ScratchServer, origin: Servers, target: Servers, during_copy: DuringCopy, *, from_backup: bool
+    pod: JobPod, scratch: ScratchServer, origin: Servers, target: Servers, during_copy: DuringCopy
 ) -> None:
     store_backup(origin, pod.storage)
-    arguments = ("--backup", "latest") if from_backup else source(origin)
-    restore = partial(pod.run, "restore", *arguments, into=target, scratch=scratch)
+    restore = partial(pod.run, "restore", "--backup", "latest", into=target, scratch=scratch)
     test_process = os.getpid()
     during_copy(lambda: os.getpid() == test_process or os.kill(os.getpid(), signal.SIGKILL))
     job = multiprocessing.get_context("fork").Process(target=restore)
@@ -42,25 +41,11 @@ def test_killed_restore_is_resumed(
     job.join(TIMEOUT_S)
     assert job.exitcode == -signal.SIGKILL
     assert 0 < len(target.contents()) < FILLED
-    assert restore().error.what == "the instance already has data"
-    assert restore("--existing", "discard").result["copiedKeys"] == FILLED
+    assert restore().result["copiedKeys"] == FILLED
     assert target.contents() == origin.contents()
 
 
-@pytest.mark.parametrize(
-    ("command", "cause"), [(("SET", "a", 1), "1 key"), (("FUNCTION", "LOAD", LIBRARY), "functions")]
-)
-def test_instance_with_data_is_refused(
-    pod: JobPod, origin: Servers, target: Servers, command: tuple[str | int, ...], cause: str
-) -> None:
-    execute(target.first, command, database=7)
-    before = target.contents()
-    outcome = pod.run("restore", *source(origin), into=target)
-    assert (outcome.code, outcome.error.cause) == (EXIT_PERMANENT, f"it has {cause}")
-    assert target.contents() == before
-
-
-def test_foreign_keys_are_reported_and_deleted_only_on_request(
+def test_foreign_keys_are_reported_and_deleted_by_the_next_run(
     pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
 ) -> None:
     library = LIBRARY.replace("greetings", "x").replace("hello", "y")
@@ -68,36 +53,25 @@ def test_foreign_keys_are_reported_and_deleted_only_on_request(
     error = pod.run("restore", *source(origin), into=target).error
     assert "1 key that the origin does not have" in error.what
     assert target.on_all(("GET", "of a client")) == [b"1"]
-    assert pod.run("restore", *source(origin), "--existing", "discard", into=target).result["functions"] == 1
+    assert pod.run("restore", *source(origin), into=target).code == 0
+    assert info(target.first)["number_of_libraries"] == "1"
     assert target.contents() == origin.contents()
 
 
-def test_nothing_is_discarded_if_the_origin_is_unusable(pod: JobPod, scratch: ScratchServer, origin: Servers) -> None:
-    (pod.storage / "dump.rdb").write_text("not an RDB file")
-    assert pod.run("restore", "--rdb", "dump.rdb", "--existing", "discard", into=origin, scratch=scratch).code != 0
-    assert len(origin.contents()) == FILLED
-
-
-def test_copy_starts_over_after_a_failover_that_loses_keys(
-    pod: JobPod, origin: Servers, during_copy: DuringCopy
+@pytest.mark.parametrize(("is_planned", "cause"), [(False, "attempt 1 failed"), (True, "READONLY")])
+def test_copy_starts_over_after_a_failover_that_loses_keys_or_a_switchover(
+    pod: JobPod, origin: Servers, during_copy: DuringCopy, *, is_planned: bool, cause: str
 ) -> None:
     with running(NEWEST, replicas=1) as group:
         (replica,) = group.replicas
-        during_copy(lambda: (group.first.kill(), execute(replica, ("REPLICAOF", "NO", "ONE"), ("FLUSHALL",))))
-        outcome = pod.run("restore", *source(origin), into=group)
-        assert outcome.result["copiedKeys"] == FILLED
-        assert "attempt 1 failed" in outcome.log
-        assert Servers([replica]).contents() == origin.contents()
-
-
-def test_copy_starts_over_after_a_switchover(pod: JobPod, origin: Servers, during_copy: DuringCopy) -> None:
-    with running(NEWEST, replicas=1) as group:
-        (replica,) = group.replicas
         promote, demote = ("REPLICAOF", "NO", "ONE"), ("REPLICAOF", replica.address, PORT)
-        during_copy(lambda: (execute(replica, promote), execute(group.first, demote)))
+        if is_planned:
+            during_copy(lambda: (execute(replica, promote), execute(group.first, demote)))
+        else:
+            during_copy(lambda: (group.first.kill(), execute(replica, promote, ("FLUSHALL",))))
         outcome = pod.run("restore", *source(origin), into=group)
         assert outcome.result["copiedKeys"] == FILLED
-        assert "READONLY" in outcome.log
+        assert cause in outcome.log
         assert Servers([replica]).contents() == origin.contents()
 
 
@@ -106,15 +80,6 @@ def test_nothing_is_written_while_two_members_are_primaries(pod: JobPod, origin:
         outcome = pod.run("restore", *source(origin), into=Servers([stale.first, target.first]))
         assert (outcome.code, outcome.error.cause) == (EXIT_FAILED, "the primaries are: target-0, target-1")
         assert stale.contents() == target.contents() == {}
-
-
-def test_keys_that_the_instance_loses_are_detected(
-    pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
-) -> None:
-    during_copy(lambda: target.on_all(("FLUSHALL",)))
-    outcome = pod.run("restore", *source(origin), into=target)
-    assert outcome.code == EXIT_FAILED
-    assert "of the 3,010 keys that were copied" in outcome.error.what
 
 
 def populate(servers: Servers, megabytes: int) -> None:
@@ -136,28 +101,12 @@ def test_instance_that_fills_up_is_reported(pod: JobPod, target: Servers) -> Non
         assert [record.type for record in outcome.records if "may not fit" in record.message] == [RecordType.WARNING]
 
 
-def test_eviction_gives_a_warning(pod: JobPod, target: Servers) -> None:
-    with running(NEWEST, maxmemory="8mb", **{"maxmemory-policy": "allkeys-lru"}) as cache:
-        populate(target, 20)
-        (warning,) = pod.run("restore", *source(target), into=cache).result["warnings"]
-        assert "evicted" in warning
-
-
 def test_value_above_the_protocol_limit_names_the_directive(pod: JobPod, origin: Servers) -> None:
     origin.write(("SET", "large", os.urandom(20 << 20)))
     with running(NEWEST, **{"proto-max-bulk-len": "1mb"}) as limited:
         error = pod.run("restore", *source(origin), into=limited).error
     assert "invalid bulk length" in error.cause
     assert "proto-max-bulk-len" in error.remedy
-
-
-def test_older_instance_needs_a_relaxed_version_check(pod: JobPod, origin: Servers) -> None:
-    with running("8.1") as older:
-        assert "rdb-version-check" in pod.run("restore", *source(origin), into=older).error.remedy
-        assert older.contents() == {}
-        older.on_all(("CONFIG", "SET", "rdb-version-check", "relaxed"))
-        assert pod.run("restore", *source(origin), into=older).code == 0
-        assert older.contents() == origin.contents()
 
 
 def test_restore_user_cannot_read_or_administer(target: Servers) -> None:

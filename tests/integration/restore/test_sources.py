@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
+import re
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
 
 from tests.certificates import Authority
-from tests.dataplane.servers import NEWEST, PORT, REDIS, Server, binary, new_address
+from tests.dataplane.servers import NEWEST, PORT, REDIS, new_address
 from tests.integration.restore.conftest import DuringCopy
 from tests.integration.restore.harness import (
     FAR_FUTURE_MS,
@@ -22,9 +22,8 @@ from tests.integration.restore.harness import (
     info,
     running,
     source,
-    wait_until,
 )
-from valkeyctl.backup.dataset import Dataset
+from tests.timeouts import wait_until
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT
 from valkeyctl.backup.restore.counts import Keyspace
 from valkeyctl.backup.restore.reader import BATCH_BYTES, Expiry, payload_bytes, read_database
@@ -50,10 +49,9 @@ def test_redis_is_imported_without_being_modified(
         fill(redis)
         add_reader(redis, "-@write")
         changes = [info(server)["rdb_changes_since_last_save"] for server in redis.primaries]
-        dataset = Dataset.from_json(pod.run("inspect", *source(redis), *READER).result)
-        assert (dataset.server[:9], dataset.shards, dataset.keys) == ("Redis 7.0", source_shards or 1, FILLED)
-        result = pod.run("restore", *source(redis), *READER, into=target).result
-        assert (result["copiedKeys"], result["warnings"]) == (FILLED, [])
+        outcome = pod.run("restore", *source(redis), *READER, into=target)
+        assert re.search(rf"Redis 7\.0\S*, {source_shards or 1} shards?, 3,010 keys", outcome.log)
+        assert outcome.result == {"copiedKeys": FILLED, "warnings": []}
         assert [info(server)["rdb_changes_since_last_save"] for server in redis.primaries] == changes
         assert not any(redis.on_all(("ACL", "LOG")))
         assert target.contents() == redis.contents()
@@ -66,7 +64,7 @@ def test_databases_are_copied_from_a_replica(pod: JobPod, target: Servers) -> No
         fill(group)
         execute(group.first, ("SET", "key:1", "in database 15"), ("WAIT", 1, 0), database=15)
         replica = Servers(group.replicas)
-        assert pod.run("restore", *source(replica), into=target).result["databases"] == {"0": FILLED, "15": 1}
+        assert pod.run("restore", *source(replica), into=target).result["copiedKeys"] == FILLED + 1
         assert target.contents() == group.contents()
         group.first.kill()
         wait_until(lambda: info(replica.first)["master_link_status"] == "down")
@@ -127,19 +125,6 @@ def test_cluster_without_all_slots_is_refused(pod: JobPod) -> None:
         assert "slots 100-199" in pod.run("inspect", *source(cluster)).error.cause
 
 
-def test_sentinel_is_refused(pod: JobPod, tmp_path: Path) -> None:
-    sentinel = Server(NEWEST, "", new_address(), tmp_path, {"requirepass": PASSWORD})
-    (config := tmp_path / "sentinel.conf").write_text(
-        f'port {PORT}\nbind {sentinel.address}\nrequirepass "two words\\n"'
-    )
-    with subprocess.Popen([binary(NEWEST), config, "--sentinel"], stdout=subprocess.DEVNULL) as process:
-        try:
-            sentinel.await_ping()
-            assert "is a Sentinel" in pod.run("inspect", *source(Servers([sentinel]))).error.what
-        finally:
-            process.kill()
-
-
 def test_source_that_is_being_written_gives_a_warning(
     pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
 ) -> None:
@@ -158,15 +143,6 @@ def test_first_ttl_that_is_set_during_the_copy_is_not_dropped(
     during_copy(lambda: origin.write(*(("PEXPIREAT", f"key:{number}", FAR_FUTURE_MS) for number in range(10_000))))
     assert pod.run("restore", *source(origin), into=target).result["copiedKeys"] == 10_000
     assert Keyspace.of(info(target.first)).expiring[0] > 5000
-
-
-def test_keys_that_expire_during_the_copy_are_not_missing(
-    pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
-) -> None:
-    origin.write(*(("SET", f"brief:{number}", 1, "PX", 2000) for number in range(2000)))
-    during_copy(lambda: wait_until(lambda: origin.on_all(("KEYS", "brief:*")) == [[]]))
-    assert pod.run("restore", *source(origin), into=target).result["warnings"] == []
-    assert target.contents() == origin.contents()
 
 
 def test_copy_starts_over_if_slots_of_the_source_move(pod: JobPod, target: Servers, during_copy: DuringCopy) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from valkeyctl.backup.restore.copy import require_empty
 from valkeyctl.backup.restore.counts import Info, Tally
 from valkeyctl.dataplane.errors import ValkeyctlError
 
@@ -75,3 +76,12 @@ def test_keys_that_were_not_read_fail_unless_the_source_was_written() -> None:
     with pytest.raises(ValkeyctlError, match="4 keys without a TTL, and SCAN returned 3"):
         copied(source_before=server(4, 2))
     assert copied(server(3, 2, changes=1), source_before=server(4, 2)).changed_sources == ["the source"]
+
+
+@pytest.mark.parametrize(
+    ("primary", "cause"), [(server(0, 1, database=7), "1 key"), ({"number_of_libraries": "1"}, "functions")]
+)
+def test_instance_with_a_key_or_a_function_is_not_empty(primary: Info, cause: str) -> None:
+    require_empty([server(0, 0)])
+    with pytest.raises(ValkeyctlError, match=f"already has data.*it has {cause}"):
+        require_empty([server(0, 0), primary])

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 
 from valkeyctl.backup.dataset import Capacity, Dataset, check_fit
@@ -16,12 +14,11 @@ def dataset(megabytes: int, highest_database: int = 0) -> Dataset:
     return Dataset(server="Redis 7.0.15", shards=3, databases={highest_database: 1000}, memory_bytes=megabytes * MB)
 
 
-def test_primaries_are_added_up_and_survive_json() -> None:
+def test_primaries_are_added_up() -> None:
     common = {"redis_version": "7.0.15", "maxmemory": "0", "used_memory": "11250000", "used_memory_startup": "1000000"}
     total = Dataset.from_info([{**common, "db0": "keys=900"}, {**common, "db0": "keys=99", "db12": "keys=1"}])
     assert total.databases == {0: 999, 12: 1}
     assert total.describe() == "Redis 7.0.15, 2 shards, 1,000 keys, about 20 MB"
-    assert Dataset.from_json(json.loads(json.dumps(total.to_json()))) == total
 
 
 @pytest.mark.parametrize(
@@ -30,12 +27,7 @@ def test_primaries_are_added_up_and_survive_json() -> None:
         (180, 100, "noeviction", ""),
         (9000, 0, "noeviction", ""),
         (190, 100, "noeviction", "the data may not fit: it needs about 190 MB, and `maxmemory` allows about 200 MB"),
-        (
-            900,
-            100,
-            "allkeys-lru",
-            "the data may not fit, and `allkeys-lru` would evict keys: it needs about 900 MB, and",
-        ),
+        (900, 100, "allkeys-lru", "the data may not fit, and `allkeys-lru` would evict keys: it needs about 900 MB"),
     ],
 )
 def test_fit_is_judged_for_all_shards_together(megabytes: int, maxmemory: int, policy: str, warning: str) -> None:

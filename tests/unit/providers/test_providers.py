@@ -10,7 +10,6 @@ from pulumi.runtime import rpc
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_objects import owned
-from valkeyctl.backup.dataset import Dataset
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.errors import ApiUnreachableError, OwnershipError
@@ -445,7 +444,7 @@ INPUTS: dict[str, Any] = {"shards": 3.0, "replicas": 1.0, "timeout_s": 5.0, "wor
 
 def test_new_cluster_takes_and_keeps_the_layout_of_its_backup(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     scaled = describe_layout(planned_layout(3, planned_layout(2)))
-    result = {**Dataset(server="", shards=3, databases={}, memory_bytes=0).to_json(), "slots": list(scaled.values())}
+    result = {"backup": "latest", "slots": list(scaled.values())}
     job = {"metadata": {"labels": {}}, "spec": {"template": {"spec": {"containers": [{"name": "job"}]}}}}
     template = {"metadata": {"name": "t", "namespace": "valkey", "uid": "1"}, "spec": {"jobTemplate": job}}
     monkeypatch.setattr("valkeyctl.operations.bootstrap.lifecycle.read_template", lambda *_: template)

@@ -1,4 +1,4 @@
-"""The subcommands `inspect` and `restore`: copying a backup, an RDB file or a running server into an instance.
+"""The copy of a backup, an RDB file or a running server into an instance.
 
 Keys arrive as ordinary writes, which works between any topologies and shard counts (ADR 29).
 """

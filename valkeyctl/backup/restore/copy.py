@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
-from enum import StrEnum
 from typing import TypeVar
 
 from valkeyctl.backup.connection import UnavailableError
@@ -33,29 +31,10 @@ RETRY_DELAYS_S: Sequence[float] = (1, 4, 10, 15, 15)
 T = TypeVar("T")
 
 
-class Existing(StrEnum):
-    """The behavior of a restore if the instance has data."""
-
-    REFUSE = "refuse"
-    DISCARD = "discard"
-    """Delete all keys and functions first."""
-
-
 def not_empty(cause: str) -> PermanentError:
     """Return the error for an instance that has data."""
     remedy = "Remove `bootstrap`, or set `bootstrap.inPlace` to replace the data."
     return PermanentError("the instance already has data", cause=cause, remedy=remedy)
-
-
-def inspect(origin: Origin, report: Reporter) -> dict[str, object]:
-    """Return the Job's result that describes an origin. Changes nothing. Raises ValkeyctlError."""
-
-    def attempt() -> dict[str, object]:
-        with origin.open() as contents:
-            return {"origin": str(origin), **contents.dataset.to_json(), "slots": contents.dataset.slots}
-
-    # A preview waits for this, so only the NetworkPolicy of a new Pod gets time to apply.
-    return _retrying(attempt, RETRY_DELAYS_S[:2], report)
 
 
 def check(origin: Origin, instance: Instance, report: Reporter) -> Dataset:
@@ -79,92 +58,66 @@ def check(origin: Origin, instance: Instance, report: Reporter) -> Dataset:
                     _require_fit(primary, by_slot, capacity.maxmemory)
             return contents.dataset
 
-    return _retrying(attempt, RETRY_DELAYS_S, report)
+    return _retrying(attempt, report)
 
 
 def restore(
-    origin: Origin,
-    instance: Instance,
-    existing: Existing,
-    report: Reporter,
-    before_write: Callable[[Dataset], None] = lambda _: None,
-) -> dict[str, object]:
-    """Copy all keys and functions of the origin into the instance, verify the key counts, and return the Job's result.
+    origin: Origin, instance: Instance, report: Reporter, before_write: Callable[[Dataset], None]
+) -> tuple[int, list[str]]:
+    """Replace all keys and functions of the instance with the origin's. Return the verified key count, and warnings.
 
     The origin is only read. If a server becomes unavailable, the copy starts over, because a failover can lose writes
-    that were already confirmed. After a kill, call this again with `Existing.DISCARD`.
+    that were already confirmed. After a kill, call this again.
 
     Args:
         before_write: Called in each attempt, after the checks and before the instance is changed.
 
     Raises:
-        PermanentError: The origin is damaged or denies access, or the instance has data or cannot hold the origin's.
+        PermanentError: The origin is damaged or denies access, or the instance cannot hold its data.
         ValkeyctlError: A server or the storage stayed unavailable, or keys are missing.
     """
-    return _retrying(_Restore(origin, instance, existing, report, before_write).attempt, RETRY_DELAYS_S, report)
+    return _retrying(lambda: _copy(origin, instance, report, before_write), report)
 
 
-def _retrying(attempt: Callable[[], T], delays_s: Sequence[float], report: Reporter) -> T:
-    for number, delay_s in enumerate(delays_s, start=1):
+def _copy(
+    origin: Origin, instance: Instance, report: Reporter, before_write: Callable[[Dataset], None]
+) -> tuple[int, list[str]]:
+    # Loading a file can take longer than the servers keep an idle connection, so each step has its own.
+    primaries = instance.discover()
+    with instance.connect(primaries) as target:
+        before = target.info()
+    tally = Tally(int(time.time() * 1000))
+    with origin.open() as contents:
+        dataset = contents.dataset
+        _check_capacity(dataset, instance, report)
+        report.progress(f"restoring {origin}: {dataset.describe()}", backup=dataset.backup)
+        transfer = Transfer(instance, primaries, tally, report, dataset.keys)
+        for open_shard in contents.shards:
+            with open_shard() as shard:
+                if open_shard is contents.shards[0]:
+                    before_write(dataset)
+                    with instance.connect(primaries) as target:
+                        target.discard()
+                if isinstance(shard, OriginFile):
+                    transfer.copy_file(shard)
+                else:
+                    transfer.copy_server(shard)
+    with instance.connect(instance.discover()) as target:
+        after = target.info()
+    # The key counts would not reveal that a successor lacks the last pieces of a large key.
+    if {info["run_id"] for info in after} != {info["run_id"] for info in before}:
+        raise UnavailableError("a primary restarted or failed over", remedy="Run `pulumi up` again.")
+    return tally.keys, tally.verify(before, after)
+
+
+def _retrying(attempt: Callable[[], T], report: Reporter) -> T:
+    for number, delay_s in enumerate(RETRY_DELAYS_S, start=1):
         try:
             return attempt()
         except UnavailableError as error:
             report.progress(f"attempt {number} failed, starting over in {delay_s:g}s: {error.problem}")
             time.sleep(delay_s)
     return attempt()
-
-
-@dataclass
-class _Restore:
-    origin: Origin
-    instance: Instance
-    existing: Existing
-    report: Reporter
-    before_write: Callable[[Dataset], None]
-    _has_written: bool = False
-
-    def attempt(self) -> dict[str, object]:
-        # Loading a file can take longer than the servers keep an idle connection, so each step has its own.
-        primaries = self.instance.discover()
-        with self.instance.connect(primaries) as target:
-            before = target.info()
-        if self.existing is Existing.REFUSE and not self._has_written:
-            require_empty(before)
-        tally = Tally(int(time.time() * 1000))
-        with self.origin.open() as contents:
-            dataset = contents.dataset
-            _check_capacity(dataset, self.instance, self.report)
-            self.report.progress(f"restoring {self.origin}: {dataset.describe()}", backup=dataset.backup)
-            transfer = Transfer(self.instance, primaries, tally, self.report, dataset.keys)
-            for open_shard in contents.shards:
-                with open_shard() as shard:
-                    if open_shard is contents.shards[0]:
-                        self._start_writing(dataset, primaries)
-                    if isinstance(shard, OriginFile):
-                        transfer.copy_file(shard)
-                    else:
-                        transfer.copy_server(shard)
-        with self.instance.connect(self.instance.discover()) as target:
-            after = target.info()
-        # The key counts would not reveal that a successor lacks the last pieces of a large key.
-        if {info["run_id"] for info in after} != {info["run_id"] for info in before}:
-            raise UnavailableError("a primary restarted or failed over", remedy="Run `pulumi up` again.")
-        return {
-            "origin": str(self.origin),
-            **dataset.to_json(),
-            "copiedKeys": tally.keys,
-            "expiredKeys": tally.expired,
-            "copiedBytes": tally.size_bytes,
-            "functions": max(map(library_count, after)),
-            "warnings": tally.verify(before, after),
-        }
-
-    def _start_writing(self, dataset: Dataset, primaries: Sequence[Primary]) -> None:
-        self.before_write(dataset)
-        must_discard, self._has_written = self._has_written or self.existing is Existing.DISCARD, True
-        if must_discard:
-            with self.instance.connect(primaries) as target:
-                target.discard()
 
 
 def require_empty(primaries: Sequence[Info]) -> None:

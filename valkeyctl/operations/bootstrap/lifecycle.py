@@ -18,7 +18,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from valkeyctl.backup.dataset import Dataset, format_keys
+from valkeyctl.backup.dataset import format_keys
 from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.operation import Operation
@@ -265,5 +265,5 @@ def layout_of_backup(desired: AssignmentInputs, operation: Operation) -> Layout:
     result = run_job(
         api, job, operation, action="the bootstrap", spec_key="bootstrap", stall_timeout_s=desired.timeout_s
     )
-    slots = tuple(map(SlotSet.parse, Dataset.from_json(result).slots))
+    slots = tuple(map(SlotSet.parse, result["slots"]))
     return planned_layout(desired.shards, slots) if len(slots) == desired.shards else desired.layout
