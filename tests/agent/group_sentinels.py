@@ -166,6 +166,7 @@ def sentinel_group(
         persistent=persistent,
         sentinel=SentinelConfig(
             name=NAME,
+            set_name=f"{INSTANCE}-sentinel",
             hosts=tuple(map(str, at)),
             replicas=len(at),
             quorum=2,

@@ -68,7 +68,7 @@ from valkeyctl.kube.pods.diagnosis import (
     pod_remarks,
     suggest_fixes,
 )
-from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery, running_pods
+from valkeyctl.kube.pods.discovery import MemberDiscovery, running_pods
 from valkeyctl.kube.pods.orphans import mark_orphans
 from valkeyctl.kube.pods.placement import ToleranceCheck, read_nodes, zones_of
 from valkeyctl.kube.pods.state import NO_WORKLOAD_REASONS, PodState, mark_lost_nodes, read_pod_states
@@ -516,8 +516,8 @@ def _with_nodes(discovery: MemberDiscovery, pods: Sequence[PodState]) -> tuple[S
 
 
 def _sentinel_pods(observed: ReplicationObservation) -> list[PodState]:
-    """Read the Pod state of the desired Sentinels. Returns [] if they have no known StatefulSet. Raises KubeError."""
-    if observed.sentinel_access is None or not isinstance(observed.sentinel_access.discovery, SentinelDiscovery):
+    """Read the Pod state of the desired Sentinels. Returns [] if the group has none. Raises KubeError."""
+    if observed.sentinel_access is None:
         return []
     pods = read_pod_states(observed.sentinel_access.discovery, observed.sentinel_access.spec.members)
     # This instance's `pulumi up` does not replace the Pods of a shared Sentinel set, so do not report them as outdated.

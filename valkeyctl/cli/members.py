@@ -18,7 +18,7 @@ from valkeyctl.dataplane.replication.model import ServerView
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelView
 from valkeyctl.dataplane.sentinel.state import SentinelState
-from valkeyctl.dataplane.view import Absent, Condition, NodeView, Role, Status, View
+from valkeyctl.dataplane.view import Condition, NodeView, Role, Status, View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import config_name
@@ -65,7 +65,7 @@ class MemberOverview:
 
 @dataclass(frozen=True)
 class SentinelOverview:
-    """One Sentinel. `node` and `zone` are "" if its Pod is unknown.
+    """One Sentinel. `node` and `zone` are "" if they are unknown.
 
     Attributes:
         watches: The member (or address) that it considers the primary, or "" if it does not monitor the group.
@@ -203,18 +203,7 @@ def sentinel_rows(
         return ()
     state = SentinelState(observed.sentinel_access.spec, observed.sentinel_view)
     by_member = {pod.member: pod for pod in pods}
-    return tuple(
-        _sentinel_row(state, sentinel, by_member.get(sentinel) or _unknown_pod(state, sentinel), zones)
-        for sentinel in state.spec.members
-    )
-
-
-def _unknown_pod(state: SentinelState, sentinel: Sentinel) -> PodState:
-    """Return a placeholder Pod for a Sentinel that is known only by address, which stands in for the Pod name."""
-    outcome = state.view.outcomes.get(sentinel)
-    return PodState(
-        sentinel, str(sentinel) if outcome is None or isinstance(outcome, Absent) else outcome.endpoint.pod, "Unknown"
-    )
+    return tuple(_sentinel_row(state, sentinel, by_member[sentinel], zones) for sentinel in state.spec.members)
 
 
 def _sentinel_row(

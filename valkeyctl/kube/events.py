@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import time
 from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
@@ -35,7 +36,6 @@ class EventRecorder:
     Attributes:
         create_only: The caller may not read or update existing Events.
         written: The number of attempted writes.
-        failed: The last API error, or "".
     """
 
     api: Api
@@ -44,7 +44,6 @@ class EventRecorder:
     workloads: Sequence[Object]
     create_only: bool = False
     written: int = 0
-    failed: str = ""
     _by_shard: dict[int | None, Object] = field(default_factory=dict[int | None, "Object"])
 
     def __post_init__(self) -> None:
@@ -72,12 +71,10 @@ class EventRecorder:
             if workload is None or (self.written >= MAX_EVENTS and not always):
                 continue
             self.written += 1
-            try:
+            with suppress(KubeError):
                 record_event(
                     self.api, workload, kind=kind, reason=reason, message=message, create_only=self.create_only
                 )
-            except KubeError as error:
-                self.failed = str(error)
 
 
 def record_event(

@@ -46,33 +46,18 @@ class ObjectRef:
     name: str
 
 
-@dataclass(frozen=True)
-class ForeignObject:
-    """An existing object that the instance does not own. `owner` is "" if it has no owner annotation."""
-
-    ref: ObjectRef
-    owner: str
-
-    def __str__(self) -> str:
-        return f"{self.ref.kind} {self.ref.name} " + (f"(owned by {self.owner})" if self.owner else "(no owner)")
-
-
-def foreign_objects(
-    wanted: Iterable[ObjectRef], found: Mapping[ObjectRef, Object], owners: Collection[str]
-) -> list[ForeignObject]:
-    """Return the objects of `wanted` that exist in `found` and belong to none of `owners`.
+def foreign_objects(found: Mapping[ObjectRef, Object], owners: Collection[str]) -> dict[ObjectRef, str]:
+    """Return the owner annotation, or "" for none, of each object that belongs to none of `owners`, in sorted order.
 
     A PVC without an owner annotation counts as owned if its StatefulSet is (see `is_claim_of`).
     """
-    workloads = {ref.name for ref, item in found.items() if ref.kind == "StatefulSet" and owner_of(item) in owners}
-    result: list[ForeignObject] = []
-    for ref in wanted:
-        existing = found.get(ref)
-        if existing is not None:
-            owner = owner_of(existing)
-            if owner not in owners and not (owner == "" and is_claim_of(ref, workloads)):
-                result.append(ForeignObject(ref, owner))
-    return result
+    annotated = {ref: owner_of(found[ref]) for ref in sorted(found)}
+    workloads = {ref.name for ref, owner in annotated.items() if ref.kind == "StatefulSet" and owner in owners}
+    return {
+        ref: owner
+        for ref, owner in annotated.items()
+        if owner not in owners and not (owner == "" and is_claim_of(ref, workloads))
+    }
 
 
 def is_claim_of(ref: ObjectRef, workloads: Collection[str]) -> bool:
@@ -111,11 +96,12 @@ def check_ownership(
     Without this check, server-side apply would silently adopt them.
     """
     found = find_objects(api, namespace, wanted)
-    conflicts = foreign_objects(sorted(set(wanted)), found, owners)
+    conflicts = foreign_objects(found, owners)
     if not conflicts:
         return found
-    listing = join_names([str(conflict) for conflict in conflicts], 10)
-    arguments = " ".join(f"{conflict.ref.kind.lower()}/{conflict.ref.name}" for conflict in conflicts)
+    notes = {ref: f"owned by {other}" if other else "no owner" for ref, other in conflicts.items()}
+    listing = join_names([f"{ref.kind} {ref.name} ({note})" for ref, note in notes.items()], 10)
+    arguments = " ".join(f"{ref.kind.lower()}/{ref.name}" for ref in conflicts)
     owner = next(iter(owners), "")
     raise OwnershipError(
         f"objects that this instance would create already exist in namespace {namespace}: {listing}",

@@ -76,9 +76,9 @@ def read_credentials(
         raise SecretMissingError(error.problem, where="the generated password", remedy=remedies[name]) from error
 
 
-def read_certificates(api: Api, namespace: str, name: str, setting: str = "networking.tls.certificate") -> Certificates:
+def read_certificates(api: Api, namespace: str, name: str) -> Certificates:
     """Read the CA, certificate and key from a TLS Secret. Raises the same errors as `read_credentials`."""
-    return Certificates(*read_keys(api, namespace, name, (CA_FILE, CERT_FILE, KEY_FILE), setting))
+    return Certificates(*read_keys(api, namespace, name, (CA_FILE, CERT_FILE, KEY_FILE), "networking.tls.certificate"))
 
 
 def read_keys(api: Api, namespace: str, name: str, keys: Sequence[str], hint: str) -> list[str]:

@@ -5,13 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
-from valkeyctl.dataplane.model import EndpointSource as MemberDirectory
 from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelSpec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError, UntrustedStatusError
-from valkeyctl.kube.api.portforward import DIRECT, dialer_for
+from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import monitored_name, status_name, system_secret_name
-from valkeyctl.kube.pods.discovery import SentinelDiscovery, SentinelHosts
+from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig
 from valkeyctl.kube.secrets import read_credentials
 
@@ -32,7 +31,7 @@ def trusted_sentinel_config(config: SentinelConfig | None, namespace: str, insta
         reference.get("secretName") for reference in (config.credentials, config.monitor_as) if reference is not None
     }
     is_own = (config.name, config.namespace) == (monitored_name(instance, namespace), namespace)
-    if not is_own or secrets - {config.set_name and system_secret_name(config.set_name)}:
+    if not is_own or secrets - {system_secret_name(config.set_name)}:
         raise UntrustedStatusError(
             f"ConfigMap {status_name(instance)} references Sentinels or a Secret that do not belong to the instance",
             where=instance,
@@ -47,7 +46,7 @@ class SentinelAccess:
 
     config: SentinelConfig
     spec: SentinelSpec
-    discovery: MemberDirectory
+    discovery: SentinelDiscovery
     dialer: Dialer
     monitor_as: Credentials
 
@@ -62,20 +61,13 @@ def sentinel_access_of(
     """
     credentials = _sentinel_credentials(config, api, members.namespace, servers)
     monitor_as = servers if config.monitor_as is None else read_credentials(api, members.namespace, config.monitor_as)
-    discovery: MemberDirectory = SentinelHosts(config.hosts)
-    # Sentinels without a known StatefulSet cannot be port-forwarded, so they must be reachable directly.
-    sentinel_transport, leaving = DIRECT, ()
-    if config.set_name:
-        discovery = pods = SentinelDiscovery(api, config.namespace, config.set_name, config.port)
-        sentinel_transport, leaving = (
-            transport,
-            tuple(member for member in pods.existing_members() if member.ordinal >= config.replicas),
-        )
+    discovery = SentinelDiscovery(api, config.namespace, config.set_name, config.port)
+    leaving = tuple(member for member in discovery.existing_members() if member.ordinal >= config.replicas)
     return SentinelAccess(
         config=config,
         spec=sentinel_spec(config, members, monitor_as, leaving),
         discovery=discovery,
-        dialer=dialer_for(sentinel_transport, api, config.namespace, credentials),
+        dialer=dialer_for(transport, api, config.namespace, credentials),
         monitor_as=monitor_as,
     )
 
@@ -101,9 +93,7 @@ def previous_sentinel_access_of(
 
     Returns None if there were none, or if they have been deleted, in which case their Secret may be gone too.
     """
-    if config is None or (
-        config.set_name and not SentinelDiscovery(api, config.namespace, config.set_name).existing_members()
-    ):
+    if config is None or not SentinelDiscovery(api, config.namespace, config.set_name).existing_members():
         return None
     return sentinel_access_of(config, members, api, transport, servers)
 

@@ -15,7 +15,6 @@ from tests.unit.kube.pod_builders import ensure_job_status
 from tests.unit.operations.backup.fake_jobs import INSTANCE, JOBS, NAMESPACE, FakeJobs, cron_job
 from valkeyctl.backup.report import timestamp
 from valkeyctl.cli.main import app
-from valkeyctl.dataplane.reconcile.progress import format_age
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.status import (
@@ -69,14 +68,6 @@ def test_adoption_keeps_the_retention_of_the_schedule(run: Run, fake: FakeApi, j
     assert run("backup", "create", INSTANCE, "--adopt", "$(SECRET)").exit_code == 2
     run("backup", "create", INSTANCE, "--adopt", "0a1b2c3d")
     assert main_container(jobs.job)["args"] == ["create", "--keep", "7", "--adopt=0a1b2c3d"]
-
-
-def test_list_explains_the_backups_that_never_expire(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
-    cron_job(fake)
-    backups = [summary(), summary() | {"name": f"{NAME}-before-restore", "series": "other"}]
-    jobs.play(lambda: jobs.succeed(location=LOCATION, backups=backups))
-    notes = run("backup", "list", INSTANCE).stderr
-    assert all(fact in notes for fact in ("--adopt", f"{LOCATION}/{NAME}-before-restore"))
 
 
 def test_status_names_the_backup_before_an_empty_restart(run: Run, fake: FakeApi, api: Api) -> None:
@@ -188,7 +179,3 @@ def test_invalid_record_counts_as_no_backup(run: Run, api: Api, time: str) -> No
     status = read_status(api, NAMESPACE, INSTANCE)
     assert status is not None
     assert status.last_backup is None
-
-
-def test_age_has_its_largest_units() -> None:
-    assert [format_age(age) for age in (-1, 59, 60, 3599, 3660, 90000)] == ["0s", "59s", "1m", "59m", "1h1m", "1d1h"]

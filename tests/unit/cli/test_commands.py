@@ -12,10 +12,9 @@ from valkeyctl.cli import doctor, logs
 from valkeyctl.cli.collect import Overview
 from valkeyctl.cli.connect import select_pod
 from valkeyctl.cli.doctor import Level, diagnose
-from valkeyctl.cli.logs import Container, InstanceLogs, LogLine, container_statuses, print_log
+from valkeyctl.cli.logs import Container, InstanceLogs, LogLine, print_log
 from valkeyctl.cli.members import MemberOverview
 from valkeyctl.cli.report import REDACTED, redact, sanitized, secret_names
-from valkeyctl.cli.tables import print_overviews
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError
@@ -55,12 +54,6 @@ def test_connect_selects_the_current_primary_of_the_shard() -> None:
 def test_connect_does_not_guess_a_member(role: str, shard: int, pod: str | None, expected: str) -> None:
     with pytest.raises(ValkeyctlError, match=expected):
         select_pod(instance((0, role), (0, role)), shard=shard, pod=pod)
-
-
-def test_container_that_never_started_has_no_log() -> None:
-    waiting: Object = {"state": {"waiting": {}}}
-    statuses = [{"name": "new", **waiting}, {"name": "server", "restartCount": 3, **waiting}]
-    assert list(container_statuses([{"metadata": {"name": "a"}, "status": {"containerStatuses": statuses}}])) == [A]
 
 
 def test_logs_are_merged_by_time_and_survive_an_unreadable_one(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -180,12 +173,3 @@ def test_last_failover_is_recorded_across_a_time_without_primary(api: Api, monke
     assert observe("3", s0="b", s1="c") == PrimaryChange("3", "a", "b")
     assert observe("4", s0="b", s1="c") == PrimaryChange("3", "a", "b")
     assert observe("5", s0="a", s1="d") == PrimaryChange("5", "b", "a", count=2), "their order is unknown"
-
-
-@pytest.mark.parametrize(("count", "suffix"), [(1, ""), (3, " (one of 3 observed at that time)")])
-def test_status_counts_simultaneous_primary_changes(
-    capsys: pytest.CaptureFixture[str], count: int, suffix: str
-) -> None:
-    change = PrimaryChange("12:00", "a", "b", count=count)
-    print_overviews([Overview("valkey", "sessions", "Ready", last_failover=change)], if_empty="")
-    assert f"12:00, a -> b{suffix}\n" in capsys.readouterr().out

@@ -39,12 +39,7 @@ def test_full_primary_is_reported_with_remedy() -> None:
         ("allkeys-lru", 100, 0, False),
     ],
 )
-def test_condition_depends_on_eviction_policy(
-    policy: str,
-    used: int,
-    expiring: int,
-    rejects_writes: bool,  # noqa: FBT001
-) -> None:
+def test_condition_depends_on_eviction_policy(policy: str, used: int, expiring: int, *, rejects_writes: bool) -> None:
     observed = with_memory(formed().view(), policy, used, expiring=expiring)
     assert bool(memory_conditions(observed.outcomes.values())) is rejects_writes
 

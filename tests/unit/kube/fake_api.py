@@ -6,6 +6,7 @@ label and field selectors, pagination, watches and discovery.
 
 from __future__ import annotations
 
+import base64
 import json
 import re
 import socket
@@ -40,6 +41,18 @@ DISCOVERY: dict[str, list[tuple[str, str]]] = {
 _PATH = re.compile(
     r"/(?:api/v1|apis/[^/]+/[^/]+)(?:/namespaces/(?P<namespace>[^/]+))?/(?P<plural>[a-z]+)(?:/(?P<name>[^/]+))?$"
 )
+
+
+def kubeconfig_for(server: str, cluster: Object | None = None, **user: Any) -> str:
+    """Return the contents of a kubeconfig with further fields in its cluster entry, and those of its user entry."""
+    return json.dumps(
+        {
+            "current-context": "fake",
+            "contexts": [{"name": "fake", "context": {"cluster": "fake", "user": "fake"}}],
+            "clusters": [{"name": "fake", "cluster": {"server": server, **(cluster or {})}}],
+            "users": [{"name": "fake", "user": user}],
+        }
+    )
 
 
 class FakeApi:
@@ -147,14 +160,7 @@ class FakeApi:
     @property
     def kubeconfig(self) -> str:
         """Return the contents of a kubeconfig for this server."""
-        return json.dumps(
-            {
-                "current-context": "fake",
-                "contexts": [{"name": "fake", "context": {"cluster": "fake", "user": "fake"}}],
-                "clusters": [{"name": "fake", "cluster": {"server": self.url}}],
-                "users": [{"name": "fake", "user": {"token": "not-so-secret-token"}}],
-            }
-        )
+        return kubeconfig_for(self.url, token="not-so-secret-token")  # noqa: S106 - made up
 
     def close(self) -> None:
         """Stop the server and shut down its open connections. Idempotent."""
@@ -177,8 +183,6 @@ class FakeApi:
             self._version += 1
             metadata["resourceVersion"] = str(self._version)
             if "stringData" in body:
-                import base64  # noqa: PLC0415
-
                 data = {k: base64.b64encode(v.encode()).decode() for k, v in body.pop("stringData").items()}
                 body["data"] = {**(body.get("data") or {}), **data}
             self._record_event("MODIFIED" if path in self.objects else "ADDED", path, body)

@@ -103,6 +103,15 @@ def without_owner(manifest: Object, changed: Mapping[str, str | None] = {INSTANC
     return {**manifest, "metadata": {**manifest["metadata"], "labels": labels, "ownerReferences": []}}
 
 
+def terminating(manifest: Object, at: str = "2026-01-01T00:00:00Z") -> Object:
+    """Return the manifest with a `deletionTimestamp`, which by default is long past."""
+    return with_metadata(manifest, deletionTimestamp=at)
+
+
+def with_metadata(manifest: Object, **fields: Any) -> Object:
+    return {**manifest, "metadata": {**manifest["metadata"], **fields}}
+
+
 def waiting(reason: str, message: str = "", **more: Any) -> list[Object]:
     return [{"name": "server", "state": {"waiting": {"reason": reason, "message": message}}, **more}]
 

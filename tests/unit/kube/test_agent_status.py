@@ -3,8 +3,6 @@
 import json
 import time
 
-import pytest
-
 from tests.desired_states import cluster_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import SETS, workload
@@ -12,7 +10,6 @@ from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiNotFoundError
 from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState, read_desired_state, write_desired_state
 from valkeyctl.kube.records.status import (
@@ -56,12 +53,6 @@ def test_agent_can_set_formed(api: Api) -> None:
     assert (found.formed, found.failure, found.owner) == (True, "", OWNER)
 
 
-def test_agent_does_not_create_status(api: Api, fake: FakeApi) -> None:
-    with pytest.raises(ApiNotFoundError):
-        write_observed_status(api, "valkey", "sessions", OBSERVED)
-    assert all(method != "POST" for method, _ in fake.seen)
-
-
 def test_ensure_status_keeps_existing_status(api: Api, fake: FakeApi) -> None:
     write_status(api, "valkey", "sessions", OWNER, InstanceStatus("Ready", formed=True))
     before = dict(fake.objects[STATUS]["data"])
@@ -94,5 +85,4 @@ def test_create_only_recorder_creates_new_event_for_repeat(api: Api, fake: FakeA
         ("Warning", "no majority", 1),
     ]
     assert {method for method, _ in fake.seen} == {"POST"}
-    assert recorder.failed == ""
     assert json.dumps(events).count("uid-0") == 2

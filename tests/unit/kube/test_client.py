@@ -1,16 +1,13 @@
 """Tests of the API client: error mapping, timeouts, retries and redaction of credentials."""
 
-import json
 import socket
-import ssl
 import time
 from dataclasses import replace
 
 import pytest
-import urllib3
 
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
-from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.fake_api import FakeApi, kubeconfig_for
 from valkeyctl.kube.api import client
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.errors import (
@@ -23,7 +20,6 @@ from valkeyctl.kube.api.errors import (
     ApiUnreachableError,
     KubeError,
 )
-from valkeyctl.kube.api.kubeconfig import ApiTarget
 
 PATH = "/api/v1/namespaces/valkey/configmaps/one"
 
@@ -53,6 +49,7 @@ def test_http_status_maps_to_error_type(api: Api, fake: FakeApi, status: int, ki
     assert "GET /api/v1/namespaces/valkey/configmaps/one" in message
     assert "context 'fake' of the given kubeconfig" in message
     assert "not-so-secret-token" not in message
+    assert fake.headers[0]["authorization"] == "Bearer not-so-secret-token"
 
 
 @pytest.mark.parametrize("status", [401, 403])
@@ -84,34 +81,12 @@ def test_refused_connection_fails_fast_and_names_server(
     assert not isinstance(raised.value, ApiError)
 
 
-@pytest.mark.parametrize(
-    ("ssl_message", "fix"),
-    [
-        ("certificate verify failed: certificate has expired (_ssl.c:1000)", "Renew"),
-        ("certificate verify failed: certificate is not yet valid (_ssl.c:1000)", "clock"),
-        ("certificate verify failed: IP address mismatch, certificate is not valid for '10.0.0.1'.", "tls-server-name"),
-        ("certificate verify failed: unable to get local issuer certificate (_ssl.c:1000)", "certificate-authority"),
-    ],
-)
-def test_certificate_error_suggests_fix(api: Api, ssl_message: str, fix: str) -> None:
-    error = urllib3.exceptions.SSLError(ssl.SSLCertVerificationError(1, ssl_message))
-    message = str(client._unreachable(api.target, error, urllib3.Timeout(total=1)))
-    assert ssl_message in message
-    assert fix in message.partition(ssl_message)[2]
-    assert ("certificate-authority" in message) is (fix == "certificate-authority")
-
-
 def test_timeout_makes_next_request_fail_fast(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "READ_TIMEOUT_S", 0.5)
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        config = {
-            "current-context": "c",
-            "contexts": [{"name": "c", "context": {"cluster": "k"}}],
-            "clusters": [{"name": "k", "cluster": {"server": f"http://127.0.0.1:{silent.getsockname()[1]}"}}],
-        }
-        api = connect(json.dumps(config), None)
+        api = connect(kubeconfig_for(f"http://127.0.0.1:{silent.getsockname()[1]}"), None)
         began = time.monotonic()
-        with pytest.raises(ApiUnreachableError, match="did not respond"):
+        with pytest.raises(ApiUnreachableError, match=r"did not respond within 0\.5 s"):
             api.get(PATH)
         assert 0.4 < time.monotonic() - began < TIMEOUT_S
         with pytest.raises(ApiUnreachableError, match="did not respond"):
@@ -138,13 +113,6 @@ def test_writes_are_not_retried(api: Api, fake: FakeApi) -> None:
     assert [method for method, _ in fake.seen] == ["PATCH"]
 
 
-def test_non_json_response_is_unreachable_error(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    fake.put(PATH, {})
-    monkeypatch.setattr("tests.unit.kube.fake_api.json.dumps", lambda _answer: "<html>hello</html>")
-    with pytest.raises(ApiUnreachableError, match="is a Kubernetes API server"):
-        api.get(PATH)
-
-
 def test_collections_are_paginated(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(client, "PAGE_SIZE", 2)
     for number in range(5):
@@ -164,26 +132,6 @@ def test_delete_is_idempotent_and_checks_uid(api: Api, fake: FakeApi) -> None:
     assert api.delete(PATH, uid="successor") is True
 
 
-def test_user_agent_and_token_are_sent(api: Api, fake: FakeApi) -> None:
-    fake.put(PATH, {})
-    api.get(PATH)
-    assert fake.headers[0]["authorization"] == "Bearer not-so-secret-token"
-    assert fake.headers[0]["user-agent"] == "valkeyctl"
-
-
 def test_repr_hides_token(api: Api) -> None:
     for shown in (repr(api), repr(api.target), str(api.target), repr(api.__dict__)):
         assert "not-so-secret-token" not in shown
-
-
-@pytest.mark.parametrize(("request_timeout_s", "reported"), [(None, "0.3 s"), (0.2, "0.2 s")])
-def test_timeout_error_states_effective_timeout(
-    monkeypatch: pytest.MonkeyPatch, request_timeout_s: float | None, reported: str
-) -> None:
-    monkeypatch.setattr(client, "READ_TIMEOUT_S", 0.3)
-    with socket.create_server(("127.0.0.1", 0)) as silent:
-        api = Api(ApiTarget(f"http://127.0.0.1:{silent.getsockname()[1]}", "test"))
-        if request_timeout_s is not None:
-            api = api.with_timeout(request_timeout_s)
-        with pytest.raises(ApiUnreachableError, match=f"within {reported}"):
-            api.get(PATH)

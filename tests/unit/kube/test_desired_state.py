@@ -9,7 +9,7 @@ import pytest
 from tests.desired_states import cluster_state, group_state
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster.slots.layout import parse_layout, planned_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import Spec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError, DesiredStateError
 from valkeyctl.kube.records.desired_state import (
@@ -19,7 +19,6 @@ from valkeyctl.kube.records.desired_state import (
     SentinelConfig,
     delete_desired_state,
     ensure_desired_state,
-    parse_desired_state,
     published_architecture,
     read_desired_state,
     render_desired_state,
@@ -30,20 +29,32 @@ from valkeyctl.operations.props import AssignmentInputs
 PATH = "/api/v1/namespaces/valkey/configmaps/sessions-declared"
 OWNER = "acme/valkey/prod/sessions"
 SPEC = Spec("sessions", 3, 1, planned_layout(3), formed=True, node_timeout_ms=5000)
+SENTINELS = SentinelConfig(
+    name="valkey.sessions",
+    set_name="sessions-sentinel",
+    hosts=("one:26379", "two:26380"),
+    replicas=2,
+    quorum=2,
+    down_after_ms=2000,
+    ids={0: "a" * 40},
+)
+GROUP = group_state(OWNER, "sessions", "replica", 2)
 STATES = [
     cluster_state(OWNER, SPEC),
-    cluster_state(OWNER, replace(SPEC, persistent=True, takeover_after_s=30.0), port=7000),
-    cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1), node_timeout_ms=None), heal=False),
-    cluster_state(OWNER, SPEC, paused=True),
+    cluster_state(OWNER, replace(SPEC, persistent=True, takeover_after_s=30.0), port=7000, heal=False, paused=True),
     cluster_state(OWNER, replace(SPEC, layout=parse_layout({0: "0-16383", 1: "", 2: ""}), explicit=True)),
+    replace(GROUP, replication=ReplicationSection(automatic_failover_s=10, primary_ordinal=2), formed=True),
+    replace(GROUP, architecture="failover", replication=ReplicationSection(sentinel=SENTINELS)),
 ]
 
 
 @pytest.mark.parametrize("state", STATES)
-def test_cluster_state_round_trips(api: Api, state: DesiredState) -> None:
+def test_state_round_trips(api: Api, fake: FakeApi, state: DesiredState) -> None:
     write_desired_state(api, "valkey", state)
     write_desired_state(api, "valkey", state)
     assert read_desired_state(api, "valkey", "sessions") == state
+    assert published_architecture(fake.objects[PATH]) == state.architecture
+    assert fake.objects[PATH]["metadata"]["labels"]["app.kubernetes.io/component"] == state.architecture
 
 
 def test_healing_is_off_when_disabled_or_paused() -> None:
@@ -114,62 +125,12 @@ def test_state_of_a_newer_release_is_read_without_its_unknown_keys(api: Api, fak
         state_json(replication={}),
         state_json(architecture="replica"),
         state_json(heal="no"),
+        state_json(replicas=17),
+        state_json(architecture="replica", cluster=None, replication={"primary_ordinal": 1}),
+        render_desired_state(STATES[-1]).replace('"sessions-sentinel"', '""'),
     ],
 )
-def test_invalid_cluster_state_raises(api: Api, fake: FakeApi, text: str) -> None:
+def test_invalid_state_raises(api: Api, fake: FakeApi, text: str) -> None:
     fake.put(PATH, {"data": {KEY: text}})
     with pytest.raises(DesiredStateError, match=r"sessions-declared is invalid.*pulumi up"):
         read_desired_state(api, "valkey", "sessions")
-
-
-SENTINELS = SentinelConfig(
-    name="valkey.sessions",
-    hosts=("one:26379", "two:26380"),
-    replicas=2,
-    quorum=2,
-    down_after_ms=2000,
-    ids={0: "a" * 40},
-)
-PLAIN = group_state("acme/valkey/prod/sessions", "sessions", "replica", 2)
-GROUPS = {
-    "plain": PLAIN,
-    "Lease failover": replace(
-        PLAIN, replication=ReplicationSection(automatic_failover_s=10), formed=True, persistent=True, port=7000
-    ),
-    "pinned primary": replace(PLAIN, replication=ReplicationSection(primary_ordinal=2), heal=False),
-    "paused": replace(PLAIN, paused=True),
-    "Sentinel": replace(PLAIN, architecture="failover", replication=ReplicationSection(sentinel=SENTINELS)),
-}
-
-
-@pytest.mark.parametrize("state", GROUPS.values(), ids=GROUPS)
-def test_replication_state_round_trips(fake: FakeApi, api: Api, state: DesiredState) -> None:
-    assert read_desired_state(api, "valkey", "sessions") is None
-    write_desired_state(api, "valkey", state)
-    write_desired_state(api, "valkey", state)
-    assert read_desired_state(api, "valkey", "sessions") == state
-    config_map = fake.objects["/api/v1/namespaces/valkey/configmaps/sessions-declared"]
-    assert published_architecture(config_map) == state.architecture
-    assert config_map["metadata"]["labels"]["app.kubernetes.io/component"] == state.architecture
-
-
-def test_invalid_replication_state_raises() -> None:
-    text = render_desired_state(PLAIN)
-    for invalid in (
-        "nonsense",
-        text.replace('"replica"', '"cluster"'),
-        text.replace('"replicas": 2', '"replicas": 17'),
-    ):
-        with pytest.raises(DesiredStateError, match="sessions-declared is invalid"):
-            parse_desired_state({"metadata": {}, "data": {KEY: invalid}}, "sessions")
-    assert parse_desired_state({"metadata": {}, "data": {}}, "sessions") is None
-
-
-def test_replication_state_members_and_validation() -> None:
-    assert PLAIN.members == (Member(0, 0), Member(0, 1), Member(0, 2))
-    assert not GROUPS["paused"].may_heal
-    assert not GROUPS["pinned primary"].may_heal
-    with pytest.raises(ValueError, match="s0-3"):
-        replace(PLAIN, replication=ReplicationSection(primary_ordinal=3))
-    with pytest.raises(DesiredStateError, match="expected a cluster"):
-        _ = PLAIN.spec

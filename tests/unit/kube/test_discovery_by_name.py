@@ -3,7 +3,17 @@
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import PODS, SETS, pod, unschedulable, waiting, workload
+from tests.unit.kube.pod_builders import (
+    PODS,
+    SETS,
+    pod,
+    store,
+    terminating,
+    unschedulable,
+    waiting,
+    without_owner,
+    workload,
+)
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError, ApiForbiddenError
@@ -70,20 +80,10 @@ def test_skip_forbidden_returns_readable_pods(discovery: NamedMemberDiscovery, a
 
 
 def test_terminating_and_foreign_pods_are_excluded(discovery: NamedMemberDiscovery, fake: FakeApi) -> None:
-    terminating, foreign = pod(0, 0), pod(1, 0)
-    terminating["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    foreign["metadata"]["ownerReferences"] = []
-    fake.put(f"{PODS}/sessions-s0-0", terminating)
-    fake.put(f"{PODS}/sessions-s1-0", foreign)
-    assert sorted(discovery()) == [Member(0, 1), Member(1, 1)]
+    exited = pod(0, 1, containerStatuses=[{"name": "server", "state": {"terminated": {"exitCode": 0}}}])
+    store(fake, terminating(pod(0, 0)), terminating(exited), without_owner(pod(1, 0), {}))
+    assert sorted(discovery()) == [Member(1, 1)]
     assert discovery.terminating_members() == {Member(0, 0)}, "its server may still run on a lost node"
-
-
-def test_pod_with_exited_server_is_not_a_terminating_member(discovery: NamedMemberDiscovery, fake: FakeApi) -> None:
-    gone = pod(0, 0, containerStatuses=[{"name": "server", "state": {"terminated": {"exitCode": 0}}}])
-    gone["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    fake.put(f"{PODS}/sessions-s0-0", gone)
-    assert not discovery.terminating_members()
 
 
 def test_api_error_is_not_an_empty_result(discovery: NamedMemberDiscovery, fake: FakeApi, clock: Clock) -> None:
@@ -92,20 +92,6 @@ def test_api_error_is_not_an_empty_result(discovery: NamedMemberDiscovery, fake:
         discovery()
     fake.fault = lambda _method, _path: None
     assert len(discovery()) == len(MEMBERS)
-
-
-def test_large_instance_is_cached_longer(api: Api, fake: FakeApi, clock: Clock) -> None:
-    many = [Member(shard, 0) for shard in range(100)]
-    for member in many:
-        fake.put(f"{PODS}/sessions-{member}", pod(member.shard))
-    discovery = NamedMemberDiscovery(api, "valkey", "sessions", many, now=clock)
-    assert len(discovery()) == 100
-    clock.now += FOUND_TTL_S
-    discovery()
-    assert len(fake.seen) == 100
-    clock.now += FOUND_TTL_S
-    discovery()
-    assert len(fake.seen) == 200
 
 
 def test_pod_diagnosis_works_without_access_to_events(

@@ -7,7 +7,7 @@ import pytest
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S21, absent
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import PODS, pod
+from tests.unit.kube.pod_builders import PODS, pod, terminating
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
@@ -20,11 +20,6 @@ VIEW = absent(views.World(SPEC).view(), S21)
 
 def server(**status: object) -> Object:
     return pod(2, 1, containerStatuses=[{"name": "server", "restartCount": 0, **status}])
-
-
-def terminating(manifest: Object) -> Object:
-    manifest["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    return manifest
 
 
 PULLING = {"waiting": {"reason": "ImagePullBackOff"}}
@@ -44,11 +39,7 @@ PULLING = {"waiting": {"reason": "ImagePullBackOff"}}
 )
 @pytest.mark.parametrize("by_name", [False, True], ids=["up", "agent"])
 def test_member_has_no_data_if_no_server_ran_in_its_pod(
-    api: Api,
-    fake: FakeApi,
-    manifest: Object | None,
-    empty: bool,  # noqa: FBT001
-    by_name: bool,  # noqa: FBT001
+    api: Api, fake: FakeApi, manifest: Object | None, *, empty: bool, by_name: bool
 ) -> None:
     fake.put(f"{PODS}/sessions-{S00}", pod(0, 0))
     if manifest is not None:

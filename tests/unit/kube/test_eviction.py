@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
-from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError, ApiForbiddenError
 from valkeyctl.kube.pods.eviction import delete_pod, evict
 
@@ -18,15 +18,14 @@ def uid(fake: FakeApi) -> str:
     return str(fake.put(PATH, pod(0, 1))["metadata"]["uid"])
 
 
-def test_eviction_deletes_pod_and_is_idempotent(fake: FakeApi, uid: str) -> None:
-    assert evict(connect(fake.kubeconfig, None), "valkey", "sessions-s0-1", uid=uid) == ""
+def test_eviction_deletes_pod_and_is_idempotent(api: Api, fake: FakeApi, uid: str) -> None:
+    assert evict(api, "valkey", "sessions-s0-1", uid=uid) == ""
     assert PATH not in fake.objects
     assert ("POST", f"{PATH}/eviction") in fake.seen
-    assert evict(connect(fake.kubeconfig, None), "valkey", "sessions-s0-1", uid=uid) == "", "already deleted"
+    assert evict(api, "valkey", "sessions-s0-1", uid=uid) == "", "already deleted"
 
 
-def test_pod_with_another_uid_is_not_deleted(fake: FakeApi, uid: str) -> None:
-    api = connect(fake.kubeconfig, None)
+def test_pod_with_another_uid_is_not_deleted(api: Api, fake: FakeApi, uid: str) -> None:
     assert evict(api, "valkey", "sessions-s0-1", uid="another") == ""
     delete_pod(api, "valkey", "sessions-s0-1", uid="another")
     assert PATH in fake.objects
@@ -36,7 +35,7 @@ def test_pod_with_another_uid_is_not_deleted(fake: FakeApi, uid: str) -> None:
 
 
 @pytest.mark.parametrize(("status", "kind"), [(403, ApiForbiddenError), (500, ApiBusyError)])
-def test_other_eviction_failures_raise(fake: FakeApi, uid: str, status: int, kind: type[Exception]) -> None:
+def test_other_eviction_failures_raise(api: Api, fake: FakeApi, uid: str, status: int, kind: type[Exception]) -> None:
     fake.fault = lambda method, _path: status if method == "POST" else None
     with pytest.raises(kind):
-        evict(connect(fake.kubeconfig, None), "valkey", "sessions-s0-1", uid=uid)
+        evict(api, "valkey", "sessions-s0-1", uid=uid)

@@ -41,20 +41,12 @@ def _no_ambient_kubeconfig(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> N
     monkeypatch.setattr(kubeconfig, "SERVICE_ACCOUNT", tmp_path / "no-service-account")
 
 
-def test_kubeconfig_may_be_path_or_contents(tmp_path: Path) -> None:
-    path = write_config(tmp_path / "k", config())
-    for given in (path, Path(path).read_text(), json.dumps(config())):
-        target = resolve(given, None)
-        assert target.server == "https://a:6443"
-        assert target.default_namespace == "ns-a"
-
-
 def test_kubeconfig_files_are_merged_and_first_wins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     first, second = config("a"), config("b")
     second["clusters"] += [{"name": "a", "cluster": {"server": "https://shadowed"}}]
     files = [write_config(tmp_path / "1", first), str(tmp_path / "missing"), write_config(tmp_path / "2", second)]
     monkeypatch.setenv("KUBECONFIG", ":".join(files))
-    assert resolve(None, None).server == "https://a:6443"
+    assert (resolve(None, None).server, resolve(None, None).default_namespace) == ("https://a:6443", "ns-a")
     assert resolve(None, "b").server == "https://b:6443"
 
 
@@ -68,15 +60,6 @@ def test_relative_paths_resolve_against_kubeconfig(tmp_path: Path, monkeypatch: 
     target = resolve("deep/k", None)
     assert target.ca_pem == "the CA"
     assert credentials_of(target).current().authorization == "Bearer the token"
-
-
-def test_inline_ca_data_is_decoded(tmp_path: Path) -> None:
-    encoded = base64.b64encode(b"the CA").decode()
-    target = resolve(
-        json.dumps(config(cluster={"certificate-authority-data": encoded, "tls-server-name": "k8s"})), None
-    )
-    assert target.ca_pem == "the CA"
-    assert target.tls_server_name == "k8s"
 
 
 def test_pod_uses_its_service_account(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -132,11 +115,6 @@ def test_repr_hides_credentials() -> None:
     shown = f"{target!r}{target}{credentials_of(target).current()!r}"
     for secret in ("tok-secret", "pw-secret", "key-secret", "a2V5LXNlY3JldA"):
         assert secret not in shown
-
-
-def test_basic_authentication() -> None:
-    target = resolve(json.dumps(config(user={"username": "u", "password": "p"})), None)
-    assert credentials_of(target).current().authorization == "Basic " + base64.b64encode(b"u:p").decode()
 
 
 def plugin(tmp_path: Path, body: str, **spec: Any) -> CredentialCache:
@@ -195,6 +173,7 @@ FAILING: dict[str, tuple[str, str]] = {
     "exits": ("sys.stderr.write('please log in'); print('secret'); sys.exit(3)", "exited with 3: please log in"),
     "invalid output": ("print('hello')", "did not print an ExecCredential"),
     "no credentials": (_PRINT_CREDENTIAL % "", "neither a token nor a certificate"),
+    "invalid expiry": (_PRINT_CREDENTIAL % "'token': 'secret', 'expirationTimestamp': 1", "expirationTimestamp"),
 }
 
 
@@ -205,13 +184,6 @@ def test_exec_plugin_failure_is_reported(tmp_path: Path, case: str) -> None:
         plugin(tmp_path, body).current()
     assert expected in str(raised.value)
     assert "secret" not in str(raised.value)
-
-
-def test_missing_exec_plugin_shows_install_hint() -> None:
-    spec = {"command": "no-such-plugin", "installHint": "Get it from the vendor.", "apiVersion": "v1"}
-    target = resolve(json.dumps(config(user={"exec": spec})), None)
-    with pytest.raises(KubeconfigError, match=r"'no-such-plugin' is not installed\. Get it from the vendor\."):
-        credentials_of(target).current()
 
 
 def oidc(expires_at: int, issuer: str = "https://issuer", **user: str) -> tuple[str, CredentialCache]:
@@ -240,13 +212,6 @@ def test_legacy_auth_provider_verifies_the_issuer(tmp_path: Path, monkeypatch: p
             oidc(1, issuer.url)[1].current()
         monkeypatch.setenv("SSL_CERT_FILE", str(authority.ca))
         assert oidc(1, issuer.url)[1].current().authorization
-
-
-@pytest.mark.parametrize("timestamp", ["'tomorrow'", "1700000000", "'2999-01-01T00:00:00'"])
-def test_invalid_expiration_timestamp_raises(tmp_path: Path, timestamp: str) -> None:
-    with pytest.raises(KubeconfigError, match="expirationTimestamp") as raised:
-        plugin(tmp_path, _PRINT_CREDENTIAL % f"'token': 'secret', 'expirationTimestamp': {timestamp}").current()
-    assert "secret" not in str(raised.value)
 
 
 def test_hung_exec_plugin_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

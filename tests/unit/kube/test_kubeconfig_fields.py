@@ -1,6 +1,5 @@
 """Each kubeconfig field is honored for API requests and port-forwards, or refused by name."""
 
-import json
 import threading
 import time
 from contextlib import closing, suppress
@@ -12,7 +11,7 @@ import pytest
 
 from tests.certificates import Authority
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
-from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.fake_api import FakeApi, kubeconfig_for
 from tests.unit.kube.proxy_server import HOST, ProxyServer
 from tests.unit.kube.test_portforward import echo, read_exactly, serving
 from valkeyctl.kube.api.client import Api, connect
@@ -24,13 +23,7 @@ PODS = "/api/v1/namespaces/valkey/pods"
 
 
 def api_for(server: str, cluster: dict[str, Any] | None = None, **user: Any) -> Api:
-    kubeconfig = {
-        "current-context": "c",
-        "contexts": [{"name": "c", "context": {"cluster": "k", "user": "u"}}],
-        "clusters": [{"name": "k", "cluster": {"server": server, **(cluster or {})}}],
-        "users": [{"name": "u", "user": user}],
-    }
-    return connect(json.dumps(kubeconfig), None)
+    return connect(kubeconfig_for(server, cluster, **user), None)
 
 
 def test_impersonation_applies_to_requests_and_port_forwards(fake: FakeApi) -> None:

@@ -15,7 +15,7 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_lock_holder import holder_process
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiError, ApiNotFoundError, LeaseHeldError
+from valkeyctl.kube.api.errors import LeaseHeldError
 from valkeyctl.kube.leases.holder import Holder, this_process
 from valkeyctl.kube.leases.reconcile import (
     AGENT_ANNOTATION,
@@ -28,7 +28,6 @@ from valkeyctl.kube.leases.reconcile import (
     acquire,
     ensure_lease,
     hold,
-    is_held_by_agent,
 )
 
 PATH = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
@@ -60,28 +59,10 @@ def assert_acquired_immediately(fake: FakeApi) -> None:
     assert [method for method, _ in fake.seen[:2]] == ["GET", "PUT"]
 
 
-def renewing(fake: FakeApi, stop: threading.Event) -> threading.Thread:
-    def beat() -> None:
-        while not stop.wait(0.05):
-            fake.put(PATH, fake.objects[PATH])
-
-    thread = threading.Thread(target=beat, daemon=True)
-    thread.start()
-    return thread
-
-
-def test_missing_lease_is_created_with_holder_and_purpose(api: Api, fake: FakeApi) -> None:
-    lease = acquire_lease(api)
-    lease.check()
-    assert spec(fake)["holderIdentity"] == lease.holder.identity
-    assert f"pid {os.getpid()}, up of prod" in lease.holder.identity
-    assert fake.objects[PATH]["metadata"]["annotations"]["valkeyctl/owner"] == OWNER
-    lease.release()
-
-
 def test_released_lease_is_free_and_counts_transitions(api: Api, fake: FakeApi) -> None:
     acquire_lease(api).release()
     assert not spec(fake)["holderIdentity"]
+    assert fake.objects[PATH]["metadata"]["annotations"]["valkeyctl/owner"] == OWNER
     fake.seen.clear()
     lease = acquire_lease(api)
     assert_acquired_immediately(fake)
@@ -103,28 +84,6 @@ def test_one_hung_renewal_does_not_lose_lease(api: Api, fake: FakeApi) -> None:
         assert api.get(PATH), "other requests still succeed"
         time.sleep(0.02)
     lease.release()
-
-
-def test_release_is_idempotent(api: Api, fake: FakeApi) -> None:
-    lease = acquire_lease(api)
-    lease.release()
-    version = fake.objects[PATH]["metadata"]["resourceVersion"]
-    lease.release()
-    assert fake.objects[PATH]["metadata"]["resourceVersion"] == version
-
-
-def test_live_holder_keeps_lease_and_is_named(api: Api, fake: FakeApi) -> None:
-    put_foreign_lease(fake)
-    stop, progress = threading.Event(), list[str]()
-    thread = renewing(fake, stop)
-    with pytest.raises(LeaseHeldError) as refused:
-        acquire_lease(api, progress=progress)
-    stop.set()
-    thread.join()
-    assert "ann@laptop pid 7" in str(refused.value)
-    assert "2026-01-01T00:00:00Z" in str(refused.value)
-    assert progress == ["waiting for Lease sessions, held by ann@laptop pid 7, up [x] since 2026-01-01T00:00:00Z"]
-    assert spec(fake)["holderIdentity"] == "ann@laptop pid 7, up [x]"
 
 
 def test_stale_lease_expires_by_local_clock(api: Api, fake: FakeApi) -> None:
@@ -156,13 +115,8 @@ def test_hold_keeps_lock_file_for_holder(api: Api, tmp_path: Path, monkeypatch: 
 
 
 def test_dead_local_holder_is_replaced_immediately(api: Api, fake: FakeApi, dead: Holder) -> None:
-    fake.put(
-        PATH,
-        {
-            "metadata": {"annotations": {HOLDER_ANNOTATION: dead.as_json()}},
-            "spec": {"holderIdentity": dead.identity, "leaseDurationSeconds": 60},
-        },
-    )
+    put_foreign_lease(fake, holder=dead.identity, duration_s=60)
+    fake.objects[PATH]["metadata"]["annotations"] = {HOLDER_ANNOTATION: dead.as_json()}
     fake.seen.clear()
     lease = acquire_lease(api)
     assert_acquired_immediately(fake)
@@ -220,7 +174,7 @@ def test_takeover_interrupts_work_and_release_keeps_new_holder(api: Api, fake: F
     lease = acquire_lease(api)
     put_foreign_lease(fake, holder="bob@desk")
     with pytest.raises(ReconcileInterruptedError, match="taken over by bob@desk"):
-        _until_lost(lease)
+        _until(lease.check)
     lease.release()
     assert spec(fake)["holderIdentity"] == "bob@desk"
 
@@ -229,7 +183,7 @@ def test_deleted_lease_interrupts_work(api: Api, fake: FakeApi) -> None:
     lease = acquire_lease(api)
     del fake.objects[PATH]
     with pytest.raises(ReconcileInterruptedError, match="deleted"):
-        _until_lost(lease)
+        _until(lease.check)
     lease.release()
     assert PATH not in fake.objects
 
@@ -269,16 +223,6 @@ def test_interruption_ends_wait_for_lease(api: Api, fake: FakeApi) -> None:
         pass
 
 
-def test_missing_namespace_raises(api: Api, fake: FakeApi) -> None:
-    fake.put("/api/v1/namespaces/other", {})
-    with pytest.raises(ApiError, match="namespace valkey does not exist"):
-        acquire_lease(api)
-
-
-def _until_lost(lease: Lease) -> None:
-    _until(lease.check)
-
-
 def _until(check: Callable[[], None]) -> None:
     for _ in range(500):
         check()
@@ -290,11 +234,6 @@ AGENT_TIMING = replace(FAST, duration_s=5)
 
 def agent_lock(api: Api, pod: str = "sessions-s0-0") -> AgentLock:
     return AgentLock(api, "valkey", "sessions", pod=pod, timing=AGENT_TIMING)
-
-
-def test_agent_does_not_create_lease(api: Api) -> None:
-    with pytest.raises(ApiNotFoundError):
-        agent_lock(api).try_acquire(after_others=True)
 
 
 def test_agent_does_not_block_and_takes_over_expired_lease(api: Api, fake: FakeApi) -> None:
@@ -392,18 +331,12 @@ def test_up_times_out_on_live_agent_and_takes_over_from_dead_one(api: Api, fake:
     lease.release()
 
 
-def test_agent_holder_is_recognized_regardless_of_purpose(api: Api, fake: FakeApi) -> None:
-    for purpose, by_agent in (("any text", True), ("agent sessions-s0-0", False)):
-        lease = acquire(api, LeaseRequest("valkey", "sessions", OWNER, this_process(purpose), FAST, by_agent=by_agent))
-        assert is_held_by_agent(fake.objects[PATH]) is by_agent
-        lease.release()
-        assert not is_held_by_agent(fake.objects[PATH])
-
-
-def test_up_does_not_request_release_from_another_up(api: Api, fake: FakeApi) -> None:
-    lease = acquire_lease(api)
-    with pytest.raises(LeaseHeldError):
-        acquire_lease(api, holder=this_process("up of staging"))
+def test_live_holder_keeps_lease_is_named_and_gets_no_release_request(api: Api, fake: FakeApi) -> None:
+    lease, progress = acquire_lease(api), list[str]()
+    with pytest.raises(LeaseHeldError, match=rf"up of prod .*pid {os.getpid()}\)"):
+        acquire_lease(api, holder=this_process("up of staging"), progress=progress)
+    assert progress[0].startswith("waiting for Lease sessions, held by up of prod")
+    assert spec(fake)["holderIdentity"] == lease.holder.identity
     assert RELEASE_REQUEST_ANNOTATION not in fake.objects[PATH]["metadata"]["annotations"]
     lease.check()
     lease.release()

@@ -54,13 +54,6 @@ def test_a_holder_is_gone_only_after_it_is_killed(lock_folder: Path) -> None:
     assert holder.is_dead(), "a check by `status` must not hide the death from the next `up`"
 
 
-def test_a_holder_in_the_same_process_is_alive_and_removes_its_file(lock_folder: Path) -> None:
-    with locked_holder("up") as holder:
-        assert len(list(lock_folder.iterdir())) == 1
-        assert not holder.is_dead()
-    assert list(lock_folder.iterdir()) == []
-
-
 @pytest.mark.usefixtures("lock_folder")
 def test_a_holder_without_a_lock_file_here_is_never_gone() -> None:
     """It may run on another machine with the same host name."""

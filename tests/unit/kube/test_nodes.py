@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import Object, pod, unschedulable
+from tests.unit.kube.pod_builders import Object, pod
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.placement.tolerance import Placement
 from valkeyctl.kube.api.client import Api
@@ -35,12 +35,6 @@ def test_each_node_is_read_once_and_zone_is_optional(api: Api, fake: FakeApi) ->
         "node3 is deleted"
     )
     assert node_requests(fake) == [f"/api/v1/nodes/node{number}" for number in (1, 2, 3)]
-
-
-def test_unscheduled_pod_has_no_placement(api: Api, fake: FakeApi) -> None:
-    put_node(fake, "node2", zone="south")
-    placed = placement_of(api, states(unschedulable(0, 0, "Insufficient cpu"), pod(1)))
-    assert placed == Placement({Member(1, 0): "node2"}, {"node2": "south"})
 
 
 def test_zone_label_on_pods_avoids_reading_nodes(api: Api, fake: FakeApi) -> None:

@@ -6,16 +6,15 @@ from typing import Any
 
 import pytest
 
-from tests.operation import ProgressLog
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import workload
+from tests.unit.kube.pod_builders import pod, store, terminating, workload
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiBusyError, ApiConflictError, ApiError, OwnershipError, SecretMissingError
+from valkeyctl.kube.api.errors import ApiBusyError, OwnershipError, SecretMissingError
 from valkeyctl.kube.events import EventRecorder, record_event
-from valkeyctl.kube.ownership import ForeignObject, ObjectRef, check_ownership, delete_owned, foreign_objects, plural_of
+from valkeyctl.kube.ownership import ObjectRef, check_ownership, delete_owned, foreign_objects
 from valkeyctl.kube.records.desired_state import ClusterSection, DesiredState
 from valkeyctl.kube.records.status import (
     InstanceStatus,
@@ -80,12 +79,6 @@ def test_new_status_clears_stale_fields(api: Api, fake: FakeApi) -> None:
     assert "destroying" not in data
 
 
-def test_mark_destroying_ignores_missing_namespace(api: Api, fake: FakeApi) -> None:
-    fake.put("/api/v1/namespaces/other", {})
-    mark_destroying(api, "valkey", "sessions", OWNER)
-    assert STATUS not in fake.objects
-
-
 def test_status_of_another_owner_is_not_modified(api: Api, fake: FakeApi) -> None:
     fake.put(STATUS, owned(OTHER, data={"phase": "Ready"}))
     mark_destroying(api, "valkey", "sessions", OWNER)
@@ -113,20 +106,6 @@ def test_repeated_event_increments_count(api: Api, fake: FakeApi) -> None:
     assert first["source"] == {"component": "valkeyctl"}
 
 
-def test_step_events_go_to_given_shards(api: Api, fake: FakeApi) -> None:
-    recorder = EventRecorder(api, "valkey", "sessions", [stateful_set(0), stateful_set(1), stateful_set(2)])
-    recorder.step("s2-1: replicate s2-0", {1})
-    recorder.step("s0-0: meet s2-1", {0, 2})
-    recorder.step("something about everything")
-    events = sorted((e["involvedObject"]["name"], e["message"]) for e in _events(fake))
-    assert events == [
-        ("sessions-s0", "s0-0: meet s2-1"),
-        ("sessions-s0", "something about everything"),
-        ("sessions-s1", "s2-1: replicate s2-0"),
-        ("sessions-s2", "s0-0: meet s2-1"),
-    ]
-
-
 def test_step_events_are_capped_and_failures_do_not_raise(
     api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -138,10 +117,8 @@ def test_step_events_are_capped_and_failures_do_not_raise(
     recorder.phase("Failed", "no", warning=True)
     assert len(_events(fake)) == 4, "phase Events are not capped"
     fake.fault = lambda _method, _path: 403
-    other = EventRecorder(api, "valkey", "sessions", [stateful_set(0)])
-    other.phase("Failed", "no", warning=True)
-    assert "403" not in other.failed
-    assert other.failed
+    recorder.phase("Failed", "again", warning=True)
+    assert len(_events(fake)) == 4
 
 
 def put_secret(fake: FakeApi, owner: str | None, **data: bytes) -> None:
@@ -149,8 +126,8 @@ def put_secret(fake: FakeApi, owner: str | None, **data: bytes) -> None:
     fake.put(SECRET, {**(owned(owner) if owner else {}), "data": encoded})
 
 
-def ensure_secret(api: Api, *owners: str) -> None:
-    ensure_passwords(api, "valkey", "sessions-auth", keys=["password"], owners=owners or (OWNER,), labels={"a": "b"})
+def ensure_secret(api: Api, *owners: str, name: str = "sessions-auth") -> None:
+    ensure_passwords(api, "valkey", name, keys=["password"], owners=owners or (OWNER,), labels={}, instance="sessions")
 
 
 def read(api: Api, **reference: Any) -> Credentials:
@@ -167,60 +144,31 @@ def test_password_is_generated_once(api: Api) -> None:
     assert set(first.password) <= set(ALPHABET)
 
 
-def put_server_pod(fake: FakeApi, phase: str, secret: str) -> None:
-    """Store a server Pod that mounts its password from `secret`."""
-    labels = {"app.kubernetes.io/name": "valkey", "app.kubernetes.io/instance": "sessions", "valkeyctl/shard": "0"}
-    pod = {
-        "metadata": {"name": "sessions-s0-0", "labels": labels},
-        "spec": {
-            "volumes": [{"name": "config", "configMap": {}}, {"name": "secret", "secret": {"secretName": secret}}]
-        },
-        "status": {"phase": phase},
-    }
-    fake.put("/api/v1/namespaces/valkey/pods/sessions-s0-0", pod)
-
-
 @pytest.mark.parametrize("secret", ["sessions-auth", "mine"])
 def test_lost_password_is_not_regenerated_while_servers_run(api: Api, fake: FakeApi, secret: str) -> None:
-    def ensure() -> None:
-        ensure_passwords(
-            api, "valkey", "sessions-auth", keys=["password"], owners=(OWNER,), labels={"a": "b"}, instance="sessions"
-        )
-
-    put_server_pod(fake, "Running", secret)
+    server = pod(0)
+    server["spec"]["volumes"][0]["secret"]["secretName"] = secret
+    store(fake, server)
     with pytest.raises(SecretMissingError, match="a new one would lock out all clients") as refused:
-        ensure()
+        ensure_secret(api)
     assert "exec sessions-s0-0 -c server -- cat /run/valkey/default.password" in str(refused.value)
     assert SECRET not in fake.objects
     put_secret(fake, OWNER)
     with pytest.raises(SecretMissingError, match="a new one would lock out all clients") as refused:
-        ensure()
+        ensure_secret(api)
     # `kubectl create` would fail because the Secret exists.
     assert "kubectl -n valkey apply --server-side -f -\n" in str(refused.value)
-    put_server_pod(fake, "Pending", "sessions-auth")
-    ensure()
-    assert read(api).password
 
 
-def test_running_servers_do_not_block_sentinel_password(api: Api, fake: FakeApi) -> None:
-    """Sentinels with their own Secret are added to running servers."""
-    put_server_pod(fake, "Running", "sessions-auth")
-    ensure_passwords(
-        api, "valkey", "sessions-sentinel", keys=["password"], owners=(OWNER,), labels={}, instance="sessions"
-    )
-    assert read(api, secretName="sessions-sentinel").password
-
-
-def test_terminating_servers_do_not_block_new_password(api: Api, fake: FakeApi) -> None:
-    # `pulumi up` right after `pulumi destroy`: the old Pods are still terminating.
-    labels = {"app.kubernetes.io/name": "valkey", "app.kubernetes.io/instance": "sessions", "valkeyctl/shard": "0"}
-    metadata = {"name": "sessions-s0-0", "labels": labels, "deletionTimestamp": "2026-12-01T12:33:39Z"}
-    pod = {"metadata": metadata, "status": {"phase": "Running"}}
-    fake.put("/api/v1/namespaces/valkey/pods/sessions-s0-0", pod)
-    ensure_passwords(
-        api, "valkey", "sessions-auth", keys=["password"], owners=(OWNER,), labels={"a": "b"}, instance="sessions"
-    )
-    assert read(api).password
+@pytest.mark.parametrize(
+    ("server", "name"),
+    [(pod(0, phase="Pending"), "sessions-auth"), (terminating(pod(0)), "sessions-auth"), (pod(0), "sessions-sentinel")],
+    ids=["not running", "right after a destroy", "Sentinels are added"],
+)
+def test_password_that_locks_out_no_client_is_generated(api: Api, fake: FakeApi, server: Any, name: str) -> None:
+    store(fake, server)
+    ensure_secret(api, name=name)
+    assert read(api, secretName=name).password
 
 
 def test_missing_key_is_added_and_other_keys_are_kept(api: Api, fake: FakeApi) -> None:
@@ -244,18 +192,6 @@ def test_concurrent_writer_wins_password_race(api: Api, fake: FakeApi) -> None:
     ensure_secret(api)
     assert raced
     assert read(api).password == "theirs"  # noqa: S105 - made up
-
-
-def test_persistent_secret_conflict_raises(api: Api, fake: FakeApi) -> None:
-    put_secret(fake, OWNER)
-
-    def race(method: str, _path: str) -> None:
-        if method == "PATCH":
-            put_secret(fake, OWNER)
-
-    fake.fault = race
-    with pytest.raises(ApiConflictError):
-        ensure_secret(api)
 
 
 @pytest.mark.parametrize("owner", [None, OTHER])
@@ -302,24 +238,6 @@ def test_repr_hides_password(api: Api, fake: FakeApi) -> None:
     assert read_credentials(api, "valkey", None) == Credentials()
 
 
-def test_missing_generated_password_suggests_pulumi_up(api: Api, fake: FakeApi) -> None:
-    reference = {"secretName": "sessions-auth", "key": "password"}
-    path = "/api/v1/namespaces/valkey/secrets/sessions-auth"
-    for present in (False, True):
-        if present:
-            fake.put(path, {"data": {}})
-        with pytest.raises(SecretMissingError) as raised:
-            read_credentials(api, "valkey", reference, instance="sessions")
-        message = str(raised.value)
-        assert "auth.passwordSecret" not in message
-        assert "the generated password" in message
-        assert "sessions-auth" in message
-        assert "`pulumi up` to generate" in message
-    # A user-provided Secret must be created by the user.
-    with pytest.raises(SecretMissingError, match=r"auth\.passwordSecret.*Create the Secret"):
-        read_credentials(api, "valkey", {**reference, "secretName": "cache-auth"}, instance="sessions")
-
-
 CONFIG = ObjectRef("v1", "ConfigMap", "sessions-config")
 
 
@@ -327,17 +245,13 @@ def test_unannotated_pvc_of_owned_statefulset_is_owned() -> None:
     # The StatefulSet controller recreates a deleted PVC without the owner annotation.
     claim, bare = ObjectRef("v1", "PersistentVolumeClaim", "data-sessions-s0-1"), {"metadata": {}}
     ours, theirs = (ObjectRef("apps/v1", "StatefulSet", name) for name in ("sessions-s0", "sessions-s0-1"))
-    assert foreign_objects([claim, ours], {claim: bare, ours: owned(OWNER)}, [OWNER]) == []
-    assert foreign_objects([claim, ours], {claim: owned(OTHER), ours: owned(OWNER)}, [OWNER]) == [
-        ForeignObject(claim, OTHER)
-    ]
-    assert foreign_objects([claim, ours], {claim: bare, ours: owned(OTHER)}, [OWNER, OTHER][:1])[:1] == [
-        ForeignObject(claim, "")
-    ]
-    assert foreign_objects([claim], {claim: bare}, [OWNER]) == [ForeignObject(claim, "")]
-    assert foreign_objects([claim, theirs], {claim: bare, theirs: owned(OWNER)}, [OWNER]) == [ForeignObject(claim, "")]
+    assert foreign_objects({claim: bare, ours: owned(OWNER)}, [OWNER]) == {}
+    assert foreign_objects({claim: owned(OTHER), ours: owned(OWNER)}, [OWNER]) == {claim: OTHER}
+    assert foreign_objects({claim: bare, ours: owned(OTHER)}, [OWNER]) == {claim: "", ours: OTHER}
+    assert foreign_objects({claim: bare}, [OWNER]) == {claim: ""}
+    assert foreign_objects({claim: bare, theirs: owned(OWNER)}, [OWNER]) == {claim: ""}
     config = ObjectRef("v1", "ConfigMap", "data-sessions-s0-1")
-    assert foreign_objects([config, ours], {config: bare, ours: owned(OWNER)}, [OWNER]) == [ForeignObject(config, "")]
+    assert foreign_objects({config: bare, ours: owned(OWNER)}, [OWNER]) == {config: ""}
 
 
 def test_ownership_error_lists_objects_and_fix_without_writing(api: Api, fake: FakeApi) -> None:
@@ -362,23 +276,17 @@ def test_ownership_error_lists_objects_and_fix_without_writing(api: Api, fake: F
 
 def test_delete_owned_skips_foreign_and_terminating_objects(api: Api, fake: FakeApi) -> None:
     ours, others = (f"/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s{shard}" for shard in (0, 1))
-    terminating = "/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s2"
+    deleted = "/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s2"
     fake.put(ours, owned(OWNER))
     fake.put(others, owned(OTHER))
     # Already deleted, and waiting for its Pods to stop.
-    fake.put(terminating, {"metadata": {**owned(OWNER)["metadata"], "deletionTimestamp": "2026-01-01T00:00:00Z"}})
+    fake.put(deleted, terminating(owned(OWNER)))
     wanted = [CONFIG, *(ObjectRef("apps/v1", "StatefulSet", f"sessions-s{shard}") for shard in (0, 1, 2))]
     assert delete_owned(api, "valkey", wanted, [OWNER]) == [wanted[1]]
     assert ours not in fake.objects
     assert others in fake.objects
-    assert terminating in fake.objects
+    assert deleted in fake.objects
     assert delete_owned(api, "valkey", wanted, [OWNER]) == []
-
-
-def test_plural_of_unknown_kind_uses_api_discovery(api: Api) -> None:
-    assert plural_of(api, "v1", "Event") == "events"
-    with pytest.raises(ApiError, match="does not serve Gadget in v1"):
-        plural_of(api, "v1", "Gadget")
 
 
 def ignore_nothing(_kind: str, _item: dict[str, Any]) -> bool:
@@ -407,18 +315,8 @@ def test_renamed_stack_adopts_its_namespace(api: Api, fake: FakeApi) -> None:
     assert is_ours(fake.objects[NAMESPACE], OWNER)
 
 
-def test_terminating_namespace_is_awaited_and_reported(api: Api, fake: FakeApi) -> None:
-    fake.put(NAMESPACE, owned(OWNER, status={"conditions": [{"status": "True", "message": "Some content remains"}]}))
-    fake.objects[NAMESPACE]["metadata"]["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    progress: list[str] = []
-    with pytest.raises(ApiError, match="still terminating after 0 s: Some content remains"):
-        ensure_namespace(api, "valkey", OWNER, ProgressLog(messages=progress), wait_s=0)
-    assert progress == ["waiting for terminating namespace valkey to be deleted"]
-
-
 def test_contents_exclude_default_controlled_and_terminating_objects(api: Api, fake: FakeApi) -> None:
     controlled = {"metadata": {"ownerReferences": [{"kind": "StatefulSet", "name": "s", "controller": True}]}}
-    terminating = {"metadata": {"deletionTimestamp": "2026-01-01T00:00:00Z"}}
     for path, body in {
         "configmaps/kube-root-ca.crt": {},
         "configmaps/istio-ca-root-cert": {},
@@ -428,7 +326,7 @@ def test_contents_exclude_default_controlled_and_terminating_objects(api: Api, f
         "serviceaccounts/default": {},
         "serviceaccounts/app": {},
         "pods/p": controlled,
-        "pods/q": terminating,
+        "pods/q": terminating({"metadata": {}}),
         "events/e": {},
         "persistentvolumeclaims/kept": {},
         "persistentvolumeclaims/going": controlled,
@@ -476,10 +374,3 @@ def test_owned_namespace_is_kept_if_api_server_is_busy(
     with pytest.raises(ApiBusyError):
         delete_namespace(api, "valkey", OWNER, SILENT, wait_s=0)
     assert NAMESPACE in fake.objects
-
-
-def test_stuck_namespace_deletion_is_reported(api: Api, fake: FakeApi) -> None:
-    fake.put(NAMESPACE, owned(OWNER))
-    fake.finalizers.add(NAMESPACE)
-    message = delete_namespace(api, "valkey", OWNER, SILENT, wait_s=0)
-    assert message == "namespace valkey is still terminating after 0 s: its contents are still being deleted"

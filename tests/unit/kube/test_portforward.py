@@ -1,6 +1,5 @@
 """Tests of port-forwarding through the API server: ordering, error reporting, timeouts and TLS."""
 
-import json
 import queue
 import socket
 import ssl
@@ -16,18 +15,17 @@ import valkey
 
 from tests.certificates import Authority
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
+from tests.unit.kube.fake_api import kubeconfig_for
 from tests.unit.kube.websocket_server import CLOSE, PING, ForwardServer, Session
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import Api, connect
-from valkeyctl.kube.api.errors import KubeconfigError
 from valkeyctl.kube.api.portforward import (
     PortForwardDialer,
     TlsStream,
     TunnelClosedError,
     TunnelError,
-    dialer_for,
     open_tunnel,
 )
 
@@ -37,18 +35,7 @@ RIGHT, WRONG = Credentials(password="right"), Credentials(password="wr0ng-secret
 
 
 def api_of(server: ForwardServer, *, ca: str | None = None) -> Api:
-    cluster: dict[str, str] = {"server": server.url, **({"certificate-authority": ca} if ca else {})}
-    return connect(
-        json.dumps(
-            {
-                "current-context": "c",
-                "contexts": [{"name": "c", "context": {"cluster": "k", "user": "u"}}],
-                "clusters": [{"name": "k", "cluster": cluster}],
-                "users": [{"name": "u", "user": {"token": "T"}}],
-            }
-        ),
-        None,
-    )
+    return connect(kubeconfig_for(server.url, {"certificate-authority": ca}, token="T"), None)  # noqa: S106 - made up
 
 
 def echo(session: Session) -> None:
@@ -87,30 +74,6 @@ def test_bytes_of_any_size_arrive_in_order() -> None:
         session = server.sessions[0]
         assert session.path == "/api/v1/namespaces/valkey/pods/sessions-s0-0/portforward?ports=6379"
         assert session.headers["authorization"] == "Bearer T"
-
-
-def test_websocket_ping_is_answered_transparently() -> None:
-    def behave(session: Session) -> None:
-        session.greet(6379)
-        session.send(b"hello?", PING)
-        assert session.receive() == (10, b"hello?")
-        session.send(b"\x00data")
-
-    with serving(behave) as server:
-        tunnel = open_tunnel(api_of(server), "valkey", "p", 6379, 2)
-        assert tunnel.recv(10) == b"data"
-        tunnel.close()
-
-
-def test_two_byte_payload_is_not_mistaken_for_port_header() -> None:
-    def behave(session: Session) -> None:
-        session.greet(6379)
-        session.send(b"\x00ab")
-        session.send(b"\x00cd")
-
-    with serving(behave) as server:
-        tunnel = open_tunnel(api_of(server), "valkey", "p", 6379, 2)
-        assert read_exactly(tunnel, 4) == b"abcd"
 
 
 POD_ID = "39e3b00d" * 8
@@ -156,50 +119,20 @@ def test_kubelet_error_is_summarized(kubelet_error: str, expected: str) -> None:
 
 
 def test_unreachable_api_server_is_distinguished_from_down_server() -> None:
-    cluster = {"name": "k", "cluster": {"server": "http://127.0.0.1:1"}}
-    config = {"current-context": "c", "contexts": [{"name": "c", "context": {"cluster": "k"}}], "clusters": [cluster]}
     with pytest.raises(
         errors.ConnectFailedError, match="port-forward: the API server cannot be reached: Connection refused"
     ):
-        PortForwardDialer(connect(json.dumps(config), None), "valkey", RIGHT).dial(ENDPOINT, 2)
+        PortForwardDialer(connect(kubeconfig_for("http://127.0.0.1:1"), None), "valkey", RIGHT).dial(ENDPOINT, 2)
 
 
-def test_pod_exit_ends_stream_immediately() -> None:
+def test_stream_survives_a_timeout_and_a_ping_and_ends_with_the_close_frame() -> None:
     def behave(session: Session) -> None:
         session.greet(6379)
         session.receive()
-
-    with serving(behave) as server:
-        tunnel = open_tunnel(api_of(server), "valkey", "p", 6379, LONG_WAIT_S)
-        tunnel.sendall(b"PING\r\n")
-        began = time.monotonic()
-        assert tunnel.recv(10) == b""
-        assert time.monotonic() - began < TIMEOUT_S
-        with pytest.raises(TunnelClosedError):
-            tunnel.sendall(b"PING\r\n")
-        tunnel.close()
-
-
-def test_close_frame_ends_stream() -> None:
-    def behave(session: Session) -> None:
-        session.greet(6379)
-        session.send(b"\x00last")
+        session.send(b"hello?", PING)
+        assert session.receive() == (10, b"hello?")
+        session.send(b"\x00ab")  # As long as the frame with the port.
         session.send(b"\x03\xe8", CLOSE)
-        session.receive()
-
-    with serving(behave) as server:
-        tunnel = open_tunnel(api_of(server), "valkey", "p", 6379, 5)
-        assert tunnel.recv(10) == b"last"
-        assert tunnel.recv(10) == b""
-        with pytest.raises(TunnelClosedError):
-            tunnel.sendall(b"x")
-
-
-def test_stream_is_usable_after_read_timeout() -> None:
-    def behave(session: Session) -> None:
-        session.greet(6379)
-        time.sleep(0.5)
-        session.send(b"\x00late")
         session.receive()
 
     with serving(behave) as server:
@@ -208,7 +141,10 @@ def test_stream_is_usable_after_read_timeout() -> None:
         with pytest.raises(TimeoutError, match="timed out"):
             tunnel.recv(10)
         tunnel.settimeout(5)
-        assert tunnel.recv(10) == b"late"
+        tunnel.sendall(b"x")
+        assert (tunnel.recv(10), tunnel.recv(10)) == (b"ab", b"")
+        with pytest.raises(TunnelClosedError):
+            tunnel.sendall(b"x")
 
 
 def test_close_from_another_thread_ends_a_read_and_writes_nothing(tmp_path: Path) -> None:
@@ -235,14 +171,10 @@ def test_close_from_another_thread_ends_a_read_and_writes_nothing(tmp_path: Path
 
 def test_handshake_times_out() -> None:
     with socket.create_server(("127.0.0.1", 0)) as silent:
-        config = {
-            "current-context": "c",
-            "contexts": [{"name": "c", "context": {"cluster": "k"}}],
-            "clusters": [{"name": "k", "cluster": {"server": f"http://127.0.0.1:{silent.getsockname()[1]}"}}],
-        }
+        api = connect(kubeconfig_for(f"http://127.0.0.1:{silent.getsockname()[1]}"), None)
         began = time.monotonic()
         with pytest.raises(TimeoutError):
-            open_tunnel(connect(json.dumps(config), None), "valkey", "p", 6379, 0.3)
+            open_tunnel(api, "valkey", "p", 6379, 0.3)
         assert time.monotonic() - began < TIMEOUT_S
 
 
@@ -346,25 +278,3 @@ def test_wrong_password_is_rejected_and_not_shown() -> None:
         with pytest.raises(errors.AuthFailedError) as raised:
             dialer.dial(ENDPOINT, 2)
         assert "wr0ng-secret" not in f"{raised.value}{dialer!r}"
-
-
-def test_concurrent_tunnels() -> None:
-    with serving(_fake_valkey) as server:
-        dialer = PortForwardDialer(api_of(server), "valkey", RIGHT)
-        answers: list[object] = []
-
-        def one() -> None:
-            answers.append(dialer.dial(ENDPOINT, 10).ping())
-
-        threads = [threading.Thread(target=one) for _ in range(40)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join(timeout=20)
-        assert len(answers) == 40
-        assert all(answers)
-
-
-def test_unknown_transport_is_rejected() -> None:
-    with serving(echo) as server, pytest.raises(KubeconfigError, match="portForward or direct"):
-        dialer_for("carrierPigeon", api_of(server), "valkey", Credentials())

@@ -13,13 +13,12 @@ from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.pod_builders import PODS, SETS
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.connection.tls import Certificates
-from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.sentinel.model import sentinel
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError, UntrustedStatusError
-from valkeyctl.kube.pods.discovery import SentinelDiscovery, SentinelHosts
+from valkeyctl.kube.pods.discovery import SentinelDiscovery
 from valkeyctl.kube.records.desired_state import GroupMembers, SentinelConfig
-from valkeyctl.kube.sentinels import previous_sentinel_access_of, sentinel_spec, trusted_sentinel_config
+from valkeyctl.kube.sentinels import previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.props import parse_sentinel_config
 
 LABELS = {"app.kubernetes.io/name": "valkey-sentinel", "app.kubernetes.io/instance": "sessions"}
@@ -60,7 +59,7 @@ def discovery(api: Api, fake: FakeApi) -> SentinelDiscovery:
 @pytest.mark.parametrize(
     "changed",
     [
-        {"set": None, "hosts": ["elsewhere.example:26379"]},
+        {"set": "payments"},
         {"credentials": {"user": "_operator", "secretName": "payments", "key": "password"}},
         {"monitor_as": {"user": "_sentinel", "secretName": "payments", "key": "password"}},
         {"namespace": "elsewhere"},
@@ -84,16 +83,6 @@ def test_replica_count_and_quorum_do_not_change_set_identity() -> None:
     assert not config.is_same_set(replace(config, namespace="other"))
     assert not config.is_same_set(replace(config, name="other.sessions"))
     assert not config.is_same_set(None)
-
-
-def test_sentinel_spec_uses_stable_dns_names() -> None:
-    members = GroupMembers("valkey", "sessions", 1, 6379, None)
-    config = parse_sentinel_config(INPUTS, "valkey")
-    assert config is not None
-    spec = sentinel_spec(config, members, Credentials("_sentinel", "secret"), (sentinel(3),))
-    assert spec.servers[Member(0, 1)] == Address("sessions-s0-1.sessions-headless.valkey.svc", 6379)
-    assert (spec.user, spec.authenticated, spec.leaving) == ("_sentinel", True, (sentinel(3),))
-    assert "secret" not in repr(spec)
 
 
 def test_server_certificates_replace_deleted_sentinel_tls_secret(
@@ -137,12 +126,3 @@ def test_no_sentinels_without_statefulset(api: Api, fake: FakeApi) -> None:
     fake.put(f"{PODS}/sessions-sentinel-0", pod(0))
     discovery = SentinelDiscovery(api, "valkey", "sessions-sentinel")
     assert (discovery(), discovery.existing_members()) == ({}, ())
-
-
-def test_external_sentinels_are_found_by_host() -> None:
-    found = SentinelHosts(("one.example:26379", "[2001:db8::1]:26380"))()
-    assert found[sentinel(1)].address == "2001:db8::1"
-    assert (found[sentinel(0)].address, found[sentinel(0)].port) == ("one.example", 26379)
-    assert SentinelConfig(name="a", hosts=("[2001:db8::1]:26380",), replicas=1, quorum=1).addresses[0] == Address(
-        "2001:db8::1", 26380
-    )

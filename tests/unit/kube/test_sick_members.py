@@ -10,10 +10,9 @@ import pytest
 from tests.unit.kube.pod_builders import pod
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Unreachable, UnreachableReason
 from valkeyctl.kube.labels import MAX_FAILED_STARTS
-from valkeyctl.kube.pods.diagnosis import overload_advice, suggest_fixes
+from valkeyctl.kube.pods.diagnosis import suggest_fixes
 from valkeyctl.kube.pods.state import DATA_DAMAGED, START_HELD, PodState, pod_state_of
 from valkeyctl.operations.pods.watch import OVERLOAD_TIMEOUT_S, check_overloaded
 from valkeyctl.operations.rollout.evict import _crashes_on_old_config
@@ -74,10 +73,6 @@ def test_update_fails_with_a_fix_once_the_agent_has_had_time(reason: Unreachable
         check_overloaded("valkey", [unreachable(reason, OVERLOAD_TIMEOUT_S)])
     assert fix in raised.value.remedy
     assert "allowDataLoss" not in str(raised.value)
-
-
-def test_full_sentinel_gets_no_advice_about_the_servers_config() -> None:
-    assert not overload_advice("valkey", [unreachable(UnreachableReason.TOO_MANY_CLIENTS, 0, Sentinel(0, 0))])
 
 
 @pytest.mark.parametrize(("container", "log"), [(BACKING_OFF, BAD_AOF), (HELD, BAD_AOF), (HELD, "")])

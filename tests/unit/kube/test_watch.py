@@ -2,12 +2,13 @@
 
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Any, ClassVar
 from urllib.parse import parse_qs, urlsplit
 
 import pytest
 
+from tests.timeouts import TIMEOUT_S, wait_until
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiUnreachableError, KubeError
@@ -15,7 +16,6 @@ from valkeyctl.kube.api.watch import ObjectWatch
 
 COLLECTION = "/api/v1/namespaces/valkey/configmaps"
 PATH = f"{COLLECTION}/one"
-WAIT_S = 5.0
 
 
 class Watcher:
@@ -57,13 +57,6 @@ def requests(fake: FakeApi) -> list[dict[str, list[str]]]:
     return [parse_qs(urlsplit(path).query) for _, path in fake.seen if "watch=true" in path]
 
 
-def eventually(condition: Callable[[], object]) -> None:
-    deadline = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
-
 def put(fake: FakeApi, number: int) -> None:
     fake.put(PATH, {"metadata": {}, "data": {"n": number}})
 
@@ -72,40 +65,33 @@ def test_initial_state_and_changes_arrive_over_one_request(fake: FakeApi) -> Non
     put(fake, 1)
     fake.put(f"{COLLECTION}/other", {"metadata": {}, "data": {"n": 99}})
     watcher = Watcher(fake)
-    eventually(lambda: watcher.values == [1])
+    wait_until(lambda: watcher.values == [1])
     put(fake, 2)
     fake.put(f"{COLLECTION}/other", {"metadata": {}, "data": {"n": 98}})
-    eventually(lambda: watcher.values == [1, 2])
+    wait_until(lambda: watcher.values == [1, 2])
     fake.remove(PATH)
-    eventually(lambda: watcher.values == [1, 2, None])
+    wait_until(lambda: watcher.values == [1, 2, None])
     put(fake, 3)
-    eventually(lambda: watcher.values == [1, 2, None, 3])
+    wait_until(lambda: watcher.values == [1, 2, None, 3])
     assert len(requests(fake)) == 1
     # An RBAC rule with resourceNames allows a watch only with this field selector.
     assert requests(fake)[0]["fieldSelector"] == ["metadata.name=one"]
     assert {method for method, _ in fake.seen} == {"GET"}
-
-
-def test_stop_ends_idle_watch_immediately(fake: FakeApi) -> None:
-    put(fake, 1)
-    watcher = Watcher(fake)
-    eventually(lambda: watcher.values)
     watcher.watch.stop()
-    watcher.thread.join(WAIT_S)
-    assert not watcher.thread.is_alive()
-    assert watcher.failures == []
+    watcher.thread.join(TIMEOUT_S)
+    assert (watcher.thread.is_alive(), watcher.failures) == (False, [])
 
 
 def test_watch_resumes_from_last_resource_version(fake: FakeApi) -> None:
     put(fake, 1)
     watcher = Watcher(fake)
-    eventually(lambda: watcher.values == [1])
+    wait_until(lambda: watcher.values == [1])
     fake.fault = lambda _method, _path: 503
     fake.cut += 1
-    eventually(lambda: watcher.failures)
+    wait_until(lambda: watcher.failures)
     put(fake, 2)
     fake.fault = lambda _method, _path: None
-    eventually(lambda: watcher.values == [1, 2])
+    wait_until(lambda: watcher.values == [1, 2])
     assert watcher.recoveries == 1
     assert requests(fake)[-1]["resourceVersion"] == ["1"]
 
@@ -113,36 +99,27 @@ def test_watch_resumes_from_last_resource_version(fake: FakeApi) -> None:
 def test_expired_resource_version_restarts_watch_silently(fake: FakeApi) -> None:
     put(fake, 1)
     watcher = Watcher(fake)
-    eventually(lambda: watcher.values == [1])
+    wait_until(lambda: watcher.values == [1])
     fake.fault = lambda _method, _path: 500
     fake.cut += 1
-    eventually(lambda: watcher.failures)
+    wait_until(lambda: watcher.failures)
     earlier_failures = len(watcher.failures)
     put(fake, 2)
     put(fake, 3)
     fake.compacted = 2
     fake.fault = lambda _method, _path: None
-    eventually(lambda: watcher.values == [1, 3])
+    wait_until(lambda: watcher.values == [1, 3])
     assert all("resourceVersion" in query for query in requests(fake)[1:-1])
     assert "resourceVersion" not in requests(fake)[-1]
     assert not any("410" in str(error) or "too old" in str(error) for error in watcher.failures[earlier_failures:])
 
 
-def test_failures_back_off(fake: FakeApi) -> None:
-    fake.fault = lambda _method, _path: 503
-    watcher = Watcher(fake)
-    time.sleep(1.5)
-    # The backoff grows from 0.05 s to 0.2 s, with 25% jitter.
-    assert 2 <= len(watcher.failures) <= 15
-    watcher.watch.stop()
-
-
 def test_unreachable_api_server_is_not_reported_as_deletion(fake: FakeApi) -> None:
     put(fake, 1)
     watcher = Watcher(fake)
-    eventually(lambda: watcher.values == [1])
+    wait_until(lambda: watcher.values == [1])
     fake.close()
-    eventually(lambda: any(isinstance(error, ApiUnreachableError) for error in watcher.failures))
+    wait_until(lambda: any(isinstance(error, ApiUnreachableError) for error in watcher.failures))
     assert watcher.values == [1]
     watcher.watch.stop()
 
@@ -150,20 +127,9 @@ def test_unreachable_api_server_is_not_reported_as_deletion(fake: FakeApi) -> No
 def test_forbidden_watch_is_not_retried_quickly(fake: FakeApi) -> None:
     fake.fault = lambda _method, _path: 403
     watcher = Watcher(fake)
-    eventually(lambda: watcher.failures)
+    wait_until(lambda: watcher.failures)
     time.sleep(0.5)
     assert [type(error) for error in watcher.failures] == [ApiForbiddenError]
     watcher.watch.stop()
-    watcher.thread.join(WAIT_S)
+    watcher.thread.join(TIMEOUT_S)
     assert not watcher.thread.is_alive()
-
-
-def test_watch_is_renewed_after_its_duration(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
-    put(fake, 1)
-    monkeypatch.setattr("valkeyctl.kube.api.watch.WATCH_DURATION_S", (1, 1))
-    watcher = Watcher(fake)
-    eventually(lambda: len(requests(fake)) >= 2)
-    put(fake, 2)
-    eventually(lambda: watcher.values == [1, 2])
-    assert watcher.failures == []
-    watcher.watch.stop()

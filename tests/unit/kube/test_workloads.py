@@ -5,7 +5,7 @@ from typing import Any
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import DEPLOYMENTS, PODS, SETS, Object, deployment, deployment_pod, store, workload
+from tests.unit.kube.pod_builders import DEPLOYMENTS, SETS, Object, deployment, deployment_pod, store, workload
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.events import EventRecorder
@@ -162,13 +162,6 @@ def test_statefulset_users_need_no_access_to_deployments(api: Api, fake: FakeApi
     assert discovery.workloads() == []
     fake.put(f"{SETS}/sessions-s0", workload(0))
     assert len(discovery.workloads()) == 1
-
-
-def test_agent_lists_pods_once_per_shard(api: Api, fake: FakeApi) -> None:
-    members = [FIRST, SECOND, Member(1, 0)]
-    store(fake, *(deployment_pod(member.shard, member.ordinal) for member in members))
-    assert sorted(NamedMemberDiscovery(api, "valkey", "sessions", members, kind=WorkloadKind.DEPLOYMENT)()) == members
-    assert [path.partition("?")[0] for _, path in fake.seen] == [PODS, PODS]
 
 
 def test_events_go_to_the_first_deployment_of_the_shard(api: Api, fake: FakeApi) -> None:

@@ -93,20 +93,14 @@ class Api:
 
     Attributes:
         added_metadata: The labels and annotations that `create` and `apply` add to each object.
+        request_timeout_s: The limit of `with_timeout`, or None for the default timeouts.
     """
 
-    def __init__(
-        self,
-        target: ApiTarget,
-        *,
-        retry_s: float = 0.0,
-        connection: ApiConnection | None = None,
-        timeout_s: float | None = None,
-    ) -> None:
+    def __init__(self, target: ApiTarget, *, connection: ApiConnection | None = None) -> None:
         self.target = target
-        self.retry_s = retry_s
+        self.retry_s = 0.0
         self.connection = connection or ApiConnection(target)
-        self._request_timeout_s = timeout_s
+        self.request_timeout_s: float | None = None
         self.added_metadata: AddedMetadata | None = None
 
     def with_retries(self, retry_s: float) -> Api:
@@ -117,8 +111,9 @@ class Api:
 
     def with_timeout(self, timeout_s: float) -> Api:
         """Return a client that shares these connections, never fails fast, and times out after `timeout_s` seconds."""
-        api = Api(self.target, retry_s=_NO_RETRY_S, connection=self.connection, timeout_s=timeout_s)
-        return api.with_metadata(self.added_metadata)
+        api = self.with_retries(_NO_RETRY_S)
+        api.request_timeout_s = timeout_s
+        return api
 
     def with_metadata(self, added: AddedMetadata | None) -> Api:
         """Return a client that shares these connections, and adds `added` to the objects that it creates."""
@@ -142,7 +137,15 @@ class Api:
 
     def items(self, path: str, query: Mapping[str, Any] | None = None, *, metadata_only: bool = False) -> list[Object]:
         """List all objects of a collection, following pagination. `metadata_only` fetches only their metadata."""
-        return list(self._pages(path, query, METADATA_ONLY if metadata_only else "application/json"))
+        accept = METADATA_ONLY if metadata_only else "application/json"
+        parameters: dict[str, Any] = {"limit": PAGE_SIZE, **(query or {})}
+        items: list[Object] = []
+        while True:
+            page = self._read(path, parameters, accept)
+            items += page.get("items") or []
+            if not (token := (page.get("metadata") or {}).get("continue")):
+                return items
+            parameters["continue"] = token
 
     def create(self, path: str, body: Object) -> Object:
         """Create an object in a collection. Raises ApiConflictError if it already exists."""
@@ -206,16 +209,6 @@ class Api:
             return body
         return {**body, "metadata": with_added(body["metadata"], self.added_metadata)}
 
-    def _pages(self, path: str, query: Mapping[str, Any] | None, accept: str) -> Iterator[Object]:
-        parameters: dict[str, Any] = {"limit": PAGE_SIZE, **(query or {})}
-        while True:
-            page = self._read(path, parameters, accept)
-            yield from page.get("items") or []
-            token = (page.get("metadata") or {}).get("continue")
-            if not token:
-                return
-            parameters["continue"] = token
-
     def _read(self, path: str, query: Mapping[str, Any] | None, accept: str) -> Object:
         url = f"{path}?{urlencode(query)}" if query else path
         failures: list[KubeError] = []
@@ -273,13 +266,13 @@ class Api:
             )
         except urllib3.exceptions.HTTPError as error:
             unreachable = _unreachable(self.target, error, timeout)
-            if self._request_timeout_s is None:  # A short timeout does not prove that other requests would fail.
+            if self.request_timeout_s is None:  # A short timeout does not prove that other requests would fail.
                 self.connection.mark_unreachable(unreachable)
             raise unreachable from error
 
     def _timeout(self) -> urllib3.Timeout:
-        if self._request_timeout_s is not None:
-            return urllib3.Timeout(total=self._request_timeout_s)
+        if self.request_timeout_s is not None:
+            return urllib3.Timeout(total=self.request_timeout_s)
         return urllib3.Timeout(connect=CONNECT_TIMEOUT_S, read=READ_TIMEOUT_S)
 
     def _response_error(self, method: str, path: str, response: urllib3.BaseHTTPResponse) -> ApiError:

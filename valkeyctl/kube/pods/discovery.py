@@ -7,7 +7,6 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
@@ -425,19 +424,3 @@ class SentinelDiscovery(PodDiscovery[Sentinel]):
         name = str(pod["metadata"]["name"])
         host = f"{name}.{service_host(self.set_name, self.namespace, cluster_domain_of(pod))}"
         return Endpoint(member=member, pod=name, host=host, address=str(address), port=self.port)
-
-
-@dataclass(frozen=True)
-class SentinelHosts:
-    """Sentinels that are known only by address. `hosts` has one `<host>:<port>` per ordinal."""
-
-    hosts: tuple[str, ...]
-
-    def __call__(self) -> Mapping[Member, Endpoint]:
-        """Return the endpoints of all Sentinels, whether or not they are running."""
-        return {sentinel(ordinal): _sentinel_endpoint(ordinal, address) for ordinal, address in enumerate(self.hosts)}
-
-
-def _sentinel_endpoint(ordinal: int, address: str) -> Endpoint:
-    host, _, port = address.rpartition(":")
-    return Endpoint(sentinel(ordinal), address, host, host.strip("[]"), int(port))

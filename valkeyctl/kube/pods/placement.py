@@ -47,7 +47,7 @@ class ToleranceCheck:
             return ()
         pods = [pod for pod in pods if pod.member.shard < desired.shards]
         try:
-            if config and config.set_name and not any(isinstance(pod.member, Sentinel) for pod in pods):
+            if config and not any(isinstance(pod.member, Sentinel) for pod in pods):
                 for ordinal in range(config.replicas):
                     found = self.api.get(path_of("v1", "pods", self.namespace, f"{config.set_name}-{ordinal}"))
                     pods.append(pod_state_of(sentinel(ordinal), found, None))

@@ -86,7 +86,7 @@ class SentinelConfig:
 
     Attributes:
         name: The master name under which they monitor the group.
-        set_name: Their StatefulSet in `namespace`, or None if they are known only by `hosts`.
+        set_name: Their StatefulSet in `namespace`.
         hosts: One `<host>:<port>` per Sentinel, as the members connect to it.
         down_after_ms: See `Parameters`, also for `failover_timeout_ms` and `parallel_syncs`.
         ids: Their fixed Sentinel IDs, by ordinal.
@@ -97,7 +97,7 @@ class SentinelConfig:
     """
 
     name: str
-    set_name: str | None = field(default=None, metadata={JSON_KEY: "set"})
+    set_name: str = field(metadata={JSON_KEY: "set"})
     namespace: str = ""
     hosts: tuple[str, ...] = ()
     replicas: int
@@ -113,6 +113,8 @@ class SentinelConfig:
     own: bool = True
 
     def __post_init__(self) -> None:
+        if not self.set_name:
+            raise ValueError("the name of the StatefulSet must not be empty")
         if not all(host.rpartition(":")[2].isdecimal() for host in self.hosts):
             raise ValueError("each host must have the form <host>:<port>")
 
@@ -134,7 +136,7 @@ class SentinelConfig:
     @property
     def identity(self) -> tuple[object, ...]:
         """The values that identify the set and the master name. They do not change when the set is scaled."""
-        return self.name, self.set_name, self.namespace, None if self.set_name else self.hosts
+        return self.name, self.set_name, self.namespace
 
 
 @dataclass(frozen=True, kw_only=True)

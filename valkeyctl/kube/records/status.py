@@ -427,7 +427,7 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
     return InstanceStatus(
         phase=data.get("phase", ""),
         conditions=_load(data, "conditions", tuple[Condition, ...]) or (),
-        layout=parse_layout(data),
+        layout=_load(data, "layout", Mapping[str, str]) or {},
         primaries=_load(data, "primaries", Mapping[str, str]) or {},
         server_version=data.get("serverVersion", ""),
         applied_steps=_load(data, "done", tuple[str, ...]) or (),
@@ -455,11 +455,6 @@ def parse_status(config_map: Object, jobs: Object | None = None) -> InstanceStat
         original=ORIGINAL_STATUS.items() <= data.items(),
         kubernetes_cluster=data.get("kubernetesCluster") or (config_map.get("metadata") or {}).get("uid", ""),
     )
-
-
-def parse_layout(data: Mapping[str, str]) -> Mapping[str, str]:
-    """Return the slot ranges by shard in a status ConfigMap's data, such as `{"s0": "0-5460"}`, or {} if absent."""
-    return _load(data, "layout", Mapping[str, str]) or {}
 
 
 def replication_spec(

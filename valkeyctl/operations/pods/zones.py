@@ -41,7 +41,7 @@ def record_zones(session: AnySession, recorded: Mapping[str, str]) -> Mapping[st
 def _read_zones(session: AnySession, recorded: Mapping[str, str], *, all_nodes: bool) -> Mapping[str, str]:
     """Read the Nodes, or return the `recorded` zones if no Pod depends on them. Raises KubeError."""
     pods, sentinels = session.discovery.pods(), session.desired.sentinel_config
-    if sentinels is not None and sentinels.set_name:
+    if sentinels is not None:
         pods += SentinelDiscovery(session.api, session.ref.namespace, sentinels.set_name).pods()
     unlabeled = (pod for pod in pods if ZONE_LABEL not in (pod["metadata"].get("labels") or {}))
     nodes = {node for pod in unlabeled if (node := (pod.get("spec") or {}).get("nodeName"))}

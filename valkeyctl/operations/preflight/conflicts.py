@@ -87,7 +87,7 @@ def read_existing_pods(new: PreflightInputs) -> ExistingPods:
         return ExistingPods((), shared_sentinels=list(filter(is_pod_running, members)))
     listed = api.items(path_of("v1", "pods", new.namespace), {"labelSelector": selector(new.instance)})
     servers = list(filter(counts, listed))
-    if sentinels is None or not sentinels.set_name:
+    if sentinels is None:
         return ExistingPods(servers)
     members = SentinelDiscovery(api, new.namespace, sentinels.set_name).pods()
     if sentinels.own:
@@ -207,7 +207,7 @@ def _shares_sentinels(new: PreflightInputs, published: DesiredState | None) -> b
     desired = new.sentinels
     if any(config and not config.own for config in (desired, published and published.sentinel_config)):
         return True
-    monitored = servers_using(new.api, new.namespace, desired.set_name) if desired and desired.set_name else ()
+    monitored = servers_using(new.api, new.namespace, desired.set_name) if desired else ()
     return any(pod["metadata"]["labels"][INSTANCE_LABEL] != new.instance for pod in monitored)
 
 

@@ -233,7 +233,7 @@ def _preview_sentinel_scaling(desired: PreflightInputs) -> str:
 
 def _own_sentinels(sentinels: SentinelConfig | None, ref: InstanceRef) -> Collection[Sentinel]:
     """Return the existing Sentinels of the instance's own set."""
-    if sentinels is None or not sentinels.own or not sentinels.set_name:
+    if sentinels is None or not sentinels.own:
         return ()
     return SentinelDiscovery(kube_client(ref), ref.namespace, sentinels.set_name, sentinels.port).existing_members()
 
