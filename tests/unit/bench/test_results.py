@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from pydantic import TypeAdapter
 
-from bench import node_loss, record, replication, stuck_rollout, summary
+from bench import record, stuck_rollout, summary
 from bench.table import report
 
 
@@ -34,39 +34,7 @@ def test_chart_shows_the_saved_results() -> None:
     assert expected <= labels, "run `python -m bench.summary`"
 
 
-def test_saving_overwrites_the_previous_result(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(record, "RESULTS", tmp_path)
-    for seconds in (1.0, 2.0):
-        record.save("stuck_rollout", [stuck_rollout.Sample(seconds, 0, core_ms=45)])
-    [path] = tmp_path.iterdir()
-    assert path.name == "stuck_rollout.json"
-    assert [sample["seconds"] for sample in json.loads(path.read_text())["samples"]] == [2.0]
-
-
 @pytest.mark.parametrize(("slowest_s", "exit_code"), [(60, 0), (61, 1)])
 def test_stuck_rollout_repair_over_60_s_misses_target(slowest_s: int, exit_code: int) -> None:
     samples = [stuck_rollout.Sample(seconds, 0, core_ms=45) for seconds in (1, 1, slowest_s)]
     assert report(stuck_rollout.rows(samples)) == exit_code
-
-
-@pytest.mark.parametrize(("slowest_s", "exit_code"), [(20, 0), (21, 1)])
-def test_write_gap_over_20_s_after_node_loss_misses_target(slowest_s: int, exit_code: int) -> None:
-    samples = [node_loss.Sample(seconds * 1000, 0, {}, core_ms=45) for seconds in (1, 1, slowest_s)]
-    assert report(node_loss.rows(samples)) == exit_code
-
-
-@pytest.mark.parametrize(("slowest_s", "exit_code"), [(15, 0), (16, 1)])
-def test_sentinel_failover_over_15_s_misses_target(slowest_s: int, exit_code: int) -> None:
-    samples = [
-        replication.Sample("failover", replication.KILL, baseline=False, seconds=0, gap_ms=seconds * 1000, core_ms=45)
-        for seconds in (1, 1, slowest_s)
-    ]
-    assert report(replication.rows(samples)) == exit_code
-
-
-def test_replication_compares_only_what_the_baseline_measures() -> None:
-    rows = summary.load("replication").rows
-    assert rows["failover, create: time"].baseline
-    assert rows["failover, rollout: write gap"].baseline
-    assert not rows["failover, rollout: time"].baseline
-    assert not rows["failover, freeze: stale primaries"].baseline

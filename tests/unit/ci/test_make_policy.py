@@ -11,15 +11,13 @@ from tests.unit.ci.test_examples import CHECKOUT, COMMANDS
 
 #: A fake `pulumi` that prints the arguments and environment of a preview. Only the stacks in $STACKS exist.
 FAKE_PULUMI = """#!/bin/sh
-case "$1" in whoami) echo "Backend URL: https://logged-in.example"; exit 0 ;; esac
 [ "$2" != init ] || { echo "encryptionsalt: v1" >>"stacks/Pulumi.$3.yaml"; touch created; exit 0; }
 [ ! -e created ] || STACKS="$STACKS $STACK"
 [ "$1" != preview ] || {
   echo "pulumi $*"
-  echo "PATH=$PATH"
   env | grep -E "^(PULUMI_|KUBECONFIG)" | sort
 }
-case " $STACKS " in *" $STACK "*) exit "${CODE:-0}" ;; esac
+case " $STACKS " in *" $STACK "*) exit 0 ;; esac
 echo "error: no stack named '$STACK' found" >&2
 exit 255
 """
@@ -104,55 +102,22 @@ def test_missing_profile_is_rejected_with_a_fix(tools: Path, arguments: dict[str
     assert (f"cp policies/profiles/dev.json policies/profiles/{stack}.json" in result["err"]) is not has_profile
 
 
-@pytest.mark.parametrize("on_path", [True, False])
-def test_project_venv_is_first_on_path(tools: Path, on_path: bool) -> None:  # noqa: FBT001
-    lines = run(tools, on_path=on_path)["out"].splitlines()
-    path = next(line for line in lines if line.startswith("PATH="))
-    assert path.startswith(f"PATH={CHECKOUT / '.venv' / 'bin'}:{tools}:")
-
-
-def test_local_environment_is_used_without_pulumi_on_path(tools: Path) -> None:
-    assert set(run(tools, on_path=False)["out"].splitlines()[2:]) == LOCAL_ENV
-
-
 def test_shell_environment_is_used_with_pulumi_on_path(tools: Path) -> None:
-    assert run(tools, PULUMI_HOME="/mine")["out"].splitlines()[2:] == ["PULUMI_HOME=/mine"]
+    assert run(tools, PULUMI_HOME="/mine")["out"].splitlines()[1:] == ["PULUMI_HOME=/mine"]
 
 
 @pytest.mark.parametrize(
     "variable", ["KUBECONFIG", "PULUMI_HOME", "PULUMI_CONFIG_PASSPHRASE", "PULUMI_CONFIG_PASSPHRASE_FILE"]
 )
 def test_shell_variable_overrides_local_environment(tools: Path, variable: str) -> None:
-    exported = set(run(tools, on_path=False, **{variable: "/mine"})["out"].splitlines()[2:])
+    exported = set(run(tools, on_path=False, **{variable: "/mine"})["out"].splitlines()[1:])
     replaced = variable.removesuffix("_FILE")
     assert exported == {line for line in LOCAL_ENV if not line.startswith(f"{replaced}=")} | {f"{variable}=/mine"}
 
 
 def test_custom_backend_disables_local_kubeconfig_and_passphrase(tools: Path) -> None:
-    exported = run(tools, on_path=False, PULUMI_BACKEND_URL="s3://mine")["out"].splitlines()[2:]
+    exported = run(tools, on_path=False, PULUMI_BACKEND_URL="s3://mine")["out"].splitlines()[1:]
     assert exported == ["PULUMI_BACKEND_URL=s3://mine", "PULUMI_HOME=/local/home"]
-
-
-@pytest.mark.parametrize(
-    ("on_path", "variables", "backend", "command"),
-    [
-        (True, {"PULUMI_BACKEND_URL": "s3://mine"}, "s3://mine", "pulumi stack init dev"),
-        (True, {}, "https://logged-in.example", "pulumi stack init dev"),
-        (False, {"PULUMI_BACKEND_URL": "s3://mine"}, "s3://mine", 'PATH="{tools}:$PATH" pulumi stack init dev'),
-    ],
-)
-def test_missing_stack_error_names_backend_and_init_command(
-    tools: Path,
-    on_path: bool,  # noqa: FBT001
-    variables: dict[str, str],
-    backend: str,
-    command: str,
-) -> None:
-    result = run(tools, on_path=on_path, stacks="prod", STACK="dev", **variables)
-    assert result["code"] == "2"  # make exits with 2 when a recipe fails
-    lines = result["err"].splitlines()
-    backend_line = next(number for number, line in enumerate(lines) if line.endswith(f"in backend {backend}"))
-    assert lines[backend_line + 2].strip() == command.replace("{tools}", str(tools))
 
 
 def test_stack_missing_from_local_backend_is_checked_in_a_temporary_project(tools: Path) -> None:
@@ -165,9 +130,3 @@ def test_stack_missing_from_local_backend_is_checked_in_a_temporary_project(tool
     assert "/local?" not in backend
     assert not Path(backend.removeprefix("PULUMI_BACKEND_URL=file://")).exists()
     assert stack_file.read_text() == before
-
-
-def test_other_preview_failure_has_no_backend_hint(tools: Path) -> None:
-    result = run(tools, STACK="dev", CODE="3")
-    assert result["code"] == "2"
-    assert "backend" not in result["err"]

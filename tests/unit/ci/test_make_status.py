@@ -4,8 +4,6 @@ import os
 import subprocess
 from pathlib import Path
 
-import pytest
-
 from tests.unit.ci.test_examples import CHECKOUT
 
 #: A fake `python` that prints the local kubeconfig path, the local environment, or its arguments and KUBECONFIG.
@@ -36,32 +34,13 @@ def run(folder: Path, *arguments: str, **variables: str) -> tuple[int, str]:
     return result.returncode, result.stdout.strip()
 
 
-@pytest.mark.parametrize(
-    ("exists", "variables", "kubeconfig"),
-    [
-        (True, {}, "{folder}/kubeconfig"),
-        (True, {"KUBECONFIG": "/mine"}, "/mine"),
-        (False, {}, "default kubeconfig"),
-        (False, {"KUBECONFIG": "/mine"}, "/mine"),
-    ],
-)
-def test_kubeconfig_variable_takes_precedence_over_local_cluster(
-    tmp_path: Path,
-    exists: bool,  # noqa: FBT001
-    variables: dict[str, str],
-    kubeconfig: str,
-) -> None:
-    if exists:
-        (tmp_path / "kubeconfig").touch()
-    kubeconfig = kubeconfig.replace("{folder}", str(tmp_path))
-    assert run(tmp_path, **variables) == (0, f"-m valkeyctl status on {kubeconfig}")
-    assert run(tmp_path, "STACK=prod", **variables) == (0, f"-m valkeyctl status --stack prod on {kubeconfig}")
-
-
-def test_context_selects_default_kubeconfig(tmp_path: Path) -> None:
+def test_kubeconfig_variable_and_context_take_precedence_over_local_cluster(tmp_path: Path) -> None:
+    status = "-m valkeyctl status"
+    assert run(tmp_path) == (0, f"{status} on default kubeconfig")
     (tmp_path / "kubeconfig").touch()
-    expected = "-m valkeyctl status --stack prod --context my-prod on default kubeconfig"
-    assert run(tmp_path, "STACK=prod", "CONTEXT=my-prod") == (0, expected)
+    assert run(tmp_path, "STACK=prod") == (0, f"{status} --stack prod on {tmp_path}/kubeconfig")
+    assert run(tmp_path, KUBECONFIG="/mine") == (0, f"{status} on /mine")
+    assert run(tmp_path, "CONTEXT=my-prod") == (0, f"{status} --context my-prod on default kubeconfig")
 
 
 def test_local_env_failure_does_not_fall_back_to_another_cluster(tmp_path: Path) -> None:

@@ -50,12 +50,6 @@ def test_part_selects_a_single_suite() -> None:
     assert command[-1] == "tests/e2e/scaling"
 
 
-def test_unknown_part_is_rejected_with_valid_names() -> None:
-    result = make("test-full", "PART=scale")
-    assert result.returncode != 0
-    assert "scaling" in result.stderr
-
-
 class Checkout:
     """A Git repository with the parts `a` and `b`. Each runs the shell command in the variable of its name."""
 

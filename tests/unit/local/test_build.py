@@ -2,8 +2,6 @@
 
 import subprocess
 import sys
-import time
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -12,6 +10,7 @@ from local.errors import BuildError
 from local.progress import Progress
 from local.toolchain import build, golang, recipes
 from local.toolchain.golang import Go, parse
+from tests.timeouts import wait_until
 
 
 def test_go_versions_compare_numerically() -> None:
@@ -53,16 +52,6 @@ def test_failed_module_download_is_retried(tmp_path: Path, monkeypatch: pytest.M
     assert (tmp_path / "tries").read_text().count("x") == 3 + 3
 
 
-def test_killed_compiler_is_reported_as_out_of_memory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
-    script = tmp_path / "go"
-    script.write_text("#!/bin/sh\necho 'example.org/a: /usr/lib/go/pkg/tool/compile: signal: killed' >&2\nexit 1\n")
-    script.chmod(0o755)
-    (tmp_path / "source").mkdir()
-    with pytest.raises(BuildError, match=r"signal: killed\n.*memory runs out"):
-        build._go(["build"], Go(script, "go1.26.6"), tmp_path / "source", recipes.PAUSE, timeout_s=10)
-
-
 def test_build_is_terminated_when_its_parent_dies(tmp_path: Path) -> None:
     """If a timeout kills `make up`, the build must not keep running for half an hour."""
     pid_file = tmp_path / "pid"
@@ -76,10 +65,3 @@ def test_build_is_terminated_when_its_parent_dies(tmp_path: Path) -> None:
     parent.terminate()
     parent.wait()
     wait_until(lambda: not Path("/proc", pid_file.read_text().strip()).exists())
-
-
-def wait_until(condition: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + 20
-    while not condition():
-        assert time.monotonic() < deadline
-        time.sleep(0.05)

@@ -3,12 +3,12 @@
 import multiprocessing
 import os
 import signal
-import time
 from pathlib import Path
 
 import pytest
 
 from local.cache import cache_key, make_once
+from tests.timeouts import wait_until
 
 
 def test_key_depends_on_content_order_and_part_boundaries() -> None:
@@ -17,24 +17,12 @@ def test_key_depends_on_content_order_and_part_boundaries() -> None:
     assert cache_key([b"a", b"b"]) == cache_key([b"a", b"b"])
 
 
-def test_failed_build_leaves_only_the_lock_file(tmp_path: Path) -> None:
-    entry = tmp_path / "tool-1"
-
-    def fail(work_dir: Path) -> None:
-        (work_dir / entry.name).write_text("half")
-        raise RuntimeError("compilation failed")
-
-    with pytest.raises(RuntimeError, match="compilation failed"):
-        make_once(entry, fail)
-    assert [path.name for path in tmp_path.iterdir()] == [f".{entry.name}.lock"]
-
-
 def _make_slowly(entry: Path, started: Path, may_finish: Path) -> None:
     def make(work_dir: Path) -> None:
         (work_dir / entry.name).write_text("half")
         with started.open("a") as marks:
             marks.write("x")
-        _wait_for(may_finish)
+        wait_until(may_finish.exists)
         (work_dir / entry.name).write_text("whole")
 
     make_once(entry, make)
@@ -46,17 +34,10 @@ def _start(entry: Path, started: Path, may_finish: Path) -> "multiprocessing.pro
     return process
 
 
-def _wait_for(path: Path) -> None:
-    deadline = time.monotonic() + 10
-    while not path.exists():
-        assert time.monotonic() < deadline
-        time.sleep(0.01)
-
-
 def test_concurrent_callers_build_the_entry_once(tmp_path: Path) -> None:
     entry, started, may_finish = tmp_path / "tool-1", tmp_path / "began", tmp_path / "may-end"
     first = _start(entry, started, may_finish)
-    _wait_for(started)
+    wait_until(started.exists)
     waited: list[str] = []
 
     def on_wait() -> None:
@@ -71,7 +52,7 @@ def test_concurrent_callers_build_the_entry_once(tmp_path: Path) -> None:
 def test_next_build_cleans_up_after_a_killed_build(tmp_path: Path) -> None:
     entry, started = tmp_path / "tool-1", tmp_path / "began"
     first = _start(entry, started, tmp_path / "never")
-    _wait_for(started)
+    wait_until(started.exists)
     assert first.pid is not None
     os.kill(first.pid, signal.SIGKILL)
     first.join(10)

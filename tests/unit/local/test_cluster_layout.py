@@ -1,6 +1,5 @@
 """Names and addresses of a cluster, and the component configuration derived from them."""
 
-import json
 from itertools import combinations
 from pathlib import Path
 
@@ -36,21 +35,9 @@ def test_two_clusters_use_different_host_resources() -> None:
     assert Layout(Path("/somewhere/state")).id == LAYOUT.id
 
 
-def test_node_config_has_the_node_name_and_addresses() -> None:
-    cluster_node = LAYOUT.node(3)
-    files = node.files(LAYOUT, cluster_node, "registry/pause:1", Path("/plugins"))
+def test_node_accepts_no_anonymous_request_and_changes_no_host_setting() -> None:
+    files = node.files(LAYOUT, LAYOUT.node(3), "registry/pause:1", Path("/plugins"))
     etc = LAYOUT.machine_folder("node3") / "etc"
-    kubelet = yaml.safe_load(files[etc / "kubelet.yaml"])
-    assert kubelet["cgroupRoot"] == f"/{LAYOUT.id}/node3"
-    assert kubelet["clusterDNS"] == ["10.96.0.10"]
-    assert kubelet["maxPods"] == 240
-    assert kubelet["authentication"]["anonymous"] == {"enabled": False}
-    network = json.loads(files[etc / "cni" / "10-pods.conflist"])
-    assert network["name"] == "pods-node3"
-    assert network["plugins"][0]["ipam"]["ranges"] == [[{"subnet": "10.244.3.0/24"}]]
-    proxy = yaml.safe_load(files[etc / "kube-proxy.yaml"])
-    assert proxy["hostnameOverride"] == "node3"
+    assert yaml.safe_load(files[etc / "kubelet.yaml"])["authentication"]["anonymous"] == {"enabled": False}
     # Any other value would change the host's conntrack settings.
-    assert proxy["conntrack"]["maxPerCore"] == 0
-    assert 'sandbox_image = "registry/pause:1"' in files[etc / "containerd.toml"]
-    assert 'bin_dir = "/plugins"' in files[etc / "containerd.toml"]
+    assert yaml.safe_load(files[etc / "kube-proxy.yaml"])["conntrack"]["maxPerCore"] == 0

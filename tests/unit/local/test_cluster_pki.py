@@ -24,14 +24,6 @@ def _certificate(layout: Layout, name: str) -> x509.Certificate:
     return x509.load_pem_x509_certificate((layout.pki / f"{name}.crt").read_bytes())
 
 
-def test_every_certificate_is_signed_by_the_ca(layout: Layout) -> None:
-    ca = _certificate(layout, "ca")
-    identities = pki.identities(layout, API_ADDRESS)
-    assert len(identities) == len({identity.file for identity in identities}) >= 16
-    for identity in identities:
-        _certificate(layout, identity.file).verify_directly_issued_by(ca)
-
-
 def test_only_admin_identities_are_in_system_masters(layout: Layout) -> None:
     masters = {identity.file for identity in pki.identities(layout, API_ADDRESS) if "system:masters" in identity.groups}
     assert masters == {"admin", "apiserver-kubelet-client"}
@@ -44,19 +36,11 @@ def test_keys_are_readable_only_by_their_owner(layout: Layout) -> None:
     assert stat.S_IMODE(layout.pki.stat().st_mode) == 0o700
 
 
-def test_only_missing_certificates_are_issued(layout: Layout) -> None:
-    before = {path.name: path.read_bytes() for path in layout.pki.iterdir()}
-    (layout.pki / "admin.crt").unlink()
-    pki.ensure(layout.pki, pki.identities(layout, API_ADDRESS))
-    after = {path.name: path.read_bytes() for path in layout.pki.iterdir()}
-    assert after.keys() == before.keys()
-    assert {name for name in after if after[name] != before[name]} == {"admin.crt", "admin.key"}
-
-
 def test_empty_ca_file_regenerates_the_whole_pki(layout: Layout) -> None:
     (layout.pki / "ca.crt").write_bytes(b"")
     # `up` and `down` run the health checks first, so an empty CA file must raise ApiError, which they handle.
     with pytest.raises(ApiError):
         Api(API_ADDRESS, layout.pki).get("/readyz")
     pki.ensure(layout.pki, pki.identities(layout, API_ADDRESS))
-    test_every_certificate_is_signed_by_the_ca(layout)
+    for identity in pki.identities(layout, API_ADDRESS):
+        _certificate(layout, identity.file).verify_directly_issued_by(_certificate(layout, "ca"))

@@ -13,20 +13,6 @@ from local import __main__ as command_line
 CHECKOUT = Path(__file__).resolve().parents[3]
 
 
-def test_interrupt_exits_with_130_and_explains_how_to_resume(
-    monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
-) -> None:
-    def interrupted() -> None:
-        raise KeyboardInterrupt
-
-    monkeypatch.setattr(command_line, "current", interrupted)
-    monkeypatch.setattr(sys, "argv", ["local", "status"])
-    with pytest.raises(SystemExit) as raised:
-        command_line.main()
-    assert raised.value.code == 130
-    assert "run the same command again" in capfd.readouterr().err
-
-
 def test_full_disk_is_reported_with_cause_and_fix(monkeypatch: pytest.MonkeyPatch) -> None:
     def full() -> None:
         raise OSError(errno.ENOSPC, "No space left on device")

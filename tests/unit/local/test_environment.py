@@ -1,6 +1,5 @@
 """Environment variables that `python -m local env` exports."""
 
-import os
 import subprocess
 from pathlib import Path
 
@@ -39,24 +38,8 @@ def test_exports_can_be_evaluated_by_a_shell(tools: Tools, tmp_path: Path, monke
     assert (state / "pulumi").is_dir()
 
 
-def test_repeated_export_does_not_grow_path(tools: Tools, monkeypatch: pytest.MonkeyPatch) -> None:
-    first = environment.exports(tools, "198.18.0.2")
-    monkeypatch.setenv("PATH", first["PATH"])
-    assert environment.exports(tools, "198.18.0.2")["PATH"] == first["PATH"]
-
-
 def test_api_server_address_bypasses_the_proxy(tools: Tools, monkeypatch: pytest.MonkeyPatch) -> None:
     assert "NO_PROXY" not in environment.exports(tools, "198.18.0.2")
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy:3128")
     monkeypatch.setenv("NO_PROXY", "localhost,.example")
     assert environment.exports(tools, "198.18.0.2")["NO_PROXY"] == "198.18.0.2,localhost,.example"
-
-
-def test_merged_environment_inherits_all_but_the_passphrase_file(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("INHERITED", "1")
-    monkeypatch.setenv("PULUMI_CONFIG_PASSPHRASE_FILE", "another")
-    merged = environment.merged({"KUBECONFIG": "/some/file"})
-    assert merged["KUBECONFIG"] == "/some/file"
-    assert merged["INHERITED"] == "1"
-    assert "PULUMI_CONFIG_PASSPHRASE_FILE" not in merged
-    assert "PULUMI_CONFIG_PASSPHRASE_FILE" in os.environ

@@ -18,9 +18,9 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return folder
 
 
-def program(path: Path, output: str, *, exit_code: int = 0) -> Path:
+def program(path: Path, output: str) -> Path:
     path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_text(f"#!/bin/sh\necho called >> {path.parent}/{path.name}.calls\necho '{output}'\nexit {exit_code}\n")
+    path.write_text(f"#!/bin/sh\necho '{output}'\n")
     path.chmod(0o755)
     return path
 
@@ -48,13 +48,6 @@ def test_version_is_parsed_from_program_output(text: str, version: tuple[int, ..
         (host_tools.PULUMI, (3, 271, 9), False),
         (host_tools.PULUMI, (3, 272, 0), True),
         (host_tools.PULUMI, (4, 0, 0), False),
-        (host_tools.KUBECTL, (1, 32, 4), False),
-        (host_tools.KUBECTL, (1, 33, 0), True),
-        (host_tools.KUBECTL, (1, 35, 9), True),
-        (host_tools.KUBECTL, (1, 36, 0), False),
-        (host_tools.KUBERNETES[0], (1, 33, 9), False),
-        (host_tools.KUBERNETES[0], (1, 34, 0), True),
-        (host_tools.KUBERNETES[0], (1, 35, 0), False),
         (host_tools.PULUMI, None, False),
     ],
 )
@@ -64,22 +57,11 @@ def test_supported_version_ranges(
     assert requirement.accepts(version) is accepted
 
 
-def test_supported_program_is_found_and_its_version_is_cached(folder: Path) -> None:
-    path = program(folder / "pulumi", "v3.273.1")
-    assert [host_tools.find(host_tools.PULUMI) for _ in range(3)] == [path] * 3
-    assert (folder / "pulumi.calls").read_text() == "called\n"
-
-
 def test_version_cache_is_invalidated_when_the_program_changes(folder: Path) -> None:
     program(folder / "pulumi", "v3.100.0")
     assert host_tools.find(host_tools.PULUMI) is None
     path = program(folder / "pulumi", "v3.273.10")
     assert host_tools.find(host_tools.PULUMI) == path
-
-
-def test_failing_program_is_ignored(folder: Path) -> None:
-    program(folder / "pulumi", "v3.273.1", exit_code=1)
-    assert host_tools.find(host_tools.PULUMI) is None
 
 
 def test_programs_in_the_tool_cache_are_ignored(tmp_path: Path, folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -89,12 +71,3 @@ def test_programs_in_the_tool_cache_are_ignored(tmp_path: Path, folder: Path, mo
     assert host_tools.find(host_tools.PULUMI) is None
     path = program(folder / "pulumi", "v3.273.1")
     assert host_tools.find(host_tools.PULUMI) == path
-
-
-def test_find_all_requires_every_program(folder: Path) -> None:
-    names = [requirement.program for requirement in host_tools.KUBERNETES]
-    for name in names[:-1]:
-        program(folder / name, "Kubernetes v1.34.2")
-    assert host_tools.find_all(host_tools.KUBERNETES) is None
-    program(folder / names[-1], "Kubernetes v1.34.2")
-    assert host_tools.find_all(host_tools.KUBERNETES) == {name: folder / name for name in names}

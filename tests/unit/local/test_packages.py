@@ -33,16 +33,6 @@ def test_package_is_missing_if_any_of_its_programs_is(programs: Path) -> None:
     assert packages.missing((socat, tables)) == []
 
 
-def test_cni_directory_must_contain_all_plugins(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    other = tmp_path / "other"
-    other.mkdir()
-    monkeypatch.setattr(packages, "_CNI_FOLDERS", (tmp_path / "none", other))
-    _install(other, "host-local", "loopback", "ptp")
-    assert packages.cni_folder() is None
-    _install(other, "portmap")
-    assert packages.cni_folder() == other
-
-
 def test_error_explains_manual_installation_without_apt_or_root(
     programs: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

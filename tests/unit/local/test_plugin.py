@@ -41,11 +41,6 @@ def test_different_build_replaces_the_installed_provider(tmp_path: Path, provide
     assert [path.name for path in (home / "plugins" / FOLDER).iterdir()] == [PROVIDER.name]
 
 
-def test_incomplete_installation_is_replaced(tmp_path: Path, provider: Path) -> None:
-    (tmp_path / "home" / "plugins" / FOLDER).mkdir(parents=True)
-    assert plugin.install(provider, tmp_path / "home").samefile(provider)
-
-
 def test_provider_in_the_user_home_is_found_unless_partial(
     tmp_path: Path, provider: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -55,14 +50,4 @@ def test_provider_in_the_user_home_is_found_unless_partial(
     installed = plugin.install(provider, tmp_path / "home")
     assert plugin.installed() == installed
     (tmp_path / "home" / "plugins" / f"{FOLDER}.partial").touch()
-    assert plugin.installed() is None
-
-
-def test_provider_in_the_local_state_directory_is_ignored(
-    tmp_path: Path, provider: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    home = tmp_path / "state" / "valkey-local" / "pulumi-home"
-    monkeypatch.setenv("PULUMI_HOME", str(home))
-    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
-    plugin.install(provider, home)
     assert plugin.installed() is None

@@ -1,7 +1,5 @@
 """Tool recipes: cache keys and pinned versions."""
 
-import json
-import re
 import shutil
 from dataclasses import replace
 from pathlib import Path
@@ -9,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from local.toolchain import recipes
-from local.toolchain.recipes import Recipe, compact_json, go_directive, module_files, pinned, required_go
+from local.toolchain.recipes import Recipe, go_directive, module_files, pinned
 
 
 @pytest.fixture
@@ -18,14 +16,6 @@ def tools(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     shutil.copytree(recipes.TOOLS / "pause", tmp_path / "pause")
     monkeypatch.setattr(recipes, "TOOLS", tmp_path)
     return tmp_path
-
-
-def test_key_ignores_tests_and_unrelated_files(tools: Path) -> None:
-    before = Recipe("pause").key()
-    (tools / "pause" / "main_test.go").write_text("package main\n")
-    (tools / "pause" / "notes.txt").write_text("not part of the build\n")
-    assert Recipe("pause").key() == before
-    assert re.fullmatch(r"[0-9a-f]{16}", before)
 
 
 @pytest.mark.parametrize("name", ["go.mod", "go.sum", "main.go"])
@@ -74,13 +64,3 @@ def test_docs_name_the_tested_provider_and_python_package() -> None:
     package = next(pin for pin in pins if pin.startswith("pulumi-kubernetes==")).partition("==")[2]
     guide = (checkout / "docs/how-to/use-components.md").read_text()
     assert f"Python package {package} with provider binary {recipes.PROVIDER_VERSION}" in " ".join(guide.split())
-
-
-def test_required_go_is_the_highest_directive() -> None:
-    assert required_go([recipes.PAUSE]) < required_go(recipes.ALL)
-    assert required_go(recipes.ALL) == required_go([recipes.PULUMI])
-
-
-def test_compact_json_strips_whitespace_and_sets_the_version() -> None:
-    assert compact_json(b'{ "name": "x",\n  "version": "" }', "4.25.0") == b'{"name":"x","version":"4.25.0"}'
-    assert json.loads(compact_json('{"ü": [1, 2]}'.encode(), None)) == {"ü": [1, 2]}

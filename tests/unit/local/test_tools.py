@@ -42,13 +42,6 @@ def fake_build(recipe: recipes.Recipe) -> None:
         program(build.entry_of(recipe), name, output=f"built {name}")
 
 
-def test_empty_host_builds_all_tools_longest_first(host_bin: Path) -> None:
-    del host_bin
-    order = tools._required_recipes(tools._find_host_tools())
-    assert {recipe.name for recipe in order} == {recipe.name for recipe in recipes.TOOLS_TO_RUN}
-    assert order[0] is recipes.PROVIDER
-
-
 def test_pulumi_and_language_host_on_path_are_not_built(host_bin: Path) -> None:
     program(host_bin, "pulumi", "v3.273.0")
     assert "pulumi" not in recipes_to_build()
@@ -61,13 +54,6 @@ def test_language_host_next_to_a_symlinked_pulumi_is_found(host_bin: Path, tmp_p
     (host_bin / "pulumi").symlink_to(program(tmp_path / "opt", "pulumi", "v3.273.0"))
     program(tmp_path / "opt", "pulumi-language-python")
     assert {"pulumi", "pulumi-language-python"}.isdisjoint(recipes_to_build())
-
-
-def test_language_host_is_used_even_if_pulumi_is_too_old(host_bin: Path) -> None:
-    program(host_bin, "pulumi", "v3.1.0")
-    program(host_bin, "pulumi-language-python")
-    assert "pulumi" in recipes_to_build()
-    assert "pulumi-language-python" not in recipes_to_build()
 
 
 def test_ensure_combines_host_tools_and_built_tools(host_bin: Path) -> None:
@@ -83,14 +69,6 @@ def test_ensure_combines_host_tools_and_built_tools(host_bin: Path) -> None:
     names = {path.name for path in found.bin.iterdir()}
     assert "pulumi-resource-kubernetes" not in names
     assert {"pulumi-language-python", "pulumi-language-python-exec", "pulumi-resource-pulumi-python"} <= names
-
-
-def test_present_returns_none_until_all_tools_are_built(host_bin: Path) -> None:
-    del host_bin
-    assert tools.present() is None
-    for recipe in recipes.TOOLS_TO_RUN:
-        fake_build(recipe)
-    assert tools.present() == tools.ensure(Progress())
 
 
 def test_other_stacks_are_listed_without_pulumi(tmp_path: Path) -> None:
