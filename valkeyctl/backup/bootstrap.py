@@ -120,7 +120,7 @@ def _inspect(job: Job, args: Namespace) -> dict[str, object]:
 
 
 def _bootstrap(job: Job, args: Namespace) -> dict[str, object]:
-    """Check or restore the origin, and return the Job's result, which is {} unless it restored. Idempotent."""
+    """Check or restore the origin, and return what was found or copied, or {} if that is done. Idempotent."""
     record = _read_record(job)
     if record is not None and record.state in (BootstrapState.VERIFIED, BootstrapState.COMPLETE):
         return {}
@@ -145,4 +145,4 @@ def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, ob
     keys, warnings = restore(origin_of(job, args), instance_of(job), job.report, record_start)
     record = replace(record, state=BootstrapState.VERIFIED, keys=keys, warnings=tuple(warnings))
     write_bootstrap_progress(job.api(), job.namespace, job.instance, record)
-    return {"copiedKeys": keys, "warnings": warnings}
+    return {"backup": record.backup, "copiedKeys": keys, "warnings": warnings}
