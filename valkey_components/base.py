@@ -9,6 +9,7 @@ import pulumi
 from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.view import Condition
+from valkeyctl.kube.labels import config_name, connection_secret_name, secret_name
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.providers import Preflight, PrerequisiteGuard, PrimaryAssignment, SlotAssignment
 
@@ -113,8 +114,8 @@ class ValkeyInstance(pulumi.ComponentResource):
     ) -> PrerequisiteGuard:
         """Create the resources that must exist before the first Pod, and a guard that depends on them and on `more`."""
         children, servers, auth = self._children, self._servers, self._servers.args.auth
-        children.preflight.add_object("v1", "Secret", servers.names.connection_secret())
-        generated = None if auth.password_secret else servers.names.secret
+        children.preflight.add_object("v1", "Secret", connection_secret_name(servers.instance))
+        generated = None if auth.password_secret else secret_name(servers.instance)
         secrets = [*children.passwords(servers.instance, generated, servers.derive(lambda: auth.rotate)), *certificate]
         resources = [
             *secrets,
@@ -127,7 +128,7 @@ class ValkeyInstance(pulumi.ComponentResource):
         resources += [*create_upgrade_backup(children, servers, resources), *more]
         self._downtime = create_downtime(children, servers, *resources)
         # After the downtime has begun, because a Pod of the old template could not start with the new settings.
-        settings = children.config_map(servers.names.config_map, servers.derive(servers.files), *self._downtime)
+        settings = children.config_map(config_name(servers.instance), servers.derive(servers.files), *self._downtime)
         return PrerequisiteGuard(
             servers.instance,
             connection=children.access.connection,

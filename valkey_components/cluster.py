@@ -8,7 +8,7 @@ from typing import Any
 import pulumi
 from pulumi import ResourceOptions
 
-from valkeyctl.kube.labels import CLUSTER
+from valkeyctl.kube.labels import CLUSTER, config_name, workload_name
 from valkeyctl.providers import ShardGuard, SlotAssignment
 from valkeyctl.providers.preflight import TopologyInputs
 
@@ -85,7 +85,7 @@ class ValkeyCluster(ValkeyInstance):
         children, servers = self._children, self._servers
         workloads = create_workloads(children, servers, shard, prerequisites)
         guard = ShardGuard(
-            servers.names.workload(shard),
+            workload_name(servers.instance, shard),
             connection=children.access.connection,
             namespace=servers.args.namespace,
             instance=servers.instance,
@@ -107,7 +107,7 @@ class ClusterServers(Servers[ClusterArgs]):
             shards=self.args.shards,
             replicas=self.max_replicas,
             kind=self.workload_kind,
-            config_map=self.names.config_map,
+            config_map=config_name(self.instance),
             secret=self.password.name,
         )
 

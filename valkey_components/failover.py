@@ -5,14 +5,22 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import pulumi
 from pulumi import ResourceOptions
 
-from valkeyctl.dataplane.auth.acl import SENTINEL
+from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
-from valkeyctl.kube.labels import FAILOVER, monitored_name, sentinel_host, system_credentials
+from valkeyctl.kube.labels import (
+    FAILOVER,
+    SENTINEL,
+    monitored_name,
+    sentinel_host,
+    sentinel_set_name,
+    system_credentials,
+    system_secret_name,
+)
 from valkeyctl.providers.preflight import TopologyInputs
 
 from .args.deferred import lazy
@@ -25,22 +33,13 @@ from .input_types import FailoverArgsDict
 from .inputs import Inputs
 from .manifests.network.tls import CertificateNames
 from .manifests.pod.scheduling import Labels, dry_run_placement
+from .manifests.pod.template import ServerPod
 from .manifests.rbac import Rule, sentinel_rule
-from .manifests.sentinel import SECRETS_DIR, pod_template, sentinel_id, sentinel_labels
+from .manifests.sentinel import SECRETS_DIR, SentinelPods, pod_template, sentinel_id
 from .manifests.workloads import storage_of
-from .names import SentinelNames, sentinel_name_problem
+from .names import sentinel_name_problem
 from .replication import GroupServers, ValkeyReplicationGroup
-from .sentinel import (
-    InstanceContext,
-    ValkeySentinel,
-    operator_credentials,
-    sentinel_certificate_names,
-    sentinel_pod_template,
-    sentinel_pods,
-)
-
-if TYPE_CHECKING:
-    from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
+from .sentinel import InstanceContext, ValkeySentinel, sentinel_certificate_names
 
 _SENTINEL_VOLUME = "sentinel"
 #: Default size of a Sentinel's volume. Its state takes only a few kilobytes.
@@ -86,7 +85,7 @@ class ValkeyFailover(ValkeyReplicationGroup):
     @property
     def summary(self) -> Mapping[str, pulumi.Output[Any]]:
         """All outputs, keyed by their stack export names. They include the Secrets' names, never a password."""
-        secret_name = self._failover.inputs.output(lambda: self._failover.sentinel_names.set_name)
+        secret_name = self._failover.inputs.output(lambda: self._failover.sentinel_set)
         return {**super().summary, "sentinelSecretName": secret_name}
 
     def _create_sentinels(self, after: Sequence[pulumi.Resource]) -> ValkeySentinel | None:
@@ -103,16 +102,16 @@ class FailoverServers(GroupServers[FailoverArgs]):
     architecture = FAILOVER
 
     @property
-    def sentinel_names(self) -> SentinelNames:
-        """The names of the Sentinels' objects, whether the instance owns or references them."""
-        return SentinelNames(self.args.sentinel.owner_of(self.instance))
+    def sentinel_set(self) -> str:
+        """The name of the Sentinels' objects, whether the instance owns or references them."""
+        return sentinel_set_name(self.args.sentinel.owner_of(self.instance))
 
     def _topology_rules(self) -> Sequence[Rule]:
-        return (*super()._topology_rules(), sentinel_rule(self.sentinel_names.set_name, self.args.sentinel.members))
+        return (*super()._topology_rules(), sentinel_rule(self.sentinel_set, self.args.sentinel.members))
 
     def connection_sources(self) -> list[str]:
         """Return the Secrets of a replication group, and that of the Sentinels' clients."""
-        return [*super().connection_sources(), self.sentinel_names.set_name]
+        return [*super().connection_sources(), self.sentinel_set]
 
     def topology_inputs(self) -> TopologyInputs:
         """Return the inputs of a replication group, and those that describe its Sentinels."""
@@ -152,7 +151,7 @@ class FailoverServers(GroupServers[FailoverArgs]):
         members = range(settings.members)
         return {
             "name": _from_namespace(namespace, partial(monitored_name, name)),
-            "set": self.sentinel_names.set_name,
+            "set": self.sentinel_set,
             "namespace": None,
             "hosts": [_from_namespace(namespace, partial(self._address, ordinal)) for ordinal in members],
             "replicas": settings.members,
@@ -163,16 +162,16 @@ class FailoverServers(GroupServers[FailoverArgs]):
             "parallel_syncs": settings.parallel_syncs,
             "port": SENTINEL_PORT,
             "ids": {
-                str(n): _from_namespace(namespace, partial(sentinel_id, f"{self.sentinel_names.set_name}-{n}"))
-                for n in members
+                str(n): _from_namespace(namespace, partial(sentinel_id, f"{self.sentinel_set}-{n}")) for n in members
             },
-            "credentials": operator_credentials(self.sentinel_names, self._tls_secret),
-            "monitor_as": system_credentials(self.sentinel_names.set_name, SENTINEL),
+            "credentials": system_credentials(self.sentinel_set, tls=self._tls_secret),
+            "monitor_as": system_credentials(self.sentinel_set, acl.SENTINEL),
             "own": settings.reference is None,
         }
 
     def _address(self, ordinal: int, namespace: str) -> str:
-        host = sentinel_host(self.sentinel_names.name, namespace, ordinal, self.args.networking.cluster_domain)
+        owner = self.args.sentinel.owner_of(self.instance)
+        host = sentinel_host(owner, namespace, ordinal, self.args.networking.cluster_domain)
         return f"{host}:{SENTINEL_PORT}"
 
     def _sentinel_storage(self) -> Mapping[str, Any] | bool | None:
@@ -182,9 +181,15 @@ class FailoverServers(GroupServers[FailoverArgs]):
         image = self.args.sentinel.image
         if image is None or is_supported_release(image):
             return None
-        args = self.sentinel_args()
-        template = pod_template(sentinel_pods(self.instance, args, owned=True))
-        return {"image": args.server_image, "placement": dry_run_placement(args.scheduling, template)}
+        pods = self._sentinel_pods()
+        return {
+            "image": pods.args.server_image,
+            "placement": dry_run_placement(pods.args.scheduling, pod_template(pods)),
+        }
+
+    def _sentinel_pods(self) -> SentinelPods:
+        identity = replace(self.identity, instance=self.args.sentinel.owner_of(self.instance), architecture=SENTINEL)
+        return SentinelPods(identity, self.sentinel_args(), owned=True)
 
     def _sentinel_persistence(self) -> Persistence | None:
         """Return `sentinel.persistence` if it is set, and otherwise the servers' persistence with a small size."""
@@ -197,43 +202,33 @@ class FailoverServers(GroupServers[FailoverArgs]):
         return [*super()._valkey_images(), *filter(None, [self.args.sentinel.image])]
 
     def _pod_labels(self) -> list[Labels]:
-        added = self.sentinel_args().pod_labels or {}
-        return [*super()._pod_labels(), {**sentinel_labels(self.sentinel_names.name), **added}]
+        pods = self._sentinel_pods()
+        return [*super()._pod_labels(), {**pods.identity.labels(), **(pods.args.pod_labels or {})}]
 
     def _pod_templates(self) -> list[tuple[str, str, Mapping[str, Any]]]:
         if self.args.sentinel.reference is not None:
             return super()._pod_templates()
-        pods = sentinel_pods(self.instance, self.sentinel_args(), owned=True)
-        return [*super()._pod_templates(), sentinel_pod_template(pods)]
+        pods = self._sentinel_pods()
+        return [*super()._pod_templates(), (pods.set_name, pods.key, pod_template(pods))]
 
-    def _environment(self) -> Mapping[str, str]:
+    def _with_topology(self, pod: ServerPod) -> ServerPod:
         hosts = (self._address(ordinal, "$(POD_NAMESPACE)") for ordinal in range(MIN_SENTINELS))
-        return {
-            **super()._environment(),
-            "VALKEY_SENTINELS": ",".join(hosts),
-            "VALKEY_SENTINEL_NAME": monitored_name(self.instance, "$(POD_NAMESPACE)"),
-        }
-
-    def _volumes(self) -> Sequence[VolumeArgsDict]:
-        return [
-            *super()._volumes(),
-            {
-                "name": _SENTINEL_VOLUME,
-                "secret": {
-                    "secret_name": self.sentinel_names.system_secret,
-                    "default_mode": 0o440,
-                },
+        secret = system_secret_name(self.sentinel_set)
+        return replace(
+            pod,
+            environment={
+                "VALKEY_SENTINELS": ",".join(hosts),
+                "VALKEY_SENTINEL_NAME": monitored_name(self.instance, "$(POD_NAMESPACE)"),
             },
-        ]
-
-    def _agent_mounts(self) -> Sequence[VolumeMountArgsDict]:
-        return [*super()._agent_mounts(), {"name": _SENTINEL_VOLUME, "mount_path": SECRETS_DIR, "read_only": True}]
+            volumes=[{"name": _SENTINEL_VOLUME, "secret": {"secret_name": secret, "default_mode": 0o440}}],
+            agent_mounts=[{"name": _SENTINEL_VOLUME, "mount_path": SECRETS_DIR, "read_only": True}],
+        )
 
     def _certificate_names(self) -> CertificateNames:
         names, own = super()._certificate_names(), self.args.sentinel
         if own.reference:
             return names  # Referenced Sentinels have their own certificate, which their owner checks.
-        return names.extended_with(sentinel_certificate_names(self.sentinel_names, own.replicas))
+        return names.extended_with(sentinel_certificate_names(self.sentinel_set, own.replicas))
 
 
 def _refuse_invalid_quorum(name: str, settings: Sentinel) -> None:

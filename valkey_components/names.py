@@ -1,10 +1,14 @@
-"""Names of an instance's Kubernetes objects, and the checks that keep those of two instances distinct."""
+"""Names of an instance's Kubernetes objects, and the checks that keep those of two instances distinct.
+
+The names that the agents and the providers also need are in `valkeyctl.kube.labels`. The Service that clients connect
+to, the PodDisruptionBudget, the NetworkPolicy, the PodMonitor and the PrometheusRule have the instance's own name.
+Names are plain strings, never outputs, because Pulumi replaces a resource whose name is unknown.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from dataclasses import dataclass
 from itertools import combinations
 
 from valkeyctl.dataplane.auth.acl import DEFAULT
@@ -50,146 +54,25 @@ _SUBDOMAIN = re.compile(r"[a-z0-9]([a-z0-9-]*[a-z0-9])?(\.[a-z0-9]([a-z0-9-]*[a-
 _QUALIFIED = re.compile(r"[A-Za-z0-9]([-\w.]*[A-Za-z0-9])?", re.ASCII)
 
 
-@dataclass(frozen=True)
-class Names:
-    """Names of the Kubernetes objects of one instance.
-
-    They are plain strings, never outputs, because Pulumi replaces a resource whose name is unknown.
-    """
-
-    instance: str
-
-    @property
-    def service(self) -> str:
-        """The Service that clients connect to. The PodDisruptionBudget and the NetworkPolicy have the same name."""
-        return self.instance
-
-    @property
-    def headless(self) -> str:
-        """The headless Service that gives each Pod its DNS name."""
-        return f"{self.instance}-headless"
-
-    @property
-    def config_map(self) -> str:
-        """The ConfigMap with the server settings and the users."""
-        return config_name(self.instance)
-
-    @property
-    def source(self) -> str:
-        """The Role, RoleBinding and NetworkPolicy that let the agents reach a followed source."""
-        return f"{self.instance}-source"
-
-    @property
-    def secret(self) -> str:
-        """The Secret with the generated password."""
-        return secret_name(self.instance)
-
-    @property
-    def system_secret(self) -> str:
-        """The Secret with the passwords of the system users."""
-        return system_secret_name(self.instance)
-
-    def connection_secret(self, user: str = DEFAULT) -> str:
-        """Return the name of a user's connection Secret. User names may have characters that object names cannot."""
-        name = connection_secret_name(self.instance)
-        return name if user == DEFAULT else "-".join((name, *re.findall("[a-z0-9]+", user.lower())))
-
-    @property
-    def desired_state(self) -> str:
-        """The ConfigMap in which `pulumi up` publishes the desired state to the agents."""
-        return desired_state_name(self.instance)
-
-    @property
-    def agent(self) -> str:
-        """The agent's ServiceAccount, Role and RoleBinding, and the prefix of the ConfigMaps with the Pods' code."""
-        return agent_name(self.instance)
-
-    @property
-    def dashboard(self) -> str:
-        """The ConfigMap with the Grafana dashboard. The PodMonitor and the PrometheusRule are named like `service`."""
-        return f"{self.instance}-dashboard"
-
-    @property
-    def backup(self) -> str:
-        """The backup CronJob, and the ServiceAccount, Role, RoleBinding, NetworkPolicy and code of all Jobs."""
-        return backup_name(self.instance)
-
-    @property
-    def verify(self) -> str:
-        """The CronJob that verifies a backup."""
-        return verify_name(self.instance)
-
-    @property
-    def bootstrap(self) -> str:
-        """The Job that fills a new instance, and the suspended CronJob that is its template."""
-        return bootstrap_name(self.instance)
-
-    def workload(self, shard: int) -> str:
-        """Return the name of a shard's StatefulSet."""
-        return workload_name(self.instance, shard)
-
-    @property
-    def primary(self) -> str:
-        """The Service and EndpointSlice of a replication group's primary."""
-        return primary_service_name(self.instance)
-
-    @property
-    def replicas(self) -> str:
-        """The Service and EndpointSlice of a replication group's replicas."""
-        return replicas_service_name(self.instance)
-
-    def claim(self, shard: int, ordinal: int) -> str:
-        """Return the name of a Pod's PVC: `<claim template>-<Pod>`, as the StatefulSet controller expects."""
-        return f"data-{self.workload(shard)}-{ordinal}"
-
-    def reserved(self, architecture: str = CLUSTER) -> Iterator[str]:
-        """Yield every object name that the instance has or can have later, except those of Pods and PVCs.
-
-        The Sentinel name is reserved for every replication group, because `replica` can change to `failover` in place.
-        """
-        yield from (
-            self.service,
-            self.headless,
-            self.config_map,
-            self.secret,
-            self.system_secret,
-            self.connection_secret(),
-            self.agent,
-            status_name(self.instance),
-            self.desired_state,
-            certificate_name(self.instance),
-            self.dashboard,
-            self.backup,
-            job_status_name(self.instance),
-            self.verify,
-            self.bootstrap,
-        )
-        if architecture == CLUSTER:
-            yield from (self.workload(shard) for shard in range(MAX_SHARDS))
-        else:
-            yield from (self.workload(0), self.primary, self.replicas)
-            yield from (primary_lease_name(self.instance), sentinel_set_name(self.instance))
+def headless_name(instance: str) -> str:
+    """Return the name of the headless Service that gives each Pod its DNS name."""
+    return f"{instance}-headless"
 
 
-@dataclass(frozen=True)
-class SentinelNames:
-    """Names of the Kubernetes objects of a set of Sentinels. `name` is the instance or component that owns the set."""
+def dashboard_name(instance: str) -> str:
+    """Return the name of the ConfigMap with the Grafana dashboard."""
+    return f"{instance}-dashboard"
 
-    name: str
 
-    @property
-    def set_name(self) -> str:
-        """The name shared by the StatefulSet, Service, PodDisruptionBudget, NetworkPolicy, code and Secret."""
-        return sentinel_set_name(self.name)
+def claim_name(workload: str, ordinal: int) -> str:
+    """Return the name of a Pod's PVC: `<claim template>-<Pod>`, as the StatefulSet controller expects."""
+    return f"data-{workload}-{ordinal}"
 
-    @property
-    def system_secret(self) -> str:
-        """The Secret with the passwords of the system users."""
-        return system_secret_name(self.set_name)
 
-    def claim(self, ordinal: int) -> str:
-        """Return the name of a Sentinel's PVC: `<claim template>-<Pod>`."""
-        return f"data-{self.set_name}-{ordinal}"
+def user_connection_secret_name(instance: str, user: str) -> str:
+    """Return the name of a user's connection Secret. User names may have characters that object names cannot."""
+    name = connection_secret_name(instance)
+    return name if user == DEFAULT else "-".join((name, *re.findall("[a-z0-9]+", user.lower())))
 
 
 def certificate_name(owner: str) -> str:
@@ -267,13 +150,28 @@ def label_value_problem(value: str) -> str:
     return ""
 
 
+def _reserved_names(instance: str, architecture: str) -> Iterator[str]:
+    """Yield every object name that the instance has or can have later, except those of Pods and PVCs.
+
+    The Sentinel name is reserved for every replication group, because `replica` can change to `failover` in place.
+    """
+    secrets = (secret_name, system_secret_name, connection_secret_name, certificate_name)
+    others = (headless_name, config_name, agent_name, status_name, desired_state_name, dashboard_name)
+    jobs = (backup_name, job_status_name, verify_name, bootstrap_name)
+    group = (primary_service_name, replicas_service_name, primary_lease_name, sentinel_set_name)
+    is_cluster = architecture == CLUSTER
+    yield instance
+    yield from (name(instance) for name in (*secrets, *jobs, *others, *(() if is_cluster else group)))
+    yield from (workload_name(instance, shard) for shard in range(MAX_SHARDS if is_cluster else 1))
+
+
 def collisions(instances: Mapping[str, str]) -> Iterator[tuple[str, str, str]]:
     """Yield `(instance, other instance, object name)` for each pair of instances whose object names can collide.
 
     `instances` maps the name of each instance in one namespace to its topology. Names are compared regardless of kind:
     objects of two instances with the same name would be misleading even where Kubernetes allows them.
     """
-    owned = {name: frozenset(Names(name).reserved(architecture)) for name, architecture in sorted(instances.items())}
+    owned = {name: frozenset(_reserved_names(name, architecture)) for name, architecture in sorted(instances.items())}
     for first, second in combinations(owned, 2):
         if shared := owned[first] & owned[second]:
             yield first, second, min(shared)

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any, TypeVar
 
 import pulumi
 from pulumi import Alias, ResourceOptions
 
-from valkeyctl.kube.labels import FAILOVER, REPLICA
+from valkeyctl.kube.labels import FAILOVER, REPLICA, config_name, primary_service_name, replicas_service_name
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers import PrimaryAssignment
 from valkeyctl.providers.preflight import TopologyInputs
@@ -23,6 +24,7 @@ from .input_types import ReplicaArgsDict
 from .inputs import Inputs
 from .manifests.jobs.bootstrap import source_config
 from .manifests.network.tls import CertificateNames
+from .manifests.pod.template import ServerPod
 from .manifests.rbac import Rule, replication_rules
 from .sentinel import ValkeySentinel
 from .servers import Servers
@@ -103,10 +105,7 @@ class GroupServers(Servers[GroupArgsT_co]):
 
     def _topology_rules(self) -> Sequence[Rule]:
         return replication_rules(
-            self.instance,
-            replicas=self.max_replicas,
-            config_map=self.names.config_map,
-            secret=self.password.name,
+            self.instance, replicas=self.max_replicas, config_map=config_name(self.instance), secret=self.password.name
         )
 
     def topology_inputs(self) -> TopologyInputs:
@@ -135,13 +134,9 @@ class GroupServers(Servers[GroupArgsT_co]):
         source = self.args.followed_source
         return None if source is None else encode(source_config(source, standby=self.args.is_standby))
 
-    def _environment(self) -> Mapping[str, str]:
-        """Return the additional environment variables of the server and agent containers."""
-        return {**super()._environment(), "VALKEY_ARCHITECTURE": self.architecture}
-
     def _certificate_names(self) -> CertificateNames:
-        role_services = CertificateNames(services=[self.names.primary, self.names.replicas])
-        return super()._certificate_names().extended_with(role_services)
+        role_services = [primary_service_name(self.instance), replicas_service_name(self.instance)]
+        return super()._certificate_names().extended_with(CertificateNames(services=role_services))
 
 
 class ValkeyReplica(ValkeyReplicationGroup):
@@ -173,6 +168,6 @@ class ReplicaServers(GroupServers[ReplicaArgs]):
 
     architecture = REPLICA
 
-    def _environment(self) -> Mapping[str, str]:
+    def _with_topology(self, pod: ServerPod) -> ServerPod:
         lease_s = self.args.lease_duration_s
-        return {**super()._environment(), **({"VALKEY_AUTOMATIC_FAILOVER": str(lease_s)} if lease_s else {})}
+        return replace(pod, environment={"VALKEY_AUTOMATIC_FAILOVER": str(lease_s)}) if lease_s else pod

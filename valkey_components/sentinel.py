@@ -28,15 +28,14 @@ from .config.versions import image_warnings, is_supported_release, version_label
 from .input_types import SentinelArgsDict
 from .inputs import Inputs
 from .manifests import sentinel, workloads
-from .manifests.metadata import selector, template_labels
+from .manifests.metadata import Identity, selector, template_labels
 from .manifests.network.policy import sentinel_policy_spec
 from .manifests.network.services import headless_spec
-from .manifests.network.tls import CertificateNames, credentials_with_tls, preflight_input
+from .manifests.network.tls import CertificateNames, preflight_input
 from .manifests.pod import exporter
-from .manifests.pod.code import Code, sentinel_code
 from .manifests.pod.scheduling import dry_run_placement, selector_warnings
-from .manifests.sentinel import SentinelIdentity, SentinelPods, config_data
-from .names import SentinelNames, sentinel_name_problem
+from .manifests.sentinel import SentinelPods
+from .names import claim_name, sentinel_name_problem
 from .provider import access_of
 from .servers import owner_of, revision_of
 
@@ -113,11 +112,9 @@ class ValkeySentinel(pulumi.ComponentResource):
         else:
             inputs, self._args = context.children.inputs, cast("SentinelArgs", args)
         super().__init__(component_type(SENTINEL), name, {}, opts)
-        self._name = name
-        self._owned = context is not None
         self._derive = inputs.derive
-        self._names = SentinelNames(name)
-        self._identity = SentinelIdentity(self._names, self._args.namespace, owner_of(name))
+        self._identity = Identity(name, self._args.namespace, owner_of(name), SENTINEL)
+        self._pods = SentinelPods(self._identity, self._args, owned=context is not None)
         inputs.warn(self, self._warnings)
         if context is None:
             self._create_standalone(inputs, opts)
@@ -125,9 +122,9 @@ class ValkeySentinel(pulumi.ComponentResource):
             self._create_children(context)
 
         self.namespace = inputs.output(lambda: self._args.namespace)
-        self.service = pulumi.Output.from_input(self._names.set_name)
+        self.service = pulumi.Output.from_input(self._pods.set_name)
         self.port = pulumi.Output.from_input(SENTINEL_PORT)
-        self.secret_name = pulumi.Output.from_input(self._names.set_name)
+        self.secret_name = pulumi.Output.from_input(self._pods.set_name)
         self.secret_key = pulumi.Output.from_input(PASSWORD_KEY)
         self.register_outputs(self.summary)
 
@@ -142,23 +139,25 @@ class ValkeySentinel(pulumi.ComponentResource):
             "secretKey": self.secret_key,
         }
 
-    def _current_pods(self) -> SentinelPods:
-        """Return the inputs of the Pod template, with the revision that identifies up-to-date Pods."""
-        pods = sentinel_pods(self._name, self._args, owned=self._owned)
-        return replace(pods, revision=revision_of(sentinel.pod_template(pods)))
+    def _revision(self) -> str:
+        return revision_of(sentinel.pod_template(self._pods))
+
+    def _template(self) -> Any:
+        """Return the Pod template, with the revision that identifies up-to-date Pods."""
+        return sentinel.pod_template(self._pods, self._revision())
 
     def _warnings(self) -> Iterator[str]:
-        if not self._owned:  # An instance warns of its servers and its own Sentinels together.
-            yield from (f"Sentinel set {self._name}: {text}" for text in image_warnings(self._args.server_image))
-        own = template_labels(sentinel.pod_template(self._current_pods()))
+        name, owned = self._identity.instance, self._pods.owned
+        if not owned:  # An instance warns of its servers and its own Sentinels together.
+            yield from (f"Sentinel set {name}: {text}" for text in image_warnings(self._args.server_image))
         # A Sentinel may also be placed relative to the servers of the instance that owns it.
-        pod_labels = [own, *([selector(self._name)] if self._owned else [])]
+        pod_labels = [template_labels(self._template()), *([selector(name)] if owned else [])]
         for warning in selector_warnings(self._args.scheduling, pod_labels, self._identity.selector):
-            yield f"Sentinels of {self._name}: {warning}"
+            yield f"Sentinels of {name}: {warning}"
 
     def _create_standalone(self, inputs: Inputs[Location], opts: ResourceOptions | None) -> None:
         """Create the `Preflight` and the certificate, which an instance would provide, and then the other children."""
-        name, args = self._names.set_name, self._args
+        name, args = self._pods.set_name, self._args
         added = inputs.read(lambda: args.added_metadata)
         access, checked = labeling(access_of(self, name, args.connection), added), self._preflight_args()
         preflight = Preflight(
@@ -178,17 +177,15 @@ class ValkeySentinel(pulumi.ComponentResource):
             self._create_children(InstanceContext(children, paused=False, timeout_s=TIMEOUT_S, after=certificate))
 
     def _preflight_args(self) -> PreflightArgs:
-        name, args, derive = self._names.set_name, self._args, self._derive
-        dns_names = sentinel_certificate_names(self._names, args.replicas)
+        name, args, derive = self._pods.set_name, self._args, self._derive
+        dns_names = sentinel_certificate_names(name, args.replicas)
         return PreflightArgs(
             owner=self._identity.owner,
             namespace=args.namespace,
             instance=name,
-            pod_templates=derive(lambda: [sentinel_pod_template(self._current_pods())]),
+            pod_templates=derive(lambda: [(name, self._pods.key, self._template())]),
             start=derive(lambda: None if is_supported_release(args.server_image) else {"image": args.server_image}),
-            dry_run_placement=derive(
-                lambda: dry_run_placement(args.scheduling, sentinel.pod_template(self._current_pods()))
-            ),
+            dry_run_placement=derive(lambda: dry_run_placement(args.scheduling, self._template())),
             storage=derive(lambda: workloads.storage_of(args.persistence)),
             version=derive(lambda: version_label(args.server_image)),
             tls=derive(lambda: preflight_input(args.networking, name, dns_names)),
@@ -196,15 +193,15 @@ class ValkeySentinel(pulumi.ComponentResource):
         )
 
     def _create_children(self, context: InstanceContext) -> None:
-        name, args, identity, derive = self._names.set_name, self._args, self._identity, self._derive
+        name, args, identity, derive = self._pods.set_name, self._args, self._identity, self._derive
         children = replace(context.children, component=self, identity=identity)
         prerequisites = [*self._create_prerequisites(children), *context.after]
-        template = children.preflight.admitted(name, derive(lambda: sentinel.pod_template(self._current_pods())))
+        template = children.preflight.admitted(name, derive(self._template))
         claim = args.persistence and workloads.claim_spec(args.persistence, derive)
         pods = 0 if context.paused else args.replicas
         self.workload = kubernetes.apps.v1.StatefulSet(
             name,
-            metadata=identity.metadata(name, workloads.workload_annotations(args.persistence, derive)),
+            metadata=identity.metadata(name, annotations=workloads.workload_annotations(args.persistence, derive)),
             spec=workloads.statefulset_spec(name, identity.selector, template, pods=pods, claim=claim),
             opts=children.object_options(*prerequisites, ignore_changes=workloads.IGNORED_CHANGES),
         )
@@ -214,10 +211,8 @@ class ValkeySentinel(pulumi.ComponentResource):
             set_name=name,
             replicas=args.replicas,
             port=SENTINEL_PORT,
-            credentials=derive(
-                lambda: operator_credentials(self._names, _tls_secret(self._name, args, owned=self._owned))
-            ),
-            workload_revision=derive(lambda: self._current_pods().revision),
+            credentials=derive(lambda: system_credentials(name, tls=self._pods.tls or "")),
+            workload_revision=derive(self._revision),
             paused=context.paused,
             timeout_s=context.timeout_s,
             volumes=derive(lambda: workloads.volumes_of(args.persistence)),
@@ -229,8 +224,8 @@ class ValkeySentinel(pulumi.ComponentResource):
 
     def _create_prerequisites(self, children: Children) -> Iterator[pulumi.Resource]:
         """Create the resources that must exist before the first Pod."""
-        name, args, identity, derive = self._names.set_name, self._args, self._identity, self._derive
-        yield children.code(name, lambda: _code(self._names, args))
+        name, args, identity, derive = self._pods.set_name, self._args, self._identity, self._derive
+        yield children.code(name, lambda: self._pods.code)
         yield children.service(name, headless_spec(identity.selector, sentinel.SERVICE_PORT))
         yield from children.passwords(name, name, derive(lambda: args.rotate))
         if args.budget_mode != "Disabled":
@@ -245,8 +240,8 @@ class ValkeySentinel(pulumi.ComponentResource):
                 spec = derive(partial(sentinel.external_spec, identity, access, ordinal))
                 yield children.service(f"{name}-{ordinal}", spec, access)
         if args.persistence is not None:
-            for claim in map(self._names.claim, range(args.replicas)):
-                metadata = identity.metadata(claim, workloads.claim_annotations(args.persistence, derive))
+            for claim in (claim_name(name, ordinal) for ordinal in range(args.replicas)):
+                metadata = identity.metadata(claim, annotations=workloads.claim_annotations(args.persistence, derive))
                 yield children.claim(claim, metadata, args.persistence)
 
 
@@ -257,44 +252,6 @@ def _refuse_access(name: str, args: SentinelArgs) -> None:
         )
 
 
-def _code(names: SentinelNames, args: SentinelArgs) -> Code:
-    client_auth = args.tls.client_auth if args.tls else "none"
-    settings = config_data(tls=args.tls is not None, client_auth=client_auth, anonymous=args.anonymous_discovery)
-    return sentinel_code(names, settings)
-
-
-def _tls_secret(name: str, args: SentinelArgs, *, owned: bool) -> str | None:
-    return args.tls.secret_of(name if owned else SentinelNames(name).set_name) if args.tls else None
-
-
-def sentinel_pods(name: str, args: SentinelArgs, *, owned: bool) -> SentinelPods:
-    """Return the inputs of a set's Pod template. `owned` is whether the set belongs to the instance `name`."""
-    names = SentinelNames(name)
-    return SentinelPods(
-        names=names,
-        namespace=args.namespace,
-        owner=owner_of(name),
-        image=args.server_image,
-        registry=args.image_registry,
-        settings=args,
-        code=_code(names, args),
-        tls=_tls_secret(name, args, owned=owned),
-        cluster_domain=args.networking.cluster_domain,
-        exporter=args.exporter,
-        key="sentinel" if owned else "",
-    )
-
-
-def sentinel_pod_template(pods: SentinelPods) -> tuple[str, str, Mapping[str, Any]]:
-    """Return the entry of a set in the `pod_templates` input of `Preflight`."""
-    return pods.names.set_name, pods.key, sentinel.pod_template(pods)
-
-
-def operator_credentials(names: SentinelNames, tls_secret: str | None) -> dict[str, pulumi.Input[str] | None]:
-    """Return the `credentials` input with which `pulumi up` authenticates to the Sentinels."""
-    return credentials_with_tls(system_credentials(names.set_name), tls_secret)
-
-
-def sentinel_certificate_names(names: SentinelNames, replicas: int) -> CertificateNames:
+def sentinel_certificate_names(set_name: str, replicas: int) -> CertificateNames:
     """Return the DNS names that the TLS certificate of a set must cover (Pods) and should cover (the Service)."""
-    return CertificateNames([f"{names.set_name}-{n}.{names.set_name}" for n in range(replicas)], [names.set_name])
+    return CertificateNames([f"{set_name}-{n}.{set_name}" for n in range(replicas)], [set_name])

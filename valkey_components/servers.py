@@ -6,19 +6,23 @@ import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from hashlib import sha256
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar, Generic, TypeVar
 
 import pulumi
 
 from valkeyctl.agent.files import USERS
 from valkeyctl.dataplane.auth.users import UserSpec
-from valkeyctl.dataplane.model import CLIENT_PORT, Member
+from valkeyctl.dataplane.model import CLIENT_PORT, Member, pod_name
 from valkeyctl.kube.labels import (
-    CLUSTER_DOMAIN_VARIABLE,
     PASSWORD_KEY,
     WorkloadKind,
+    backup_name,
+    bootstrap_name,
     external_service_name,
+    secret_name,
     system_credentials,
+    verify_name,
+    workload_name,
 )
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 from valkeyctl.kube.records.serialization import encode
@@ -33,13 +37,11 @@ from .args.validation import SecretKey, render_path
 from .config.render import (
     config_data,
     configuration_warnings,
-    grace_period_s,
     memory_limit,
     persists_data,
     settings_input,
     start_hash,
     start_input,
-    start_script,
     volume_warning,
 )
 from .config.versions import image_warnings, version_label
@@ -54,10 +56,7 @@ from .manifests.pod.code import server_code
 from .manifests.pod.exporter import with_exporter
 from .manifests.pod.scheduling import Labels, colocation_warnings, dry_run_placement, selector_warnings
 from .manifests.pod.template import ServerPod, pod_template
-from .names import Names, instance_name_problem
-
-if TYPE_CHECKING:
-    from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
+from .names import headless_name, instance_name_problem
 
 Args = ClusterArgs | ReplicaArgs | FailoverArgs
 ArgsT_co = TypeVar("ArgsT_co", bound=Args, covariant=True)
@@ -96,15 +95,14 @@ class Servers(Generic[ArgsT_co]):
         self.derive = inputs.derive
         self.instance = name
         self.shards = shards
-        self.names = Names(name)
-        self.identity = Identity(name, args.namespace, owner_of(name), None, architecture=self.architecture)
+        self.identity = Identity(name, args.namespace, owner_of(name), self.architecture)
         self.workload_kind = WorkloadKind(args.workload_type)
         self.all_members = [member for shard in range(shards) for member in self.members(shard)]
         #: The parts of the spec that run Jobs.
         self.jobs = [settings for settings in (args.backup, args.bootstrap_job) if settings is not None]
-        self.password = args.auth.password_secret or SecretKey(name=self.names.secret, key=PASSWORD_KEY)
-        self.credentials = self.derive(lambda: tls.credentials_with_tls(system_credentials(name), self._tls_secret))
-        self.code = server_code(self.names)
+        self.password = args.auth.password_secret or SecretKey(name=secret_name(name), key=PASSWORD_KEY)
+        self.credentials = self.derive(lambda: system_credentials(name, tls=self._tls_secret))
+        self.code = server_code(name)
         self.files = inputs.cached(lambda: {**config_data(args), USERS: json.dumps(encode(self.users), indent=1)})
         #: The Pod template of the first shard. Those of the others differ only in the shard label.
         self._template = inputs.cached(lambda: pod_template(self._pod(0)))
@@ -143,8 +141,8 @@ class Servers(Generic[ArgsT_co]):
         return [self._tls_secret] if self._tls_secret else []
 
     @property
-    def _tls_secret(self) -> str | None:
-        return self.args.tls.secret_of(self.instance) if self.args.tls else None
+    def _tls_secret(self) -> str:
+        return self.args.tls.secret_of(self.instance) if self.args.tls else ""
 
     def warnings(self) -> Iterator[str]:
         """Yield the warnings about the spec. An empty string stands for none."""
@@ -165,17 +163,17 @@ class Servers(Generic[ArgsT_co]):
         """Return the name and the selector of each PodDisruptionBudget."""
         mode = self.args.budget_mode
         if mode == "Shard" and self.args.cluster_mode:
-            return {self.names.workload(shard): selector(self.instance, shard) for shard in range(self.shards)}
-        return {} if mode == "Disabled" else {self.names.service: selector(self.instance)}
+            return {workload_name(self.instance, shard): selector(self.instance, shard) for shard in range(self.shards)}
+        return {} if mode == "Disabled" else {self.instance: selector(self.instance)}
 
     def cron_jobs(self) -> dict[str, Callable[[], Any]]:
         """Return the name of each CronJob, and a function for `derive` that returns its spec."""
-        args, names, identity, specs = self.args, self.names, self.identity, dict[str, Callable[[], Any]]()
+        args, instance, identity, specs = self.args, self.instance, self.identity, dict[str, Callable[[], Any]]()
         if backup := args.backup:
-            specs[names.backup] = lambda: backup_cron_job_spec(identity, args, backup)
-            specs[names.verify] = lambda: verify_cron_job_spec(identity, args, backup)
+            specs[backup_name(instance)] = lambda: backup_cron_job_spec(identity, args, backup)
+            specs[verify_name(instance)] = lambda: verify_cron_job_spec(identity, args, backup)
         if bootstrap := args.bootstrap_job:
-            specs[names.bootstrap] = lambda: bootstrap_cron_job_spec(identity, args, bootstrap)
+            specs[bootstrap_name(instance)] = lambda: bootstrap_cron_job_spec(identity, args, bootstrap)
         return specs
 
     def rbac_rules(self) -> list[rbac.Rule]:
@@ -272,13 +270,11 @@ class Servers(Generic[ArgsT_co]):
 
     def _certificate_names(self) -> tls.CertificateNames:
         """Return the DNS names that the TLS certificate must cover (Pods) and should cover (Services)."""
-        names = self.names
-        shards, ordinals = range(self.shards), range(self.args.replicas + 1)
-        pods = [f"{names.workload(shard)}-{ordinal}.{names.headless}" for shard in shards for ordinal in ordinals]
+        pods = [f"{pod_name(self.instance, member)}.{headless_name(self.instance)}" for member in self.all_members]
         domain = self.args.networking.access.domain
         exposed = (external_service_name(self.instance, suffix) for suffix in self.args.exposed_services)
         external = [f"{name}.{domain}" for name in exposed] if domain else []
-        return tls.CertificateNames(pods, [names.service], external)
+        return tls.CertificateNames(pods, [self.instance], external)
 
     def current_pod(self, shard: int) -> ServerPod:
         """Return the inputs of a shard's Pod template, with the revision that identifies up-to-date Pods."""
@@ -287,30 +283,13 @@ class Servers(Generic[ArgsT_co]):
 
     def _pod(self, shard: int) -> ServerPod:
         """Return the inputs of a shard's Pod template."""
-        args = self.args
-        pod = ServerPod(
-            names=self.names,
-            identity=replace(self.identity, version=version_label(args.server_image)),
-            shard=shard,
-            image=args.server_image,
-            registry=args.image_registry,
-            resources=args.resources,
-            password=self.password,
-            agent=args.agent,
-            code=self.code,
-            has_volume=args.persistence is not None,
-            agent_mounts=self._agent_mounts(),
-            config_hash=start_hash(self.files()),
-            grace_s=grace_period_s(args),
-            settings=args,
-            restart=args.restart,
-            volumes=self._volumes(),
-            mounts=self._mounts(),
-            cluster=args.cluster_mode,
-            environment=self._environment(),
-            script=start_script(args),
-        )
-        return with_exporter(pod, args.exporter, tls=args.tls is not None) if args.exporter.enabled else pod
+        pod = ServerPod(self.identity, self.args, shard, self.password, self.code, start_hash(self.files()))
+        pod = self._with_topology(pod)
+        return with_exporter(pod) if self.args.exporter.enabled else pod
+
+    def _with_topology(self, pod: ServerPod) -> ServerPod:
+        """Return the Pod with the environment variables and volumes that only its topology has."""
+        return pod
 
     def _pod_labels(self) -> list[Labels]:
         """Return the labels of each of the instance's Pod templates."""
@@ -319,21 +298,4 @@ class Servers(Generic[ArgsT_co]):
 
     def _pod_templates(self) -> list[tuple[str, str, Mapping[str, Any]]]:
         """Return the `pod_templates` input of `Preflight`."""
-        return [(self.names.workload(0), "", self._template())]
-
-    def _environment(self) -> Mapping[str, str]:
-        """Return the additional environment variables of the server and agent containers."""
-        domain = self.args.networking.cluster_domain
-        return (tls.ENVIRONMENT if self.args.tls else {}) | ({CLUSTER_DOMAIN_VARIABLE: domain} if domain else {})
-
-    def _volumes(self) -> Sequence[VolumeArgsDict]:
-        """Return the additional volumes of the Pods."""
-        return [tls.volume(self._tls_secret)] if self._tls_secret else []
-
-    def _mounts(self) -> Sequence[VolumeMountArgsDict]:
-        """Return the additional volume mounts of the server container."""
-        return [tls.MOUNT] if self.args.tls else []
-
-    def _agent_mounts(self) -> Sequence[VolumeMountArgsDict]:
-        """Return the additional volume mounts of the agent container."""
-        return self._mounts()
+        return [(workload_name(self.instance, 0), "", self._template())]

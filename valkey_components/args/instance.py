@@ -16,6 +16,7 @@ from pydantic import AfterValidator, Field, PlainValidator
 
 from valkeyctl.dataplane.memory_budget import MAXMEMORY_PERCENT
 from valkeyctl.dataplane.model import DEFAULT_NAMESPACE
+from valkeyctl.kube import labels
 from valkeyctl.providers import Connection
 
 from ..config import validate
@@ -31,7 +32,7 @@ from ..config.versions import (
     settings_of,
     version_problem,
 )
-from ..names import Names, SentinelNames, cron_job_name_problem, namespace_problem
+from ..names import cron_job_name_problem, namespace_problem, user_connection_secret_name
 from .backup import Backup
 from .bootstrap import Bootstrap, SourceServer, bootstrap_problems
 from .deferred import Plain
@@ -488,23 +489,25 @@ def config_warnings(args: InstanceSettings) -> Iterator[str]:
 def name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
     """Yield the problems that depend on the name of the instance."""
     yield from _secret_name_problems(instance, args)
-    if args.backup is not None and (reason := cron_job_name_problem(Names(instance).backup)):
+    if args.backup is not None and (reason := cron_job_name_problem(labels.backup_name(instance))):
         yield Problem(("backup",), args.backup, reason)
-    if args.bootstrap_job is not None and (reason := cron_job_name_problem(Names(instance).bootstrap)):
+    if args.bootstrap_job is not None and (reason := cron_job_name_problem(labels.bootstrap_name(instance))):
         yield Problem(("bootstrap",), args.bootstrap, reason)
 
 
 def _secret_name_problems(instance: str, args: InstanceSettings) -> Iterator[Problem]:
     """Yield a problem if a Secret has the name of a generated one, because it would be overwritten or deleted."""
-    names, sentinels = Names(instance), SentinelNames(instance)
-    generated = [names.secret, names.system_secret, names.connection_secret()]
+    generated = [
+        name(instance) for name in (labels.secret_name, labels.system_secret_name, labels.connection_secret_name)
+    ]
     for index, user in enumerate(args.users):
         if user.connection_secret is not None:
-            if (name := names.connection_secret(user.name)) in generated:
+            if (name := user_connection_secret_name(instance, user.name)) in generated:
                 yield Problem(("users", index, "name"), user.name, f"another user has the Secret {name}; rename one")
             generated.append(name)
     if not args.cluster_mode:
-        generated += [sentinels.set_name, sentinels.system_secret]
+        sentinels = labels.sentinel_set_name(instance)
+        generated += [sentinels, labels.system_secret_name(sentinels)]
     references: dict[Path, SecretKey | UserPasswords | None] = {("auth",): args.auth.password_secret}
     references |= {("users", index): user.password_secret for index, user in enumerate(args.users)}
     for path, own in references.items():

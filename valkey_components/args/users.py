@@ -13,7 +13,7 @@ from valkeyctl.dataplane.auth.acl import DEFAULT, DEFAULT_COMMAND_RULES, SENTINE
 from valkeyctl.dataplane.auth.users import UserSpec, name_problem, rules_problem, word_problem
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 
-from ..names import Names, namespace_problem
+from ..names import namespace_problem, user_connection_secret_name
 from .validation import (
     SECRET_KEY,
     Model,
@@ -229,7 +229,7 @@ def connection_secret_specs(
         specs[DEFAULT] = replace(specs[DEFAULT], secret=password.name, keys=(password.key,))
     return tuple(
         ConnectionSecretSpec(
-            name=Names(instance).connection_secret(user),
+            name=user_connection_secret_name(instance, user),
             user=user,
             namespaces=tuple(sorted(set(secret.namespaces))),
             password_secret=specs[user].secret,

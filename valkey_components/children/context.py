@@ -12,7 +12,7 @@ import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.kube.api.objects import AddedMetadata, with_added
-from valkeyctl.kube.labels import system_secret_name
+from valkeyctl.kube.labels import SENTINEL, system_secret_name
 from valkeyctl.providers import Connection, Password, PodCode, Preflight, SystemPasswords
 from valkeyctl.providers.code import PodCodeArgs
 from valkeyctl.providers.password import SecretLocation
@@ -24,7 +24,6 @@ from ..manifests import workloads
 from ..manifests.metadata import NO_WAIT, Identity
 from ..manifests.network.services import service_annotations
 from ..manifests.pod.code import Code
-from ..manifests.sentinel import SentinelIdentity
 from ..provider import KubernetesAccess
 
 if TYPE_CHECKING:
@@ -61,7 +60,7 @@ class Children:
     component: pulumi.Resource
     inputs: Inputs[Location]
     access: KubernetesAccess
-    identity: Identity | SentinelIdentity
+    identity: Identity
     preflight: Preflight
     added: pulumi.Input[AddedMetadata | None]
 
@@ -194,7 +193,7 @@ class Children:
             system_secret,
             location,
             target=target,
-            sentinels=isinstance(identity, SentinelIdentity),
+            sentinels=identity.architecture == SENTINEL,
             client_secret=client_secret,
             rotate=rotate,
             opts=self.options(self.preflight, *clients),

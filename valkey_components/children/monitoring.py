@@ -19,6 +19,7 @@ from ..manifests.metadata import selector
 from ..manifests.monitoring.alerts import INSTANCE_TARGET_LABEL, AlertScope, alerting_rules
 from ..manifests.pod import exporter
 from ..manifests.pod.template import AGENT_METRICS_PORT_NAME
+from ..names import dashboard_name
 from ..servers import Args, Servers
 from .context import Children
 
@@ -32,31 +33,42 @@ DASHBOARD_FILE = Path(__file__).parents[1] / "manifests" / "monitoring" / "dashb
 
 def create_monitoring(children: Children, servers: Servers[Args], assignment: pulumi.Resource) -> None:
     """Create the monitoring objects of an instance. `assignment` is the resource that reconciles its servers."""
-    args, names, inputs = servers.args, servers.names, children.inputs
+    args, instance, inputs = servers.args, servers.instance, children.inputs
     settings, namespace = args.monitoring, pulumi.Output.from_input(args.namespace)
     if settings.pod_monitor:
         ports = [AGENT_METRICS_PORT_NAME, *([exporter.PORT_NAME] if args.exporter.enabled else [])]
-        create_pod_monitor(children, names.service, settings, selector(names.instance), ports)
+        create_pod_monitor(children, instance, settings, selector(instance), ports)
     # A paused instance has no primary on purpose.
     if settings.prometheus_rule and not args.paused:
         spec = namespace.apply(lambda known: inputs.derive(lambda: _rule_spec(servers, known)))
         # The rules expect the new number of Pods, so they would fire while those are still being created.
-        _create_custom_resource(children, PROMETHEUS_RULE, names.service, settings, spec, assignment)
+        _create_custom_resource(children, PROMETHEUS_RULE, instance, settings, spec, assignment)
     if settings.grafana_dashboard:
+        name = dashboard_name(instance)
         metadata = inputs.with_metadata(
-            servers.identity.metadata(names.dashboard),
-            "labels",
-            lambda: {**DASHBOARD_LABELS, **settings.labels},
+            servers.identity.metadata(name), "labels", lambda: {**DASHBOARD_LABELS, **settings.labels}
         )
-        data = namespace.apply(lambda known: dashboard_data(known, names.instance))
-        kubernetes.core.v1.ConfigMap(names.dashboard, metadata=metadata, data=data, opts=children.object_options())
+        data = namespace.apply(lambda known: dashboard_data(known, instance))
+        kubernetes.core.v1.ConfigMap(name, metadata=metadata, data=data, opts=children.object_options())
 
 
 def create_pod_monitor(
     children: Children, name: str, settings: SentinelMonitoring, pod_labels: Mapping[str, str], ports: Sequence[str]
 ) -> None:
-    """Create a PodMonitor for the named `ports` of the Pods with `pod_labels`."""
-    _create_custom_resource(children, POD_MONITOR, name, settings, pod_monitor_spec(pod_labels, ports))
+    """Create a PodMonitor that scrapes the named container `ports` of the Pods with `pod_labels`.
+
+    The operator adds the target labels `namespace`, `pod` and `container`. The role is not a target label, because a
+    failover would then start new series.
+    """
+    relabelings = [
+        {"action": "replace", "sourceLabels": [_discovered(label)], "targetLabel": target}
+        for label, target in ((INSTANCE_LABEL, INSTANCE_TARGET_LABEL), (SHARD_LABEL, "shard"))
+    ]
+    spec = {
+        "selector": {"matchLabels": dict(pod_labels)},
+        "podMetricsEndpoints": [{"port": port, "path": "/metrics", "relabelings": relabelings} for port in ports],
+    }
+    _create_custom_resource(children, POD_MONITOR, name, settings, spec)
 
 
 def _rule_spec(servers: Servers[Args], namespace: str) -> dict[str, Any]:
@@ -84,22 +96,6 @@ def _create_custom_resource(
     metadata: Any = children.inputs.with_metadata(children.identity.metadata(name), "labels", lambda: settings.labels)
     opts = children.object_options(*after)
     kubernetes.apiextensions.CustomResource(name, API_VERSION, kind, metadata=metadata, spec=spec, opts=opts)
-
-
-def pod_monitor_spec(selector: Mapping[str, str], ports: Sequence[str]) -> dict[str, Any]:
-    """Return the spec of a PodMonitor that scrapes the named container ports of the selected Pods.
-
-    The operator adds the target labels `namespace`, `pod` and `container`. The role is not a target label, because a
-    failover would then start new series.
-    """
-    relabelings = [
-        {"action": "replace", "sourceLabels": [_discovered(label)], "targetLabel": target}
-        for label, target in ((INSTANCE_LABEL, INSTANCE_TARGET_LABEL), (SHARD_LABEL, "shard"))
-    ]
-    return {
-        "selector": {"matchLabels": dict(selector)},
-        "podMetricsEndpoints": [{"port": port, "path": "/metrics", "relabelings": relabelings} for port in ports],
-    }
 
 
 def _discovered(pod_label: str) -> str:

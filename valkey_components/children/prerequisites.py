@@ -16,7 +16,14 @@ from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.objects import with_added
-from valkeyctl.kube.labels import CERT_MANAGER_API, OWNER_ANNOTATION, external_service_name, job_status_name
+from valkeyctl.kube.labels import (
+    CERT_MANAGER_API,
+    OWNER_ANNOTATION,
+    agent_name,
+    backup_name,
+    external_service_name,
+    job_status_name,
+)
 from valkeyctl.providers import BackupDestination, UpgradeBackup
 from valkeyctl.providers.certificate import IssuedCertificate, IssuedCertificateArgs
 from valkeyctl.providers.upgrade_backup import UpgradeBackupArgs
@@ -33,6 +40,7 @@ from ..manifests.network.services import headless_spec, member_service_spec, rol
 from ..manifests.network.tls import certificate_spec
 from ..manifests.pod.code import job_code
 from ..manifests.workloads import claim_spec
+from ..names import headless_name
 from ..servers import Args, Servers
 from .context import Children
 
@@ -41,8 +49,8 @@ def create_services(children: Children, servers: Servers[Args]) -> list[pulumi.R
     """Create the Services of all members, and one for each member that outside clients are redirected to."""
     instance, access, exposed = servers.instance, servers.args.networking.access, set(servers.args.exposed_services)
     services = [
-        children.service(servers.names.headless, headless_spec(selector(instance))),
-        children.service(servers.names.service, service_spec(instance), None if access.is_external else access),
+        children.service(headless_name(instance), headless_spec(selector(instance))),
+        children.service(instance, service_spec(instance), None if access.is_external else access),
     ]
     for member in servers.all_members:
         if str(member) in exposed:
@@ -54,10 +62,8 @@ def create_services(children: Children, servers: Servers[Args]) -> list[pulumi.R
 def create_role_services(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
     """Create the Services of the primary and the replicas. `pulumi up` and the agents write the EndpointSlices."""
     access = servers.args.networking.access
-    return [
-        children.service(name, servers.derive(partial(role_service_spec, access, suffix)), access)
-        for suffix, name in (("rw", servers.names.primary), ("ro", servers.names.replicas))
-    ]
+    specs = {suffix: servers.derive(partial(role_service_spec, access, suffix)) for suffix in ("rw", "ro")}
+    return [children.service(external_service_name(servers.instance, key), spec, access) for key, spec in specs.items()]
 
 
 def create_network_policy(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
@@ -70,7 +76,7 @@ def create_network_policy(children: Children, servers: Servers[Args]) -> list[pu
             servers.instance, args.networking, cluster=args.cluster_mode, exporter=args.exporter.enabled, jobs=jobs
         )
     )
-    return [children.network_policy(servers.names.service, spec)]
+    return [children.network_policy(servers.instance, spec)]
 
 
 def create_certificate(
@@ -113,7 +119,7 @@ def create_certificate(
 
 def create_agent_resources(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
     """Create the ConfigMap with the Pods' code, the ServiceAccount, and what grants or limits its access."""
-    name, opts = servers.names.agent, children.object_options()
+    name, opts = agent_name(servers.instance), children.object_options()
     own = servers.derive(servers.rbac_rules)
     restricted = [rbac.restricted_endpoints_rule(servers.instance)]
     added = children.preflight.restricts_endpoints().apply(lambda is_needed: restricted if is_needed else [])
@@ -133,8 +139,8 @@ def _create_admission_policies(servers: Servers[Args], opts: ResourceOptions) ->
     namespace, api = pulumi.Output.from_input(servers.args.namespace), kubernetes.admissionregistration.v1
     copies = servers.derive(lambda: [one for spec in servers.connection_secrets for one in spec.namespaces])
     resources: list[pulumi.Resource] = []
-    for policy in admission.write_policies(servers.names, cluster=servers.args.cluster_mode):
-        name = f"{servers.names.agent}-{policy.resource}"
+    for policy in admission.write_policies(servers.instance, cluster=servers.args.cluster_mode):
+        name = f"{agent_name(servers.instance)}-{policy.resource}"
         metadata = servers.identity.cluster_metadata(namespace.apply(policy.name))
         others = copies if policy.resource == "secrets" else []
         spec = pulumi.Output.all(namespace, others).apply(lambda known, policy=policy: policy.spec(*known))
@@ -153,14 +159,14 @@ def _create_source_access(children: Children, servers: Servers[Args]) -> list[pu
     The objects are separate from the agents' own Role and NetworkPolicy because of the cutover. Pulumi would update
     those before it, whereas it deletes these only after it has succeeded (ADR 27).
     """
-    source, networking, names = servers.args.followed_source, servers.args.networking, servers.names
+    source, networking, instance = servers.args.followed_source, servers.args.networking, servers.instance
     if source is None:
         return []
-    rules = servers.derive(lambda: list(rbac.source_rules(source_config(source))))
-    resources = children.role(names.source, rules, account=names.agent)
+    name, rules = f"{instance}-source", servers.derive(lambda: list(rbac.source_rules(source_config(source))))
+    resources = children.role(name, rules, account=agent_name(instance))
     if networking.policy.enabled and networking.policy.egress:
-        spec = servers.derive(lambda: source_policy_spec(names.instance, networking, source.port))
-        resources.append(children.network_policy(names.source, spec))
+        spec = servers.derive(lambda: source_policy_spec(instance, networking, source.port))
+        resources.append(children.network_policy(name, spec))
     return resources
 
 
@@ -204,13 +210,13 @@ def _create_backup_claim(children: Children, servers: Servers[Args]) -> list[pul
         return []
     pvc = cast("Pvc", backup.destination.pvc)
     # A StorageClass may bind the PVC only when the first Job mounts it.
-    metadata = servers.identity.metadata(servers.names.backup, annotations=NO_WAIT)
+    metadata = servers.identity.metadata(backup_name(servers.instance), annotations=NO_WAIT)
     metadata["labels"] = job_labels(servers.identity)
     return [children.backup_claim(metadata, claim_spec(pvc, servers.derive))]
 
 
 def _create_job_objects(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
-    name, policy, jobs = servers.names.backup, servers.args.networking.policy, servers.jobs
+    name, policy, jobs = backup_name(servers.instance), servers.args.networking.policy, servers.jobs
     metadata = children.inputs.with_metadata(
         servers.identity.metadata(name),
         "annotations",
@@ -219,7 +225,7 @@ def _create_job_objects(children: Children, servers: Servers[Args]) -> list[pulu
     members = [Member(shard, ordinal) for shard in range(servers.shards) for ordinal in range(servers.max_replicas + 1)]
     rules = rbac.job_rules(servers.instance, members, servers.workload_kind)
     resources = [
-        children.code(name, lambda: job_code(servers.names)),
+        children.code(name, lambda: job_code(servers.instance)),
         children.config_map(job_status_name(servers.instance), None),  # The Jobs own its data.
         kubernetes.core.v1.ServiceAccount(
             name, metadata=metadata, automount_service_account_token=False, opts=children.object_options()

@@ -18,7 +18,7 @@ from valkeyctl.dataplane.settings import directive, loadmodule_directive, paused
 
 from ..args.cluster import ClusterSettings
 from ..args.modules import is_module_setting
-from ..args.replication import ReplicaSettings, ReplicationSettings
+from ..args.replication import ReplicationSettings
 from ..args.validation import memory_bytes, size_bytes
 from ..manifests.network import tls
 from .reserved import reserved_reason
@@ -33,8 +33,6 @@ from .versions import (
     start_only_of,
 )
 
-#: Entry point of the `replica` topology. It runs the server, and stops a primary that may no longer accept writes.
-WATCHDOG = "watchdog.sh"
 DATA_DIR = "/data"
 #: Default `min-replicas-max-lag`, the same as Valkey's.
 MAX_LAG_S = 10
@@ -72,11 +70,6 @@ def memory_limit(args: Settings) -> int | None:
     """Return the memory limit of the server container in bytes, or None if it has none."""
     limit = args.resources.limits.memory
     return size_bytes(limit) if limit else None
-
-
-def start_script(args: Settings) -> str:
-    """Return the name of the script that the server container runs."""
-    return WATCHDOG if isinstance(args, ReplicaSettings) else "start.sh"
 
 
 def start_hash(data: Mapping[str, str]) -> str:

@@ -23,9 +23,11 @@ from valkeyctl.kube.labels import (
     SERVICE_LABEL,
     STILL_SERVING_ANNOTATION,
     URI_KEY,
+    agent_name,
+    primary_service_name,
+    replicas_service_name,
+    workload_name,
 )
-
-from ..names import Names
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.admissionregistration.v1 import (
@@ -40,18 +42,18 @@ _METADATA = ("labels", "annotations", "ownerReferences", "finalizers")
 class WritePolicy:
     """The rules for the agents' writes to one resource. `rules` maps each denial message to a CEL expression."""
 
-    names: Names
+    instance: str
     group: str
     resource: str
     rules: Mapping[str, str]
 
     def name(self, namespace: str) -> str:
         """Return the name of the policy and its binding. It includes the namespace, because both are cluster-scoped."""
-        return f"valkey.{namespace}.{self.names.instance}.{self.resource}"
+        return f"valkey.{namespace}.{self.instance}.{self.resource}"
 
     def spec(self, namespace: str, others: Sequence[str]) -> ValidatingAdmissionPolicySpecArgsDict:
         """Return the policy spec for the instance's namespace and `others`. It applies to no one but the agents."""
-        agent = f"system:serviceaccount:{namespace}:{self.names.agent}"
+        agent = f"system:serviceaccount:{namespace}:{agent_name(self.instance)}"
         return {
             "failure_policy": "Fail",
             "match_constraints": {
@@ -81,12 +83,12 @@ class WritePolicy:
         return {"policy_name": self.name(namespace), "validation_actions": ["Deny"]}
 
 
-def write_policies(names: Names, *, cluster: bool) -> Iterator[WritePolicy]:
+def write_policies(instance: str, *, cluster: bool) -> Iterator[WritePolicy]:
     """Yield the policies for Pods and Secrets and, for a replication group, the policy for EndpointSlices."""
-    yield WritePolicy(names, "", "pods", _pod_rules())
-    yield WritePolicy(names, "", "secrets", _secret_rules())
+    yield WritePolicy(instance, "", "pods", _pod_rules())
+    yield WritePolicy(instance, "", "secrets", _secret_rules())
     if not cluster:
-        yield WritePolicy(names, "discovery.k8s.io", "endpointslices", _endpoint_slice_rules(names))
+        yield WritePolicy(instance, "discovery.k8s.io", "endpointslices", _endpoint_slice_rules(instance))
 
 
 def _pod_rules() -> dict[str, str]:
@@ -111,10 +113,11 @@ def _secret_rules() -> dict[str, str]:
     }
 
 
-def _endpoint_slice_rules(names: Names) -> dict[str, str]:
+def _endpoint_slice_rules(instance: str) -> dict[str, str]:
     """Return the rules for the `-rw` and `-ro` slices. An admission policy cannot check an address against a Pod."""
-    labels, is_member_name = "object.metadata.labels", f"name.matches('^{names.workload(0)}-[0-9]+$')"
-    service = f"(object.metadata.name == '{names.primary}' ? '{names.primary}' : '{names.replicas}')"
+    labels, is_member_name = "object.metadata.labels", f"name.matches('^{workload_name(instance, 0)}-[0-9]+$')"
+    primary, replicas = primary_service_name(instance), replicas_service_name(instance)
+    service = f"(object.metadata.name == '{primary}' ? '{primary}' : '{replicas}')"
     is_own = (
         f"{labels}['{SERVICE_LABEL}'] == {service} && {labels}['{MANAGED_LABEL}'] == '{MANAGER}' "
         "&& object.addressType != 'FQDN' && !has(object.metadata.finalizers)"

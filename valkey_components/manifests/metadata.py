@@ -14,12 +14,17 @@ from valkeyctl.kube.labels import (
     FORCE_ANNOTATION,
     INSTANCE_LABEL,
     NAME_LABEL,
+    NO_MESH_LABELS,
     ORDINAL_LABEL,
     OWNER_ANNOTATION,
+    SENTINEL,
+    SENTINEL_NAME,
     SHARD_LABEL,
     VERSION_LABEL,
     instance_labels,
 )
+
+from ..config.versions import version_label
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
@@ -54,26 +59,30 @@ def template_labels(template: Any) -> dict[str, str]:
 
 @dataclass(frozen=True)
 class Identity:
-    """The values that the metadata of all objects of an instance share.
+    """The values that the metadata of all objects of an instance, or of a set of Sentinels, share.
 
-    `owner` is `<organization>/<project>/<stack>/<instance>`. `version` is the server version, or None if the image tag
-    has none.
+    `owner` is `<organization>/<project>/<stack>/<instance>`. For a set of Sentinels, `instance` is the instance or
+    component that owns the set, and `architecture` is `SENTINEL`.
     """
 
     instance: str
     namespace: pulumi.Input[str]
     owner: str
-    version: str | None
     architecture: str = CLUSTER
+
+    @property
+    def selector(self) -> dict[str, str]:
+        """The labels that select either the server Pods or the Sentinel Pods. They must never change."""
+        return selector(self.instance) | ({NAME_LABEL: SENTINEL_NAME} if self.architecture == SENTINEL else {})
 
     def labels(self, shard: int | None = None) -> dict[str, str]:
         """Return the standard labels, including the shard label if `shard` is given."""
-        return instance_labels(self.instance, self.architecture) | selector(self.instance, shard)
+        return instance_labels(self.instance, self.architecture) | selector(self.instance, shard) | self.selector
 
-    def pod_labels(self, shard: int) -> dict[str, str]:
+    def pod_labels(self, image: str, shard: int | None = None) -> dict[str, str]:
         """Return the labels of a Pod. Only Pods have the version label, so that an upgrade changes no other labels."""
-        labels = self.labels(shard)
-        return labels | {VERSION_LABEL: self.version} if self.version else labels
+        version = version_label(image)
+        return self.labels(shard) | NO_MESH_LABELS | ({VERSION_LABEL: version} if version else {})
 
     def metadata(
         self, name: str, *, shard: int | None = None, annotations: Mapping[str, str] | None = None

@@ -17,6 +17,7 @@ from valkeyctl.kube.records.storage import storage_from
 from ..args.backup import Pvc
 from ..args.deferred import Derive
 from ..args.instance import Persistence
+from ..names import headless_name
 from .metadata import NO_WAIT, member_selector
 from .pod.template import ServerPod, pod_template
 
@@ -127,8 +128,8 @@ def member_template(shard_pod: ServerPod, member: Member) -> PodTemplateSpecArgs
     pod = replace(shard_pod, member=member)
     template = cast("Any", pod_template(pod))
     # The StatefulSet controller adds the same three things to its Pods.
-    template["metadata"]["labels"] |= member_selector(pod.names.instance, member)
-    template["spec"] |= {"hostname": pod.hostname, "subdomain": pod.names.headless}
+    template["metadata"]["labels"] |= member_selector(pod.identity.instance, member)
+    template["spec"] |= {"hostname": pod.hostname, "subdomain": headless_name(pod.identity.instance)}
     return template
 
 

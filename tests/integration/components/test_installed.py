@@ -11,7 +11,6 @@ import pytest
 
 from tests.package import CHECKOUT, install_package
 from valkey_components.manifests.pod.code import server_code
-from valkey_components.names import Names
 
 pytestmark = pytest.mark.core
 
@@ -33,12 +32,11 @@ mocks.set_mocks(Engine())
 import components  # this program's own
 from valkey_components import ClusterArgs, ValkeyCluster
 from valkey_components.manifests.pod.code import server_code
-from valkey_components.names import Names
 
 assert components.MINE
 cluster = ValkeyCluster("sessions", ClusterArgs(shards=1, allow_few_shards=True, namespace="data"))
 print(cluster._type)
-print(server_code(Names("sessions")).digest)
+print(server_code("sessions").digest)
 print(ClusterArgs.__module__, ValkeyCluster.__module__)
 """
 
@@ -67,7 +65,7 @@ def test_installed_package_works_in_another_program(program: Path) -> None:
     assert result.returncode == 0, result.stderr
     kind, digest, modules = result.stdout.splitlines()
     assert kind == "valkey:index:Cluster"
-    assert digest == server_code(Names("sessions")).digest
+    assert digest == server_code("sessions").digest
     assert modules == "valkey_components.args.cluster valkey_components.cluster"
 
 

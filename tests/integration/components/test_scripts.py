@@ -22,7 +22,6 @@ from tests.passwords import SYSTEM_PASSWORDS, mount_secret
 from valkey_components import ClusterArgs
 from valkey_components.config.render import config_data, start_hash
 from valkey_components.manifests.pod.code import server_code
-from valkey_components.names import Names
 from valkeyctl.agent.server.datadir import AOF_DIRECTORY, AOF_MANIFEST, TEMPORARY_AOF
 from valkeyctl.dataplane.auth.acl import ADMIN, OPERATOR, REPLICATION
 
@@ -50,7 +49,7 @@ class Pod:
         for name in ("config", "run", "run-kept", "data"):
             (folder / name).mkdir()
         self.port = _free_port()
-        files = config_data(ClusterArgs(version=line, replicas=0)) | server_code(Names("sessions")).texts
+        files = config_data(ClusterArgs(version=line, replicas=0)) | server_code("sessions").texts
         replacements = {'dir "/data"': f'dir "{folder / "data"}"', 'port "6379"': f'port "{self.port}"'}
         for text, replacement in replacements.items():
             assert text in files["valkey.conf"]

@@ -17,7 +17,6 @@ from tests.dataplane.servers import VERSIONS, binary
 from tests.passwords import mount_secret
 from valkey_components.manifests.pod.code import sentinel_code
 from valkey_components.manifests.sentinel import config_data, sentinel_id
-from valkey_components.names import SentinelNames
 from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR, SENTINEL, SENTINEL_RULES_ON_SERVERS
 
 DEFAULT_PASSWORD, CLIENT_PASSWORD, OPERATOR_PASSWORD = "all", "asks", "manages"
@@ -46,7 +45,7 @@ class SentinelPod:
         self.host = host or f"{self.pod}.sessions-sentinel.data.svc"
         for name in ("config", "secrets", "data"):
             (folder / name).mkdir(parents=True)
-        files = sentinel_code(SentinelNames("sessions"), config_data(anonymous=anonymous)).texts
+        files = sentinel_code("sessions-sentinel", config_data(anonymous=anonymous)).texts
         replacements = {
             # This changes both the listening port and the announced port.
             "port 26379": f"port {self.port}",

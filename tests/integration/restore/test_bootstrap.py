@@ -89,7 +89,7 @@ class Stage:
     def declare(self, **bootstrap: Any) -> None:
         args = ReplicaArgs.model_validate({"bootstrap": bootstrap, "backup": {"destination": VOLUME}})
         assert args.bootstrap is not None
-        spec = bootstrap_cron_job_spec(Identity("sessions", "valkey", "owner", "9.1"), args, args.bootstrap)
+        spec = bootstrap_cron_job_spec(Identity("sessions", "valkey", "owner"), args, args.bootstrap)
         for name in ("bootstrap", "backup"):
             self.env.fake.put(f"/apis/batch/v1/namespaces/valkey/cronjobs/sessions-{name}", {"spec": spec})
         self.env.more["bootstrap"] = encode(bootstrap_input("sessions", args))

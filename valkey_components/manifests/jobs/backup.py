@@ -30,7 +30,9 @@ from valkeyctl.kube.labels import (
     SCRATCH_CONTAINER,
     SERVER_CONTAINER,
     SYSTEM_VOLUME,
+    backup_name,
     job_selector,
+    system_secret_name,
 )
 from valkeyctl.operations.backup.buckets import bucket_access
 from valkeyctl.operations.props import NAMESPACE_REFERENCE, BucketAccess
@@ -39,7 +41,6 @@ from ...args.backup import Backup, Destination, JobSettings, Pvc
 from ...args.instance import InstanceSettings
 from ...args.pod import PodCustomization, inherited_value
 from ...config.render import Settings, settings_input
-from ...names import Names
 from ..metadata import Identity
 from ..network import tls
 from ..pod.code import INSTALLER_MOUNTS, job_code
@@ -89,11 +90,6 @@ class JobPod:
     env: Sequence[Mapping[str, Any]] = ()
     volumes: Sequence[Mapping[str, Any]] = ()
     mounts: Sequence[Mapping[str, Any]] = ()
-
-    @property
-    def names(self) -> Names:
-        """The names of the instance's objects."""
-        return Names(self.identity.instance)
 
 
 def job_labels(identity: Identity) -> dict[str, str]:
@@ -192,7 +188,7 @@ def job_pod_template(pod: JobPod) -> Object:
     ]
     container = {
         **base_container(JOB_CONTAINER, spec.agent.image, pod.settings.resources),
-        "command": job_code(pod.names).python_command(),
+        "command": job_code(pod.identity.instance).python_command(),
         "args": list(pod.args),
         "env": [variable for part in parts for variable in part.env],
         "volumeMounts": [mount for part in parts for mount in part.mounts],
@@ -209,7 +205,7 @@ def job_pod_template(pod: JobPod) -> Object:
             **base_pod_spec([cast("Any", container)], grace_s=_GRACE_S),
             **job_scheduling(spec.scheduling),
             **({"initContainers": init_containers} if init_containers else {}),
-            "serviceAccountName": pod.names.backup,
+            "serviceAccountName": backup_name(pod.identity.instance),
             "restartPolicy": "Never",
             "volumes": [volume for part in parts for volume in part.volumes],
         },
@@ -266,7 +262,7 @@ def _base_part(pod: JobPod) -> _Part:
             {"name": "job-tmp", "mountPath": _TMP_DIR},
         ],
         volumes=[
-            *job_code(pod.names).volumes,
+            *job_code(pod.identity.instance).volumes,
             token_volume("job-api"),
             {"name": "job-tmp", "emptyDir": {"medium": "Memory", "sizeLimit": "16Mi"}},
         ],
@@ -281,7 +277,7 @@ def _servers_part(pod: JobPod, user: str) -> _Part:
         env=_variables(login | (tls.ENVIRONMENT if certificates else {})),
         mounts=[_read_only(SYSTEM_VOLUME, SYSTEM_DIR), *([tls.MOUNT] if certificates else [])],
         volumes=[
-            _secret_volume(SYSTEM_VOLUME, pod.names.system_secret, user, user),
+            _secret_volume(SYSTEM_VOLUME, system_secret_name(pod.identity.instance), user, user),
             *([tls.volume(certificates)] if certificates else []),
         ],
     )

@@ -13,10 +13,7 @@ from valkeyctl.kube.labels import TLS_VOLUME, service_host
 from ...args.networking import ClientAuth, Networking
 
 if TYPE_CHECKING:
-    import pulumi
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
-
-    CredentialsInput = dict[str, pulumi.Input[str] | None]
 
 #: Mount path of the certificates, which is the same in every container.
 TLS_DIR = "/etc/valkey-tls"
@@ -83,11 +80,6 @@ def server_directives(port: int, *, cluster: bool) -> dict[str, str]:
         "unixsocket": str(Environment.run / SOCKET),
         "unixsocketperm": "770",
     }
-
-
-def credentials_with_tls(credentials: Mapping[str, str | None], secret: str | None) -> CredentialsInput:
-    """Return `credentials` with the name of the TLS Secret added under "tls", if there is one."""
-    return {**credentials, "tls": secret} if secret else {**credentials}
 
 
 def preflight_input(networking: Networking, owner: str, names: CertificateNames) -> dict[str, Any] | None:

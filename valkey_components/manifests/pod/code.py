@@ -13,10 +13,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from valkeyctl.kube.labels import CODE_VOLUME
+from valkeyctl.kube.labels import CODE_VOLUME, agent_name, backup_name
 from valkeyctl.providers.bundle.archive import BUNDLE_FILE, JOB_BUNDLE_FILE, code_files, digest_of
-
-from ...names import Names, SentinelNames
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import VolumeArgsDict, VolumeMountArgsDict
@@ -149,19 +147,19 @@ def command_after_install(directory: str, script: str) -> list[str]:
     return ["sh", "-c", f"{wait}; exec sh {directory}/{script}"]
 
 
-def server_code(names: Names) -> Code:
+def server_code(instance: str) -> Code:
     """Return the agent and the server's scripts, which are the same for all topologies."""
-    return Code(names.agent, {name: _read_script(name) for name in _SERVER_SCRIPTS}, BUNDLE_FILE)
+    return Code(agent_name(instance), {name: _read_script(name) for name in _SERVER_SCRIPTS}, BUNDLE_FILE)
 
 
-def job_code(names: Names) -> Code:
+def job_code(instance: str) -> Code:
     """Return the code of the Jobs. It is separate, so that a change to it replaces no server."""
-    return Code(names.backup, bundle=JOB_BUNDLE_FILE)
+    return Code(backup_name(instance), bundle=JOB_BUNDLE_FILE)
 
 
-def sentinel_code(names: SentinelNames, settings: Mapping[str, str]) -> Code:
+def sentinel_code(set_name: str, settings: Mapping[str, str]) -> Code:
     """Return the Sentinels' scripts with their `settings`, which can name a script to run, and contain the ACL."""
-    return Code(names.set_name, {name: _read_script(name) for name in _SENTINEL_SCRIPTS}, settings=settings)
+    return Code(set_name, {name: _read_script(name) for name in _SENTINEL_SCRIPTS}, settings=settings)
 
 
 def _read_script(name: str) -> str:

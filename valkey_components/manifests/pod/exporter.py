@@ -25,11 +25,7 @@ from .customize import patched_security_context
 from .template import ServerPod, base_container, variables
 
 if TYPE_CHECKING:
-    from pulumi_kubernetes.core.v1 import (
-        ContainerArgsDict,
-        VolumeArgsDict,
-        VolumeMountArgsDict,
-    )
+    from pulumi_kubernetes.core.v1 import ContainerArgsDict, VolumeArgsDict, VolumeMountArgsDict
 
 PORT_NAME = "metrics"
 _VOLUME, _DIRECTORY = "exporter", "/run/exporter"
@@ -53,16 +49,16 @@ _TLS_ENVIRONMENT = {
 }
 
 
-def with_exporter(pod: ServerPod, settings: Exporter, *, tls: bool) -> ServerPod:
+def with_exporter(pod: ServerPod) -> ServerPod:
     """Add the exporter to a server Pod, with the volume through which the agent passes it a rotated password."""
     mount: VolumeMountArgsDict = {"name": _VOLUME, "mount_path": _DIRECTORY}
     container = _container(
-        settings,
+        pod.spec.exporter,
         {"REDIS_PASSWORD_FILE": _PASSWORD_FILE},
         [{**mount, "read_only": True}],
         port=CLIENT_PORT,
-        secret=system_secret_name(pod.names.instance),
-        tls=tls,
+        secret=system_secret_name(pod.identity.instance),
+        tls=pod.spec.tls is not None,
     )
     volume: VolumeArgsDict = {"name": _VOLUME, "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}}
     return replace(

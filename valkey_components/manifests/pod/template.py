@@ -17,27 +17,30 @@ from valkeyctl.kube.labels import (
     MEMORY_LIMIT_VARIABLE,
     NO_DISRUPTION_ANNOTATION,
     NO_MESH_ANNOTATIONS,
-    NO_MESH_LABELS,
     ONLY_COPY_ANNOTATION,
     PASSWORD_VOLUME,
+    REPLICA,
     REVISION_ANNOTATION,
     SERVER_CONTAINER,
     SYSTEM_VOLUME,
     VERSION_LABEL,
     ZONE_LABEL,
     ZONES_KEY,
+    agent_name,
+    config_name,
+    desired_state_name,
     pod_host,
     status_name,
+    system_secret_name,
 )
 
-from ...args.instance import Agent
-from ...args.pod import PodSettings
-from ...args.resources import Amounts, Resources
-from ...args.validation import SecretKey, size_bytes
-from ...config.render import DATA_DIR
+from ...args.networking import Networking
+from ...args.resources import Resources
+from ...args.validation import SecretKey
+from ...config.render import DATA_DIR, Settings, grace_period_s, memory_limit
 from ...config.versions import aof_checks_acl
-from ...names import Names
 from ..metadata import CONFIG_ANNOTATION, RESTART_ANNOTATION, Identity, selector
+from ..network import tls
 from .code import (
     HOSTS_FILE,
     HOSTS_MOUNT,
@@ -60,6 +63,7 @@ if TYPE_CHECKING:
         PodSpecArgsDict,
         PodTemplateSpecArgsDict,
         ProbeArgsDict,
+        ResourceRequirementsArgsDict,
         VolumeArgsDict,
         VolumeMountArgsDict,
         VolumeProjectionArgsDict,
@@ -76,6 +80,8 @@ SAVED_CONFIG_DIR = f"{RUN_DIR}-kept"
 SAVED_CONFIG_VOLUME = "kept"
 
 
+#: Entry point of the `replica` topology. It runs the server, and stops a primary that may no longer accept writes.
+WATCHDOG = "watchdog.sh"
 #: UID and GID of the server in the official Valkey images.
 VALKEY_UID = 999
 
@@ -105,7 +111,7 @@ def base_container(name: str, image: str, resources: Resources) -> ContainerArgs
         "name": name,
         "image": image,
         "image_pull_policy": "IfNotPresent",
-        "resources": {"requests": _amounts(resources.requests), "limits": _amounts(resources.limits)},
+        "resources": cast("ResourceRequirementsArgsDict", resources.model_dump(exclude_none=True)),
         "security_context": restricted_security_context(),
         # If the container fails, its last log lines then appear in the Pod status.
         "termination_message_policy": "FallbackToLogsOnError",
@@ -127,9 +133,12 @@ def variables(values: Mapping[str, str]) -> list[EnvVarArgsDict]:
     return [{"name": name, "value": value} for name, value in values.items()]
 
 
-def _amounts(amounts: Amounts) -> dict[str, str]:
-    pairs = (("cpu", amounts.cpu), ("memory", amounts.memory))
-    return {name: amount for name, amount in pairs if amount is not None}
+def network_variables(networking: Networking) -> list[EnvVarArgsDict]:
+    """Return the variables that pass TLS and the cluster domain to the scripts and the agent."""
+    domain = networking.cluster_domain
+    return variables(
+        (tls.ENVIRONMENT if networking.tls else {}) | ({CLUSTER_DOMAIN_VARIABLE: domain} if domain else {})
+    )
 
 
 AGENT_METRICS_PORT_NAME = "agent-metrics"
@@ -142,7 +151,7 @@ DESIRED_STATE_DIR = "/etc/valkey-declared"
 _DESIRED_STATE, _TOKEN = "declared", "agent-api"
 
 
-def agent_volumes(names: Names) -> list[VolumeArgsDict]:
+def _agent_volumes(instance: str) -> list[VolumeArgsDict]:
     """Return the volumes of the agent: the desired state with the nodes' zones, and the ServiceAccount token.
 
     The token is projected explicitly, because automounting would expose it to every container. The ConfigMaps are
@@ -150,8 +159,8 @@ def agent_volumes(names: Names) -> list[VolumeArgsDict]:
     """
     zones: KeyToPathArgsDict = {"key": ZONES_KEY, "path": ZONES_KEY}
     sources: list[VolumeProjectionArgsDict] = [
-        {"config_map": {"name": names.desired_state, "optional": True}},
-        {"config_map": {"name": status_name(names.instance), "items": [zones], "optional": True}},
+        {"config_map": {"name": desired_state_name(instance), "optional": True}},
+        {"config_map": {"name": status_name(instance), "items": [zones], "optional": True}},
     ]
     return [{"name": _DESIRED_STATE, "projected": {"sources": sources}}, token_volume(_TOKEN)]
 
@@ -186,54 +195,36 @@ class ServerPod:
 
     Attributes:
         code: What the agent installs, for itself and for the server container.
-        has_volume: Whether the data is on a persistent volume.
         config_hash: Hash of the files that require a server restart.
-        grace_s: Termination grace period in seconds.
-        restart: Arbitrary string. A new value replaces the Pods.
         sidecars: Containers that follow the server container.
         volumes: Additional volumes.
-        mounts: Additional volume mounts of the server container.
-        cluster: Whether the server runs in cluster mode.
-        script: Name of the script that the server container runs.
         revision: Hash of the template, recorded in an annotation to identify outdated Pods.
         is_only_copy: Whether the data has neither a volume nor a replica. It does not count for `revision`.
         environment: Additional environment variables of the server and the agent.
         agent_environment: Further environment variables of the agent.
         agent_mounts: Additional volume mounts of the agent.
         member: The one member that the template is for, under a Deployment. None under a StatefulSet.
-        registry: The value of `imageRegistry`.
     """
 
-    names: Names
     identity: Identity
+    spec: Settings = field(hash=False)
     shard: int
-    image: str
-    resources: Resources
     password: SecretKey
-    agent: Agent
     code: Code
-    has_volume: bool
     config_hash: str
-    grace_s: int
-    settings: PodSettings = field(default=PodSettings(), hash=False)
-    restart: str | None = None
     sidecars: Sequence[ContainerArgsDict] = ()
     volumes: Sequence[VolumeArgsDict] = ()
-    mounts: Sequence[VolumeMountArgsDict] = ()
-    cluster: bool = True
-    script: str = "start.sh"
     revision: str = ""
     is_only_copy: bool = False
     environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
     agent_environment: Mapping[str, str] = field(default_factory=dict[str, str], hash=False)
     agent_mounts: Sequence[VolumeMountArgsDict] = ()
     member: Member | None = None
-    registry: str | None = None
 
     @property
     def hostname(self) -> str:
         """The Pod's host name, or "" if the StatefulSet controller assigns it."""
-        return "" if self.member is None else pod_name(self.names.instance, self.member)
+        return "" if self.member is None else pod_name(self.identity.instance, self.member)
 
 
 def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
@@ -243,30 +234,31 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
 
     It must be deterministic, because any change marks the Pods as outdated.
     """
-    groups = PodGroups(selector(pod.names.instance), selector(pod.names.instance, pod.shard), cluster=pod.cluster)
+    instance, args = pod.identity.instance, pod.spec
+    groups = PodGroups(selector(instance), selector(instance, pod.shard), cluster=args.cluster_mode)
     agent = _agent_container(pod)
     spec: PodSpecArgsDict = {
-        "service_account_name": pod.names.agent,
-        **base_pod_spec([_server_container(pod), *pod.sidecars], grace_s=pod.grace_s),
-        **scheduling_fields(pod.settings.scheduling, groups),
-        "init_containers": [agent if pod.cluster else _with_hosts_file(agent)],
+        "service_account_name": agent_name(instance),
+        **base_pod_spec([_server_container(pod), *pod.sidecars], grace_s=grace_period_s(args)),
+        **scheduling_fields(args.scheduling, groups),
+        "init_containers": [agent if args.cluster_mode else _with_hosts_file(agent)],
         "volumes": _volumes(pod),
     }
     template: PodTemplateSpecArgsDict = {
         "metadata": {
-            "labels": pod.identity.pod_labels(pod.shard) | NO_MESH_LABELS,
+            "labels": pod.identity.pod_labels(args.server_image, pod.shard),
             "annotations": {
                 **NO_MESH_ANNOTATIONS,
                 CONFIG_ANNOTATION: pod.config_hash,
                 CODE_ANNOTATION: pod.code.version,
                 **_autoscaler_annotations(pod),
-                **({RESTART_ANNOTATION: pod.restart} if pod.restart else {}),
+                **({RESTART_ANNOTATION: args.restart} if args.restart else {}),
                 **({REVISION_ANNOTATION: pod.revision} if pod.revision else {}),
             },
         },
         "spec": spec,
     }
-    return customize(template, pod.settings, instance=pod.names.instance, registry=pod.registry)
+    return customize(template, args, instance=instance, registry=args.image_registry)
 
 
 def _autoscaler_annotations(pod: ServerPod) -> dict[str, str]:
@@ -284,10 +276,10 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
     startup probe, which would delay the server container by a second; the start script waits for the agent anyway. It
     is the only container with credentials for the API server.
     """
-    limit = pod.resources.limits.memory
-    flags = {AOF_ACL_VARIABLE: pod.has_volume and aof_checks_acl(pod.image), VOLUME_VARIABLE: pod.has_volume}
+    args, limit, has_volume = pod.spec, memory_limit(pod.spec), pod.spec.persistence is not None
+    flags = {AOF_ACL_VARIABLE: has_volume and aof_checks_acl(args.server_image), VOLUME_VARIABLE: has_volume}
     return {
-        **base_container(AGENT_CONTAINER, pod.agent.image, pod.agent.resources),
+        **base_container(AGENT_CONTAINER, args.agent.image, args.agent.resources),
         "restart_policy": "Always",
         "command": pod.code.python_command(),
         "env": [
@@ -300,13 +292,13 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
             from_field("POD_ZONE", f"metadata.labels['{ZONE_LABEL}']"),
             from_field("SERVER_VERSION", f"metadata.labels['{VERSION_LABEL}']"),
             *variables({name: "yes" for name, is_set in flags.items() if is_set}),
-            {"name": "INSTANCE", "value": pod.names.instance},
-            {"name": "AGENT_LOG", "value": pod.agent.log},
+            {"name": "INSTANCE", "value": pod.identity.instance},
+            {"name": "AGENT_LOG", "value": args.agent.log},
             # A reference instead of the value, so that the agent reads a new password from the API within seconds.
             {"name": "PASSWORD_SECRET", "value": pod.password.name},
             {"name": "PASSWORD_KEY", "value": pod.password.key},
             # A literal, so that the agent can tell when admission has changed the container's limit.
-            {"name": MEMORY_LIMIT_VARIABLE, "value": str(size_bytes(limit)) if limit else ""},
+            {"name": MEMORY_LIMIT_VARIABLE, "value": str(limit or "")},
         ],
         "ports": [
             {"name": "agent", "container_port": AGENT_PORT, "protocol": "TCP"},
@@ -324,6 +316,7 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
             *INSTALLER_MOUNTS,
             {"name": _DESIRED_STATE, "mount_path": DESIRED_STATE_DIR, "read_only": True},
             {"name": _TOKEN, "mount_path": TOKEN_DIR, "read_only": True},
+            *([tls.MOUNT] if args.tls else []),
             *pod.agent_mounts,
         ],
     }
@@ -331,14 +324,16 @@ def _agent_container(pod: ServerPod) -> ContainerArgsDict:
 
 def _environment(pod: ServerPod) -> list[EnvVarArgsDict]:
     """Return the variables that identify the Pod, followed by those that can reference them as in `$(POD_NAME)`."""
-    cluster_domain = pod.environment.get(CLUSTER_DOMAIN_VARIABLE)
-    host = pod_host(pod.names.instance, "$(POD_NAMESPACE)", pod.hostname or "$(POD_NAME)", cluster_domain)
+    cluster_domain = pod.spec.networking.cluster_domain
+    host = pod_host(pod.identity.instance, "$(POD_NAMESPACE)", pod.hostname or "$(POD_NAME)", cluster_domain)
     return [
         from_field("POD_NAME", "metadata.name"),
         from_field("POD_NAMESPACE", "metadata.namespace"),
         from_field("POD_IP", "status.podIP"),
         # The host name that peers and clients use, and verify the TLS certificate against.
         {"name": "POD_HOST", "value": host},
+        *network_variables(pod.spec.networking),
+        *variables({} if pod.spec.cluster_mode else {"VALKEY_ARCHITECTURE": pod.identity.architecture}),
         *variables(pod.environment),
     ]
 
@@ -354,9 +349,10 @@ def _with_hosts_file(agent: ContainerArgsDict) -> ContainerArgsDict:
 
 
 def _server_container(pod: ServerPod) -> ContainerArgsDict:
+    script = WATCHDOG if pod.identity.architecture == REPLICA else "start.sh"
     return {
-        **base_container(SERVER_CONTAINER, pod.image, pod.resources),
-        "command": command_after_install(SCRIPT_DIR, pod.script),
+        **base_container(SERVER_CONTAINER, pod.spec.server_image, pod.spec.resources),
+        "command": command_after_install(SCRIPT_DIR, script),
         "env": _environment(pod),
         "ports": [{"name": "valkey", "container_port": CLIENT_PORT, "protocol": "TCP"}],
         # Allow an hour, because the startup gate may wait for a failover, and a large dataset loads slowly. Probe every
@@ -374,8 +370,8 @@ def _server_container(pod: ServerPod) -> ContainerArgsDict:
             {"name": PASSWORD_VOLUME, "mount_path": SECRET_DIR, "read_only": True},
             {"name": "run", "mount_path": RUN_DIR},
             {"name": DATA_VOLUME, "mount_path": DATA_DIR},
-            *pod.mounts,
-            *(() if pod.cluster else (HOSTS_MOUNT,)),
+            *([tls.MOUNT] if pod.spec.tls else []),
+            *(() if pod.spec.cluster_mode else (HOSTS_MOUNT,)),
         ],
     }
 
@@ -394,8 +390,10 @@ def _agent_get(path: str) -> ProbeArgsDict:
 
 
 def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
+    instance = pod.identity.instance
+    certificates = [tls.volume(pod.spec.tls.secret_of(instance))] if pod.spec.tls else []
     volumes: list[VolumeArgsDict] = [
-        {"name": "config", "config_map": {"name": pod.names.config_map}},
+        {"name": "config", "config_map": {"name": config_name(instance)}},
         {
             "name": PASSWORD_VOLUME,
             "secret": {
@@ -404,7 +402,7 @@ def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
                 "default_mode": 0o440,
             },
         },
-        {"name": SYSTEM_VOLUME, "secret": {"secret_name": pod.names.system_secret, "default_mode": 0o440}},
+        {"name": SYSTEM_VOLUME, "secret": {"secret_name": system_secret_name(instance), "default_mode": 0o440}},
         # In memory, because it holds the passwords.
         {"name": "run", "empty_dir": {"medium": "Memory", "size_limit": "1Mi"}},
         # On disk, to keep the Pod's last settings across a reboot of its Kubernetes node. By then the ConfigMap may
@@ -413,4 +411,4 @@ def _volumes(pod: ServerPod) -> list[VolumeArgsDict]:
         # A claim template of the same name takes precedence. The Pod template is thus valid with and without one.
         {"name": DATA_VOLUME, "empty_dir": {}},
     ]
-    return [*volumes, *pod.code.volumes, *agent_volumes(pod.names), *pod.volumes]
+    return [*volumes, *pod.code.volumes, *_agent_volumes(instance), *certificates, *pod.volumes]

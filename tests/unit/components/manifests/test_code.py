@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from valkey_components.manifests.pod.code import INSTALL_DIR, SOURCE_DIR, Code, sentinel_code, server_code
-from valkey_components.names import Names, SentinelNames
 from valkeyctl.providers.bundle.archive import Bundle, code_files
 
 
@@ -63,7 +62,7 @@ def test_a_restart_runs_the_verified_copy(installer: Installer) -> None:
 
 
 def test_every_script_is_shipped_without_comments_and_parses() -> None:
-    scripts = {**server_code(Names("a")).scripts, **sentinel_code(SentinelNames("a"), {}).scripts}
+    scripts = {**server_code("a").scripts, **sentinel_code("a-sentinel", {}).scripts}
     assert set(scripts) == {
         file.name for file in (Path(__file__).parents[4] / "valkey_components" / "scripts").iterdir()
     }
