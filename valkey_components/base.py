@@ -12,6 +12,7 @@ from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.labels import config_name, connection_secret_name, secret_name
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.providers import Preflight, PrerequisiteGuard, PrimaryAssignment, SlotAssignment
+from valkeyctl.providers.certificate import IssuedCertificateArgs
 
 from .children.context import Children, labeling
 from .children.prerequisites import (
@@ -99,15 +100,15 @@ class ValkeyInstance(pulumi.ComponentResource):
 
     def _create_certificate(self) -> list[pulumi.Resource]:
         servers = self._servers
-        return create_certificate(
-            self._children,
-            servers.args.tls,
-            servers.derive(servers.tls_input),
+        args = IssuedCertificateArgs(
+            namespace=servers.args.namespace,
             instance=servers.instance,
             architecture=servers.architecture,
+            tls=servers.derive(servers.tls_input),
             timeout_s=servers.derive(lambda: servers.args.timeout_s),
             allow_downtime=servers.args.may_stop_pods,
         )
+        return create_certificate(self._children, servers.args.tls, args)
 
     def _create_prerequisites(
         self, certificate: Sequence[pulumi.Resource], *more: pulumi.Resource

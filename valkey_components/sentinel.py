@@ -14,6 +14,7 @@ from pulumi import ResourceOptions
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL, system_credentials
 from valkeyctl.providers import Preflight, SentinelMonitor
+from valkeyctl.providers.certificate import IssuedCertificateArgs
 from valkeyctl.providers.preflight import PreflightArgs, ServerInputs, TopologyInputs
 from valkeyctl.providers.sentinels import SentinelMonitorArgs
 
@@ -170,10 +171,16 @@ class ValkeySentinel(pulumi.ComponentResource):
             opts=inputs.preflight_options(self, opts),
         )
         children = Children(self, inputs, access, self._identity, preflight, added)
+        issued = IssuedCertificateArgs(
+            namespace=args.namespace,
+            instance=name,
+            architecture=SENTINEL,
+            tls=checked.tls,
+            timeout_s=TIMEOUT_S,
+            allow_downtime=False,
+        )
         with preflight.collecting_objects():
-            certificate = create_certificate(
-                children, args.tls, checked.tls, instance=name, architecture=SENTINEL, timeout_s=TIMEOUT_S
-            )
+            certificate = create_certificate(children, args.tls, issued)
             self._create_children(InstanceContext(children, paused=False, timeout_s=TIMEOUT_S, after=certificate))
 
     def _preflight_args(self) -> PreflightArgs:

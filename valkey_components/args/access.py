@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_network
-from typing import Annotated, Literal, Self
+from typing import Annotated, Literal
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, model_validator
+from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
 
 from valkeyctl.dataplane.model import is_external_host
 
 from ..names import label_key_problem, object_name_problem
 from .deferred import Plain
-from .validation import Model, Problem, did_you_mean, fail, raise_problems, yaml_key
+from .validation import Model, Problem, did_you_mean, fail, yaml_key
 
 CLUSTER_IP, NODE_PORT, LOAD_BALANCER = "ClusterIP", "NodePort", "LoadBalancer"
 #: In the value of an annotation, this stands for the name of the Service.
@@ -124,10 +124,25 @@ class Access(Model):
         "clients. Monitoring and replication then use the servers' external addresses.",
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        raise_problems(_problems(self))
-        return self
+    def _problems(self) -> Iterator[Problem]:
+        """Yield the problems that do not depend on the rest of the instance."""
+        needs_external = "has no effect inside Kubernetes; set type to NodePort or LoadBalancer"
+        if not self.is_external:
+            for name in ("ports", "ip_families", "sentinels"):
+                if value := getattr(self, name):
+                    yield Problem((yaml_key(name),), value, needs_external)
+            if self.domain:
+                yield Problem(("hostnames", "domain"), self.domain, needs_external)
+        if self.domain and not self.hostnames.enabled:
+            yield Problem(("hostnames", "enabled"), self.hostnames.enabled, "contradicts domain; remove one")
+        yield from _routing_problems(self)
+        if len(set(self.ip_families)) < len(self.ip_families):
+            yield Problem(("ipFamilies",), self.ip_families, "must list each family once")
+        yield from _annotation_problems(self.annotations)
+        owners: dict[int, str] = {}
+        for name, port in self.ports.items():
+            if owners.setdefault(port, name) != name:
+                yield Problem(("ports", name), port, f"is already the port of {owners[port]}")
 
     @property
     def is_external(self) -> bool:
@@ -138,27 +153,6 @@ class Access(Model):
     def domain(self) -> str:
         """The DNS domain for outside clients, or "" if there is none."""
         return self.hostnames.domain or ""
-
-
-def _problems(access: Access) -> Iterator[Problem]:
-    """Yield the problems that do not depend on the rest of the instance."""
-    needs_external = "has no effect inside Kubernetes; set type to NodePort or LoadBalancer"
-    if not access.is_external:
-        for name in ("ports", "ip_families", "sentinels"):
-            if value := getattr(access, name):
-                yield Problem((yaml_key(name),), value, needs_external)
-        if access.domain:
-            yield Problem(("hostnames", "domain"), access.domain, needs_external)
-    if access.domain and not access.hostnames.enabled:
-        yield Problem(("hostnames", "enabled"), access.hostnames.enabled, "contradicts domain; remove one")
-    yield from _routing_problems(access)
-    if len(set(access.ip_families)) < len(access.ip_families):
-        yield Problem(("ipFamilies",), access.ip_families, "must list each family once")
-    yield from _annotation_problems(access.annotations)
-    owners: dict[int, str] = {}
-    for name, port in access.ports.items():
-        if owners.setdefault(port, name) != name:
-            yield Problem(("ports", name), port, f"is already the port of {owners[port]}")
 
 
 def _routing_problems(access: Access) -> Iterator[Problem]:

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from datetime import date, timedelta
 from functools import partial
 from itertools import pairwise
-from typing import Annotated, ClassVar, Self
+from typing import Annotated, ClassVar
 from urllib.parse import urlsplit
 
-from pydantic import AfterValidator, Field, PlainValidator, model_validator
+from pydantic import AfterValidator, Field, PlainValidator
 
 from valkeyctl.backup.names import AZURE_KEY, GCS_KEY, KEY_ID_VARIABLE, MAX_SHRINK_PERCENT, SECRET_KEY_VARIABLE
 from valkeyctl.dataplane.connection.tls import CA_FILE
@@ -215,11 +215,9 @@ class Bucket(Model):
         default=None, description="Secret with the CAs that verify `endpoint`, in place of the public ones."
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
+    def _problems(self) -> Iterator[Problem]:
         if self.ca_secret is not None and (self.endpoint or "").startswith("http://"):
-            raise_problems([Problem(("endpoint",), self.endpoint, "must start with https://, because caSecret is set")])
-        return self
+            yield Problem(("endpoint",), self.endpoint, "must start with https://, because caSecret is set")
 
 
 _BucketName = Annotated[str, AfterValidator(_bucket)]
@@ -288,14 +286,12 @@ class Pvc(Model):
         default=None, description=f"Directory on the volume. {_DEFAULT_PATH}", examples=["prod/sessions"]
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
+    def _problems(self) -> Iterator[Problem]:
         if (self.claim_name is None) == (self.size is None):
             fail("must have either claimName, to use an existing PVC, or size, to create one")
         if self.size is None and self.storage_class_name is not None:
             reason = "applies only to a PVC that size creates; remove it to use claimName"
-            raise_problems([Problem(("storageClassName",), self.storage_class_name, reason)])
-        return self
+            yield Problem(("storageClassName",), self.storage_class_name, reason)
 
     def claim_of(self, instance: str) -> str:
         """Return the name of the PVC."""
@@ -317,13 +313,12 @@ class Destination(Model):
     gcs: Gcs | None = Field(default=None, description="A bucket of Google Cloud Storage.")
     pvc: Pvc | None = Field(default=None, description="A PersistentVolumeClaim.")
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
+    def _problems(self) -> Iterable[Problem]:
         if len(self.places) > 1:
             fail(f"{' and '.join(self.places)} are mutually exclusive; keep one")
         if not self.places and not self.is_optional:
             fail("must have s3, azure, gcs or pvc, as in {s3: {bucket: backups}} or {pvc: {size: 20Gi}}")
-        return self
+        return ()
 
     @property
     def places(self) -> dict[str, S3 | Azure | Gcs | Pvc]:
@@ -377,17 +372,14 @@ class JobSettings(PodCustomization):
         examples=[{"eks.amazonaws.com/role-arn": "arn:aws:iam::123456789012:role/backup"}],
     )
 
-    @model_validator(mode="after")
-    def _refuse_added_containers(self) -> Self:
+    def _problems(self) -> Iterator[Problem]:
         reason = (
             f"must be one of {', '.join(JOB_IMAGE_KEYS)}, because another container would keep the Job from ending; "
             "add a sidecar under initContainers, with restartPolicy: Always"
         )
-        names = enumerate(item["name"] for item in self.containers or ())
-        raise_problems(
-            Problem(("containers", index, "name"), name, reason) for index, name in names if name not in JOB_IMAGE_KEYS
-        )
-        return self
+        for index, name in enumerate(item["name"] for item in self.containers or ()):
+            if name not in JOB_IMAGE_KEYS:
+                yield Problem(("containers", index, "name"), name, reason)
 
     def proxy_ports(self) -> Iterator[int]:
         """Yield the TCP port of each proxy that a container's environment names with a literal value."""
@@ -426,16 +418,12 @@ class Retention(Model):
         examples=[400],
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        for tier, periods, days in (
-            ("daily", self.daily, 1),
-            ("weekly", self.weekly, 7),
-            ("monthly", self.monthly, 31),
-        ):
+    def _problems(self) -> Iterable[Problem]:
+        tiers = (("daily", self.daily, 1), ("weekly", self.weekly, 7), ("monthly", self.monthly, 31))
+        for tier, periods, days in tiers:
             if periods and self.max_age_days and self.max_age_days < (needed := (periods - 1) * days):
                 fail(f"maxAgeDays would delete backups that {tier} keeps; remove it, or raise it to {needed}")
-        return self
+        return ()
 
 
 class BackupVerification(Model):

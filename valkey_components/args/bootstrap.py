@@ -5,9 +5,9 @@ from __future__ import annotations
 import ipaddress
 import re
 from collections.abc import Iterator
-from typing import Annotated, ClassVar, Self
+from typing import Annotated, ClassVar
 
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import AfterValidator, Field
 
 from valkeyctl.backup.names import LATEST
 from valkeyctl.dataplane.connection.tls import CERT_FILE, KEY_FILE
@@ -127,11 +127,9 @@ class SourceServer(Model):
     )
     tls: SourceTls | None = Field(default=None, description="Connects with TLS. Write `{}` for the defaults.")
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
+    def _problems(self) -> Iterator[Problem]:
         if self.username is not None and self.password_secret is None:
-            raise_problems([Problem(("username",), self.username, "requires passwordSecret")])
-        return self
+            yield Problem(("username",), self.username, "requires passwordSecret")
 
 
 class Source(SourceServer):
@@ -191,11 +189,10 @@ class Bootstrap(JobSettings):
         examples=[{"requests": {"memory": "8Gi"}, "limits": {"memory": "8Gi"}}],
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
+    def _problems(self) -> Iterator[Problem]:
         if sum(origin is not None for origin in (self.backup, self.rdb, self.source)) != 1:
             fail("requires exactly one of backup, rdb and source")
-        return self
+        return super()._problems()
 
     @property
     def storage(self) -> Destination | None:

@@ -4,29 +4,20 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
-from typing import Annotated, ClassVar, Literal, Self
+from typing import Annotated, ClassVar, Literal
 
-from pydantic import BaseModel, BeforeValidator, Field, PlainValidator, model_validator
+from pydantic import BaseModel, BeforeValidator, Field, PlainValidator
 
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem
 from valkeyctl.dataplane.errors import InvalidSlotsError
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member
 from valkeyctl.dataplane.model import Migration as MigrationDefaults
 
-from ..config.versions import (
-    is_at_least,
-    version_of,
-)
+from ..config.versions import is_at_least, version_of
 from .access import cluster_problems, port_problems
 from .deferred import Plain
 from .instance import InstanceSettings, Location, common_problems
-from .validation import (
-    Model,
-    Problem,
-    between,
-    fail,
-    raise_problems,
-)
+from .validation import Model, Problem, between, fail, raise_problems
 
 _MIGRATION_DEFAULTS = MigrationDefaults()
 #: The first version with atomic slot migration.
@@ -170,10 +161,26 @@ class ClusterSettings(InstanceSettings):
         "the missing members had are lost, as are writes that they accept if they are only partitioned.",
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        raise_problems(_problems(self))
-        return self
+    def _problems(self) -> Iterator[Problem]:
+        """Yield the cross-key problems of a cluster's spec, each with the path of the key to change."""
+        yield from common_problems(self, self.replicas)
+        if self.shards < 3 and not self.allow_few_shards:
+            reason = (
+                "a cluster with fewer than 3 shards cannot fail over; set allowFewShards: true to allow it for "
+                "development"
+            )
+            yield Problem(("shards",), self.shards, reason)
+        if (
+            self.migration.method == "atomic"
+            and (version_of(self.server_image) or _ATOMIC_MIGRATION_SINCE) < _ATOMIC_MIGRATION_SINCE
+        ):
+            reason = "atomic slot migration requires Valkey 9.0 or later; omit the key or use auto"
+            yield Problem(("migration", "method"), self.migration.method, reason)
+        access, announces_ports = self.networking.access, is_at_least(self.server_image, 9, 0)
+        yield from cluster_problems(access, tls=self.tls is not None, announces_ports=announces_ports)
+        yield from port_problems(access, self.exposed_services)
+        yield from _slots_problems(self)
+        yield from _primaries_problems(self)
 
     @property
     def exposed_services(self) -> list[str]:
@@ -191,27 +198,6 @@ class ClusterSettings(InstanceSettings):
 
 class ClusterArgs(ClusterSettings, Location):
     """Arguments of `ValkeyCluster`: the spec of a cluster, its namespace and the connection."""
-
-
-def _problems(args: ClusterSettings) -> Iterator[Problem]:
-    """Yield the cross-key problems of a cluster's spec, each with the path of the key to change."""
-    yield from common_problems(args, args.replicas)
-    if args.shards < 3 and not args.allow_few_shards:
-        reason = (
-            "a cluster with fewer than 3 shards cannot fail over; set allowFewShards: true to allow it for development"
-        )
-        yield Problem(("shards",), args.shards, reason)
-    if (
-        args.migration.method == "atomic"
-        and (version_of(args.server_image) or _ATOMIC_MIGRATION_SINCE) < _ATOMIC_MIGRATION_SINCE
-    ):
-        reason = "atomic slot migration requires Valkey 9.0 or later; omit the key or use auto"
-        yield Problem(("migration", "method"), args.migration.method, reason)
-    access = args.networking.access
-    yield from cluster_problems(access, tls=args.tls is not None, announces_ports=is_at_least(args.server_image, 9, 0))
-    yield from port_problems(access, args.exposed_services)
-    yield from _slots_problems(args)
-    yield from _primaries_problems(args)
 
 
 def _slots_problems(args: ClusterSettings) -> Iterator[Problem]:

@@ -152,10 +152,7 @@ def _applicable_defaults(architecture: str, defaults: Mapping[str, Any], in_use:
     applicable = {key: value for key, value in defaults.items() if key in supported or key not in others}
     config = applicable.get("config")
     if isinstance(config, Mapping) and not INSTANCE_MODELS[architecture].cluster_mode and CLUSTER in in_use:
-        entries = cast("Mapping[Any, Any]", config)
-        applicable["config"] = {
-            name: value for name, value in entries.items() if not _is_cluster_only(LEGACY_NAMES.get(name, str(name)))
-        }
+        applicable["config"] = {name: value for name, value in config.items() if not _is_cluster_only(str(name))}
     for owner, path in _TOPOLOGY_SPECIFIC.items():
         if architecture != owner and owner in in_use:
             applicable = _without(applicable, path)
@@ -174,41 +171,32 @@ def _without(values: Mapping[str, Any], path: Sequence[str]) -> dict[str, Any]:
     return {**values, key: _without(values[key], rest)} if isinstance(values.get(key), Mapping) else dict(values)
 
 
-def _is_cluster_only(setting: str) -> bool:
+def _is_cluster_only(name: str) -> bool:
+    setting = LEGACY_NAMES.get(name, name)
     return bool(reserved_reason(setting, cluster=False)) and not reserved_reason(setting)
 
 
 def _architecture_problem(value: object) -> str:
-    if isinstance(value, str) and value in INSTANCE_MODELS:
-        return ""
     hint = did_you_mean(value, INSTANCE_MODELS) if isinstance(value, str) else ""
     explanation = "; use failover for Sentinels, or replica with `replicas: 0` for a single server"
     return f"must be one of {', '.join(INSTANCE_MODELS)}{hint or explanation}"
 
 
-def _unsupported_keys(architecture: str, value: Mapping[str, Any]) -> dict[str, str]:
-    """Return the keys of `value` that the topology does not support, each with the reason."""
-    supported = keys_of(architecture)
-    reasons: dict[str, str] = {}
-    for key in value:
-        supported_by = [other for other in INSTANCE_MODELS if key in keys_of(other)]
-        if key in supported:
-            continue
-        if supported_by:
-            topologies = " and ".join(f"architecture: {other}" for other in supported_by)
-            reasons[key] = f"is supported only by {topologies}, not by architecture: {architecture}"
-        elif key in MOVED_KEYS:
-            reasons[key] = f"has moved to {MOVED_KEYS[key]}"
-        elif reserved := reserved_reason(key, cluster=INSTANCE_MODELS[architecture].cluster_mode):
-            reasons[key] = f"is reserved: {reserved}"
-        elif any(key in settings for settings in SETTINGS.values()):
-            # Also suggest a similar instance key. A user who writes `timeout` may mean `timeoutSeconds`, whereas
-            # `config.timeout` would disconnect idle clients.
-            own = next((f", or use the instance key {other}" for other in supported if other.startswith(key)), "")
-            reasons[key] = f"is a valkey.conf setting; move it under `config`{own}"
-        else:
-            reasons[key] = unknown_key(key, supported)
-    return reasons
+def _unsupported_reason(architecture: str, key: str) -> str:
+    """Return the message for a key that the topology does not support."""
+    if supported_by := [other for other in INSTANCE_MODELS if key in keys_of(other)]:
+        topologies = " and ".join(f"architecture: {other}" for other in supported_by)
+        return f"is supported only by {topologies}, not by architecture: {architecture}"
+    if key in MOVED_KEYS:
+        return f"has moved to {MOVED_KEYS[key]}"
+    if reserved := reserved_reason(key, cluster=INSTANCE_MODELS[architecture].cluster_mode):
+        return f"is reserved: {reserved}"
+    if any(key in settings for settings in SETTINGS.values()):
+        # Also suggest a similar instance key. A user who writes `timeout` may mean `timeoutSeconds`, whereas
+        # `config.timeout` would disconnect idle clients.
+        own = next((f", or use the instance key {one}" for one in keys_of(architecture) if one.startswith(key)), "")
+        return f"is a valkey.conf setting; move it under `config`{own}"
+    return unknown_key(key, keys_of(architecture))
 
 
 def _validate_instance(value: object) -> AnyInstance:
@@ -219,13 +207,12 @@ def _validate_instance(value: object) -> AnyInstance:
         fail("must be a map; use `{}` for an instance with all defaults")
     entries = {str(key): item for key, item in cast("Mapping[Any, Any]", value).items()}
     requested = entries.get("architecture", CLUSTER)
-    problems: list[Problem] = []
-    if reason := _architecture_problem(requested):
+    if not isinstance(requested, str) or requested not in INSTANCE_MODELS:
         # The topology determines the valid keys, so nothing else can be checked.
-        raise_problems([Problem(("architecture",), requested, reason)])
+        raise_problems([Problem(("architecture",), requested, _architecture_problem(requested))])
     architecture = str(requested)
-    for key, reason in _unsupported_keys(architecture, entries).items():
-        problems.append(Problem((key,), entries[key], reason))
+    unsupported = (key for key in entries if key not in keys_of(architecture))
+    problems = [Problem((key,), entries[key], _unsupported_reason(architecture, key)) for key in unsupported]
     known = {key: item for key, item in entries.items() if key in keys_of(architecture)}
     try:
         instance = INSTANCE_MODELS[architecture].model_validate(known, by_alias=True, by_name=False)

@@ -14,9 +14,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Annotated, Any, Self, TypeVar, cast, get_args
 
 import pulumi
-from pydantic import BaseModel, GetCoreSchemaHandler, ValidationInfo, ValidatorFunctionWrapHandler, field_validator
+from pydantic import BaseModel, ValidationInfo, ValidatorFunctionWrapHandler, field_validator
 from pydantic.fields import FieldInfo
-from pydantic_core import CoreSchema
 
 T = TypeVar("T")
 
@@ -118,19 +117,6 @@ def _raw(value: Any) -> Any:
     return value if isinstance(value, pulumi.Output) else pulumi.Output.from_input(value)
 
 
-@dataclass(frozen=True)
-class _UntilUnresolved:
-    """A model validator that stops at the first deferred field. `Inputs` runs it again with the values."""
-
-    validate: Callable[..., Any]
-
-    def __call__(self, model: Any, *info: Any) -> Any:
-        try:
-            return self.validate(model, *info)
-        except UnresolvedError:
-            return model
-
-
 class DeferrableModel(BaseModel):
     """A model in which every field may be an Output, or contain Outputs at any depth."""
 
@@ -144,17 +130,6 @@ class DeferrableModel(BaseModel):
         if not contains_output(value) or (nested_model(field) and isinstance(value, Mapping | BaseModel)):
             return handler(value)
         return Deferred(str(field.alias), _raw(value))
-
-    @classmethod
-    def __get_pydantic_core_schema__(cls, source: type[BaseModel], handler: GetCoreSchemaHandler, /) -> CoreSchema:
-        """Wrap each `model_validator(mode="after")` in `_UntilUnresolved`."""
-        schema = handler(source)
-        node: Any = handler.resolve_ref_schema(schema)
-        while node["type"] == "function-after":
-            if not isinstance(validate := node["function"]["function"], _UntilUnresolved):
-                node["function"]["function"] = _UntilUnresolved(validate)
-            node = node["schema"]
-        return schema
 
     if not TYPE_CHECKING:  # Otherwise a type checker would accept any attribute.
 

@@ -8,7 +8,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field, PlainValidator
 
-from .validation import Model, Problem, fail, list_of, raise_problems
+from .validation import Model, Problem, duplicates, fail, list_of, raise_problems
 
 #: A line break would inject another directive into `valkey.conf`.
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f\u0085\u2028\u2029]")
@@ -52,10 +52,7 @@ class Module(Model):
 
 
 def _unique(modules: Sequence[Module]) -> Sequence[Module]:
-    paths = [module.path for module in modules]
-    raise_problems(
-        Problem((index, "path"), path, "is listed twice") for index, path in enumerate(paths) if path in paths[:index]
-    )
+    raise_problems(duplicates([module.path for module in modules], "path"))
     return modules
 
 

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
-from typing import Annotated, Any, Literal, Self
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import AfterValidator, Field
 
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 
 from ..names import certificate_name, object_name_problem
 from .access import Access
 from .deferred import Plain
-from .validation import Model, ObjectName, Problem, fail, list_of, raise_problems
+from .validation import Model, ObjectName, Problem, fail, list_of
 
 
 def _dns_name(value: str) -> str:
@@ -37,12 +37,10 @@ class IssuerReference(Model):
         default="cert-manager.io", description="API group of the issuer.", examples=["cert-manager.io"]
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
+    def _problems(self) -> Iterator[Problem]:
         if self.group == "cert-manager.io" and self.kind not in ("Issuer", "ClusterIssuer"):
             reason = "must be Issuer or ClusterIssuer; for an external issuer, also set group"
-            raise_problems([Problem(("kind",), self.kind, reason)])
-        return self
+            yield Problem(("kind",), self.kind, reason)
 
 
 class Certificate(Model):
@@ -70,15 +68,13 @@ class Certificate(Model):
         )
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
+    def _problems(self) -> Iterator[Problem]:
         if self.secret_name is None and self.issuer_ref is None:
             fail("requires secretName, or issuerRef for cert-manager")
         if self.secret_name is not None and self.issuer_ref is not None:
             fail("secretName and issuerRef are mutually exclusive; remove one, or set it to null if it is a default")
         if self.dns_names and self.issuer_ref is None:
-            raise_problems([Problem(("dnsNames",), self.dns_names, "requires issuerRef")])
-        return self
+            yield Problem(("dnsNames",), self.dns_names, "requires issuerRef")
 
 
 ClientAuth = Literal["none", "optional", "required"]
@@ -119,11 +115,10 @@ class NetworkPolicyPeer(Model):
         examples=[{"cidr": "10.0.0.0/16"}],
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
+    def _problems(self) -> Iterable[Problem]:
         if (self.pod_selector is None and self.namespace_selector is None) == (self.ip_block is None):
             fail("must have either ipBlock, or podSelector and/or namespaceSelector")
-        return self
+        return ()
 
 
 Peers = Annotated[Sequence[NetworkPolicyPeer], list_of("[{podSelector: {matchLabels: {app: web}}}]")]
@@ -178,15 +173,13 @@ class NetworkPolicy(Model):
         examples=[{"ports": [8443]}],
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
+    def _problems(self) -> Iterator[Problem]:
         if not self.enabled:
             reason = "has no effect with enabled: false; remove one"
             rules = {"clients": self.clients, "scrapers": self.scrapers, "egress": self.egress or None}
-            raise_problems(Problem((key,), value, reason) for key, value in rules.items() if value is not None)
+            yield from (Problem((key,), value, reason) for key, value in rules.items() if value is not None)
         if self.api_server is not None and not self.egress:
-            raise_problems([Problem(("apiServer",), self.api_server, "requires egress: true")])
-        return self
+            yield Problem(("apiServer",), self.api_server, "requires egress: true")
 
 
 #: Leaves room for the longest Pod name, Service name and namespace within the 253 characters of a DNS name.
@@ -226,13 +219,11 @@ class Networking(Model):
         default=Access(), description="Access from outside Kubernetes, and the addresses that clients are given."
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
+    def _problems(self) -> Iterator[Problem]:
         clients = self.policy.clients
         if self.access.is_external and clients is not None and not any(peer.ip_block for peer in clients):
             reason = (
                 f"would block the clients of access.type: {self.access.type}, whose connections arrive from a "
                 "Kubernetes node or a load balancer; add an ipBlock with those addresses"
             )
-            raise_problems([Problem(("policy", "clients"), clients, reason)])
-        return self
+            yield Problem(("policy", "clients"), clients, reason)

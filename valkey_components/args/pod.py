@@ -240,13 +240,11 @@ class PodSettings(PodCustomization):
         return (self.pod_disruption_budget or PodDisruptionBudget()).mode
 
     @property
-    def added_server_mounts(self) -> list[str]:
-        """The mount paths that the spec adds to the server container."""
+    def added_server_mounts(self) -> list[Mapping[str, Any]]:
+        """The volume mounts that the spec adds to the server container."""
         patches = (*(self.containers or ()), *(self.init_containers or ()))
-        mounts = (
-            mount for patch in patches if patch["name"] == SERVER_CONTAINER for mount in patch.get("volumeMounts") or ()
-        )
-        return [str(mount.get("mountPath")) for mount in mounts]
+        servers = (patch for patch in patches if patch["name"] == SERVER_CONTAINER)
+        return [mount for patch in servers for mount in patch.get("volumeMounts") or ()]
 
 
 #: The fields that refer to the containers of one kind of Pod, so Sentinels and Jobs do not inherit them.

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Annotated, Self, TypeVar
+from typing import Annotated, TypeVar
 
-from pydantic import BaseModel, BeforeValidator, Field, PlainValidator, model_validator
+from pydantic import BaseModel, BeforeValidator, Field, PlainValidator
 
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member
 from valkeyctl.dataplane.sentinel.model import sentinel
@@ -17,10 +17,10 @@ from .deferred import Plain, UnresolvedError
 from .instance import InstanceSettings, Location, common_problems, too_few_replicas_reason
 from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems
-from .validation import Model, Problem, ShortString, between, fail, raise_problems
+from .validation import Model, Problem, ShortString, between, fail
 
 
-def _problems(args: ReplicationSettings) -> Iterator[Problem]:
+def _common_problems(args: ReplicationSettings) -> Iterator[Problem]:
     """Yield the cross-key problems of a replication group's spec, each with the path of the key to change."""
     yield from common_problems(args, args.replicas)
     own_sentinels = args.sentinel.reference is None if isinstance(args, FailoverSettings) else None
@@ -52,13 +52,6 @@ def _problems(args: ReplicationSettings) -> Iterator[Problem]:
             "switchover": args.switchover and args.switchover.token,
         }
         yield from (Problem((key,), value, reason) for key, value in values.items() if value)
-
-
-def _sentinel_scheduling_problems(args: FailoverSettings) -> Iterator[Problem]:
-    """Yield the conflicts between the Sentinels' own `scheduling` keys and those that they inherit."""
-    for problem in scheduling_problems(sentinel_scheduling(args.sentinel.scheduling, args.scheduling)):
-        reason = f"{problem.reason}. Sentinels inherit the keys of the instance's scheduling that they do not set"
-        yield Problem(("sentinel", "scheduling", *problem.path), problem.value, reason)
 
 
 def _ordinal(value: object) -> int:
@@ -164,10 +157,8 @@ class ReplicaSettings(ReplicationGroupSettings):
         examples=[{"leaseDurationSeconds": 15}],
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        raise_problems(_problems(self))
-        return self
+    def _problems(self) -> Iterator[Problem]:
+        return _common_problems(self)
 
     @property
     def lease_duration_s(self) -> int | None:
@@ -194,10 +185,12 @@ class FailoverSettings(ReplicationGroupSettings):
         examples=[{"replicas": 5, "downAfterMilliseconds": 2000}],
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        raise_problems([*_problems(self), *_sentinel_scheduling_problems(self)])
-        return self
+    def _problems(self) -> Iterator[Problem]:
+        """Also yield the conflicts between the Sentinels' own `scheduling` keys and those that they inherit."""
+        yield from _common_problems(self)
+        for problem in scheduling_problems(sentinel_scheduling(self.sentinel.scheduling, self.scheduling)):
+            reason = f"{problem.reason}. Sentinels inherit the keys of the instance's scheduling that they do not set"
+            yield Problem(("sentinel", "scheduling", *problem.path), problem.value, reason)
 
     @property
     def exposed_services(self) -> list[str]:

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from typing import Annotated, ClassVar, Self
+from typing import Annotated, ClassVar
 
-from pydantic import Field, PlainValidator, model_validator
+from pydantic import Field, PlainValidator
 
 from valkeyctl.kube.api.quantity import quantity
 
 from ..config.validate import MIN_SERVER_MEMORY
-from .validation import MAX_MEMORY, MIN_BYTES, Model, Problem, fail, raise_problems, size_bytes
+from .validation import MAX_MEMORY, MIN_BYTES, Model, Problem, fail, size_bytes
 
 
 def _cpu(value: object) -> str:
@@ -83,18 +83,12 @@ class Resources(Model):
         examples=[{"memory": "1Gi"}],
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        raise_problems(_resources_problems(self))
-        return self
-
-
-def _resources_problems(resources: Resources) -> Iterator[Problem]:
-    """Yield a problem for each request above its limit, and for a memory limit below the container's minimum."""
-    for name in ("cpu", "memory"):
-        request, limit = getattr(resources.requests, name), getattr(resources.limits, name)
-        if request and limit and quantity(request) > quantity(limit):
-            yield Problem(("requests", name), request, f"must not exceed the limit of {limit}")
-    limit = resources.limits.memory
-    if limit and size_bytes(limit) < size_bytes(resources.min_memory):
-        yield Problem(("limits", "memory"), limit, f"{resources.container} needs at least {resources.min_memory}")
+    def _problems(self) -> Iterator[Problem]:
+        """Yield a problem for each request above its limit, and for a memory limit below the container's minimum."""
+        for name in ("cpu", "memory"):
+            request, limit = getattr(self.requests, name), getattr(self.limits, name)
+            if request and limit and quantity(request) > quantity(limit):
+                yield Problem(("requests", name), request, f"must not exceed the limit of {limit}")
+        limit = self.limits.memory
+        if limit and size_bytes(limit) < size_bytes(self.min_memory):
+            yield Problem(("limits", "memory"), limit, f"{self.container} needs at least {self.min_memory}")

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, Field, PlainValidator, model_validator
+from pydantic import AfterValidator, Field, PlainValidator
 
 from valkeyctl.kube.labels import HOST_LABEL, ZONE_LABEL
 
@@ -17,6 +17,7 @@ from .validation import (
     Path,
     Problem,
     checked,
+    duplicates,
     fail,
     list_of,
     raise_problems,
@@ -44,14 +45,6 @@ def _label_value(value: Any) -> str:
     return fail(problem) if (problem := _value_problem(value)) else value
 
 
-def _unique(names: Sequence[str]) -> Sequence[str]:
-    # The API server also rejects duplicates, but with a less helpful message.
-    raise_problems(
-        Problem((index,), name, "is listed twice") for index, name in enumerate(names) if name in names[:index]
-    )
-    return names
-
-
 class Toleration(Model):
     """A Kubernetes toleration, which lets Pods run on nodes with a matching taint."""
 
@@ -76,23 +69,17 @@ class Toleration(Model):
         examples=[300],
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        raise_problems(_toleration_problems(self))
-        return self
-
-
-def _toleration_problems(args: Toleration) -> Iterator[Problem]:
-    if args.operator == "Exists" and args.value:
-        reason = "must be empty with operator: Exists, which matches any value; remove one of them"
-        yield Problem(("value",), args.value, reason)
-    if args.operator == "Equal" and args.key is None:
-        yield Problem((), args, "has no key; set key, or operator: Exists to tolerate every taint")
-    if args.toleration_s is not None and args.toleration_s < 0:
-        yield Problem(("tolerationSeconds",), args.toleration_s, "must be 0 or more")
-    elif args.toleration_s is not None and args.effect != "NoExecute":
-        reason = "requires effect: NoExecute; set that effect or remove tolerationSeconds"
-        yield Problem(("tolerationSeconds",), args.toleration_s, reason)
+    def _problems(self) -> Iterator[Problem]:
+        if self.operator == "Exists" and self.value:
+            reason = "must be empty with operator: Exists, which matches any value; remove one of them"
+            yield Problem(("value",), self.value, reason)
+        if self.operator == "Equal" and self.key is None:
+            yield Problem((), self, "has no key; set key, or operator: Exists to tolerate every taint")
+        if self.toleration_s is not None and self.toleration_s < 0:
+            yield Problem(("tolerationSeconds",), self.toleration_s, "must be 0 or more")
+        elif self.toleration_s is not None and self.effect != "NoExecute":
+            reason = "requires effect: NoExecute; set that effect or remove tolerationSeconds"
+            yield Problem(("tolerationSeconds",), self.toleration_s, reason)
 
 
 def _with_selector(constraint: Mapping[str, Any]) -> Mapping[str, Any]:
@@ -150,7 +137,11 @@ class NodeScheduling(Model):
 
 
 def _zones(zones: Sequence[str]) -> Sequence[str]:
-    return _unique(zones) if zones and all(zones) else fail("must list at least one zone, and no empty name")
+    if not (zones and all(zones)):
+        fail("must list at least one zone, and no empty name")
+    # The API server also rejects duplicates, but with a less helpful message.
+    raise_problems(duplicates(zones))
+    return zones
 
 
 class ZonePinning(Model):
@@ -226,10 +217,8 @@ class Scheduling(Model):
     node: NodeScheduling | None = Field(default=None, description=f"Placement across nodes (`{HOST_LABEL}`).")
     zone: ZoneScheduling | None = Field(default=None, description=f"Placement across zones (`{ZONE_LABEL}`).")
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        raise_problems(scheduling_problems(self))
-        return self
+    def _problems(self) -> Iterator[Problem]:
+        return scheduling_problems(self)
 
     @property
     def pinned_zones(self) -> Sequence[str]:

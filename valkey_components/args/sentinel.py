@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, ClassVar, Self, cast
+from typing import Annotated, Any, ClassVar, cast
 
 from pydantic import AfterValidator, Field, model_validator
 
@@ -33,18 +33,6 @@ def _sentinel_count(value: int) -> int:
     if not MIN_SENTINELS <= value <= MAX_SENTINELS or value % 2 == 0:
         fail(f"must be odd, {MIN_SENTINELS} to {MAX_SENTINELS}, because a failover needs a majority of the Sentinels")
     return value
-
-
-def _problems(args: Sentinel) -> Iterator[Problem]:
-    """Yield the cross-key problems of an instance's `sentinel` settings."""
-    if args.reference is not None:
-        for name in _POD_FIELDS:
-            if name in args.model_fields_set and getattr(args, name) is not None:
-                reason = f"configures the Sentinel Pods, which belong to {args.reference.name}; set it there"
-                yield Problem((yaml_key(name),), getattr(args, name), reason)
-    # The size of a referenced set may be filled in later; see `replication.resolve_references`.
-    if args.reference is None or "replicas" in args.reference.model_fields_set:
-        yield from quorum_problems(args)
 
 
 def quorum_problems(args: Sentinel) -> Iterator[Problem]:
@@ -164,10 +152,16 @@ class Sentinel(SentinelSettings):
         raise_problems(Problem((key,), entries[key], f"has moved to sentinel.scheduling.{key}") for key in moved)
         return value
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        raise_problems(_problems(self))
-        return self
+    def _problems(self) -> Iterator[Problem]:
+        """Yield the cross-key problems of an instance's `sentinel` settings."""
+        if self.reference is not None:
+            for name in _POD_FIELDS:
+                if name in self.model_fields_set and getattr(self, name) is not None:
+                    reason = f"configures the Sentinel Pods, which belong to {self.reference.name}; set it there"
+                    yield Problem((yaml_key(name),), getattr(self, name), reason)
+        # The size of a referenced set may be filled in later; see `replication.resolve_references`.
+        if self.reference is None or "replicas" in self.reference.model_fields_set:
+            yield from quorum_problems(self)
 
     @property
     def members(self) -> int:
@@ -207,10 +201,8 @@ class SentinelArgs(ObjectMetadata, SentinelSettings, Location):
         default=SentinelMonitoring(), description="The PodMonitor of the Sentinels. It is off by default."
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        raise_problems(image_problems(self.image, self.version))
-        return self
+    def _problems(self) -> Iterator[Problem]:
+        return image_problems(self.image, self.version)
 
     @property
     def tls(self) -> Tls | None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Annotated, Self
+from typing import Annotated
 
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import AfterValidator, Field
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, DEFAULT_COMMAND_RULES, SENTINEL_CHANNEL_GUARD
 from valkeyctl.dataplane.auth.users import UserSpec, name_problem, rules_problem, word_problem
@@ -146,33 +146,28 @@ class User(Model):
         examples=["(+get ~shared:*)"],
     )
 
-    @model_validator(mode="after")
-    def _validate(self) -> Self:
-        raise_problems(_password_problems(self))
-        return self
+    def _problems(self) -> Iterator[Problem]:
+        sources = {"passwordSecret": self.password_secret, "nopass": self.nopass, "resetpass": self.resetpass}
+        chosen = [key for key, value in sources.items() if value]
+        name_is_key = self.reads_secret and not (self.password_secret or UserPasswords()).keys
+        if len(chosen) > 1:
+            reason = f"{' and '.join(chosen)} are mutually exclusive; keep one"
+            yield Problem((chosen[-1],), sources[chosen[-1]], reason)
+        elif self.name == DEFAULT and self.password_secret:
+            yield Problem(("passwordSecret",), None, "the password of default is set by auth.passwordSecret")
+        elif self.name == DEFAULT and self.connection_secret:
+            yield Problem(("connectionSecret",), None, "is not supported for default; set it on the instance instead")
+        elif self.nopass and self.connection_secret:
+            yield Problem(("connectionSecret",), None, "needs a password, or clients connect as default; remove nopass")
+        elif self.name == DEFAULT and self.resetpass:
+            yield Problem(("resetpass",), self.resetpass, "is not supported for default; set enabled: false")
+        elif name_is_key and not re.fullmatch(SECRET_KEY, self.name):
+            yield Problem(("name",), self.name, "is not a valid Secret key; set passwordSecret.keys")
 
     @property
     def reads_secret(self) -> bool:
         """Whether the user's passwords come from `passwordSecret`, or from its default."""
         return self.enabled and not (self.nopass or self.resetpass or self.name == DEFAULT)
-
-
-def _password_problems(user: User) -> Iterator[Problem]:
-    sources = {"passwordSecret": user.password_secret, "nopass": user.nopass, "resetpass": user.resetpass}
-    chosen = [key for key, value in sources.items() if value]
-    name_is_key = user.reads_secret and not (user.password_secret or UserPasswords()).keys
-    if len(chosen) > 1:
-        yield Problem((chosen[-1],), sources[chosen[-1]], f"{' and '.join(chosen)} are mutually exclusive; keep one")
-    elif user.name == DEFAULT and user.password_secret:
-        yield Problem(("passwordSecret",), None, "the password of default is set by auth.passwordSecret")
-    elif user.name == DEFAULT and user.connection_secret:
-        yield Problem(("connectionSecret",), None, "is not supported for default; set it on the instance instead")
-    elif user.nopass and user.connection_secret:
-        yield Problem(("connectionSecret",), None, "needs a password, or clients connect as default; remove nopass")
-    elif user.name == DEFAULT and user.resetpass:
-        yield Problem(("resetpass",), user.resetpass, "is not supported for default; set enabled: false")
-    elif name_is_key and not re.fullmatch(SECRET_KEY, user.name):
-        yield Problem(("name",), user.name, "is not a valid Secret key; set passwordSecret.keys")
 
 
 def _unique_names(users: Sequence[User]) -> Sequence[User]:

@@ -5,20 +5,30 @@ from __future__ import annotations
 import json
 import re
 import typing
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from difflib import get_close_matches
 from types import UnionType
-from typing import Annotated, Any, NoReturn, cast
+from typing import Annotated, Any, NoReturn, Self, cast
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, PlainValidator, ValidationError
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    PlainValidator,
+    ValidationError,
+    model_validator,
+)
 from pydantic.alias_generators import to_camel
 from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError
 
 from valkeyctl.kube.api.quantity import quantity
 
 from ..names import object_name_problem
-from .deferred import DeferrableModel
+from .deferred import DeferrableModel, UnresolvedError
 
 Path = tuple[str | int, ...]
 
@@ -302,6 +312,17 @@ class Model(DeferrableModel):
         validate_by_alias=True,
     )
 
+    def _problems(self) -> Iterable[Problem]:
+        """Yield the conflicts between valid keys. To reject the model as a whole, call `fail`."""
+        return ()
+
+    @model_validator(mode="after")
+    def _validate(self) -> Self:
+        # The rules stop at the first deferred field. `Inputs` runs them again with the values.
+        with suppress(UnresolvedError):
+            raise_problems(self._problems())
+        return self
+
 
 def list_of(example: str) -> BeforeValidator:
     """Return a validator that rejects anything but a list, with `example` in the message."""
@@ -310,6 +331,11 @@ def list_of(example: str) -> BeforeValidator:
         return value if isinstance(value, list | tuple) else fail(f"must be a list, such as {example}")
 
     return BeforeValidator(check)
+
+
+def duplicates(values: Sequence[str], *key: str) -> Iterator[Problem]:
+    """Yield a problem for each value that occurs earlier in a list. `key` is its path within an item."""
+    return (Problem((index, *key), one, "is listed twice") for index, one in enumerate(values) if one in values[:index])
 
 
 def checked(problem_of: Callable[[str], str]) -> AfterValidator:

@@ -6,7 +6,7 @@ Jobs for `backup` and `bootstrap`.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from functools import partial
 from typing import Any, cast
 
@@ -79,26 +79,14 @@ def create_network_policy(children: Children, servers: Servers[Args]) -> list[pu
     return [children.network_policy(servers.instance, spec)]
 
 
-def create_certificate(
-    children: Children,
-    tls: Tls | None,
-    tls_input: pulumi.Input[Mapping[str, Any] | None],
-    *,
-    instance: str,
-    architecture: str,
-    timeout_s: pulumi.Input[int],
-    allow_downtime: bool = False,
-) -> list[pulumi.Resource]:
-    """Create a cert-manager Certificate if `tls` has an issuer, and return what the Pods must wait for.
-
-    `tls_input` is the result of `preflight_input`. See `IssuedCertificateArgs` for the keyword arguments.
-    """
+def create_certificate(children: Children, tls: Tls | None, args: IssuedCertificateArgs) -> list[pulumi.Resource]:
+    """Create a cert-manager Certificate if `tls` has an issuer, and return what the Pods must wait for."""
     if tls is None or tls.certificate.issuer_ref is None:
         return []
-    name, namespace = tls.secret_of(instance), children.identity.namespace
+    name, namespace = tls.secret_of(args.instance), children.identity.namespace
     metadata: Any = children.identity.metadata(name, annotations=NO_WAIT)
     owned = {"labels": children.identity.labels(), "annotations": {OWNER_ANNOTATION: children.identity.owner}}
-    spec = pulumi.Output.all(tls_input, namespace, children.added).apply(
+    spec = pulumi.Output.all(args.tls, namespace, children.added).apply(
         lambda known: certificate_spec(known[0], known[1], with_added(owned, known[2]))
     )
     certificate = kubernetes.apiextensions.CustomResource(
@@ -106,14 +94,6 @@ def create_certificate(
     )
     # cert-manager would overwrite a foreign Secret, and never deletes its own. `Preflight` prevents both.
     children.preflight.add_object("v1", "Secret", name)
-    args = IssuedCertificateArgs(
-        namespace=namespace,
-        instance=instance,
-        architecture=architecture,
-        tls=tls_input,
-        timeout_s=timeout_s,
-        allow_downtime=allow_downtime,
-    )
     return [IssuedCertificate(name, children.access.connection, args, children.options(certificate))]
 
 

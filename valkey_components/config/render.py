@@ -122,7 +122,8 @@ def start_input(args: Settings) -> dict[str, Any] | None:
         return None
     settings, modules = settings_input(args)["restart"], modules_input(args)
     values = [*chain.from_iterable(modules), *(value for name, value in settings.items() if is_module_setting(name))]
-    if any(PurePosixPath(value).is_relative_to(mount) for value in values for mount in args.added_server_mounts):
+    mounts = [str(mount.get("mountPath")) for mount in args.added_server_mounts] if values else []
+    if any(PurePosixPath(value).is_relative_to(mount) for value in values for mount in mounts):
         settings = {name: value for name, value in settings.items() if not is_module_setting(name)}
         return {"image": args.server_image, "settings": settings, "lacks_modules": True}
     return {"image": args.server_image, "settings": settings, **({"modules": modules} if modules else {})}

@@ -9,12 +9,7 @@ from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits
 
 from ..args.modules import CREDENTIAL, CREDENTIAL_REASON
 from ..args.validation import Problem, did_you_mean, memory_bytes
-from .reserved import (
-    OBSOLETE_DIRECTIVES,
-    UNLISTED_DIRECTIVES,
-    fixed_values,
-    reserved_reason,
-)
+from .reserved import OBSOLETE_DIRECTIVES, UNLISTED_DIRECTIVES, fixed_values, reserved_reason
 from .versions import RELEASES, SUPPORTED, is_newer_than_catalog, minor_version_of, settings_of
 
 #: Minimum memory limit of a server. It covers the backlog and a few clients, without any keys.
@@ -164,10 +159,8 @@ def value_problem(name: str, kind: str, value: str) -> str:
 def _to_string(value: object) -> str | None:
     if isinstance(value, bool):
         return "yes" if value else "no"
-    if isinstance(value, int):
+    if isinstance(value, int | str):
         return str(value)
-    if isinstance(value, str):
-        return value
     if isinstance(value, list | tuple):
         parts = [str(part) for part in value if isinstance(part, str | int) and not isinstance(part, bool)]
         return " ".join(parts) if len(parts) == len(value) else None

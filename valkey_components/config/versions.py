@@ -195,10 +195,7 @@ def _table_for(tables: dict[str, dict[str, str]], image: str) -> dict[str, str]:
     minor = _catalog_version(image)
     if minor in tables:
         return tables[minor]
-    merged: dict[str, str] = {}
-    for known in sorted(tables, key=_numbers):
-        merged |= tables[known]
-    return merged
+    return {name: value for known in sorted(tables, key=_numbers) for name, value in tables[known].items()}
 
 
 def _numbers(minor: str) -> tuple[int, ...]:

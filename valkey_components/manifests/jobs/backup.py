@@ -28,7 +28,6 @@ from valkeyctl.kube.labels import (
     NO_MESH_LABELS,
     RCLONE_CONTAINER,
     SCRATCH_CONTAINER,
-    SERVER_CONTAINER,
     SYSTEM_VOLUME,
     backup_name,
     job_selector,
@@ -38,9 +37,8 @@ from valkeyctl.operations.backup.buckets import bucket_access
 from valkeyctl.operations.props import NAMESPACE_REFERENCE, BucketAccess
 
 from ...args.backup import Backup, Destination, JobSettings, Pvc
-from ...args.instance import InstanceSettings
 from ...args.pod import PodCustomization, inherited_value
-from ...config.render import Settings, settings_input
+from ...config.render import Settings, modules_input, settings_input
 from ..metadata import Identity
 from ..network import tls
 from ..pod.code import INSTALLER_MOUNTS, job_code
@@ -64,6 +62,19 @@ _UNUSED_SCHEDULE = "@yearly"
 _AZURE_IDENTITY = {"azure.workload.identity/use": "true"}
 
 
+@dataclass(frozen=True)
+class Part:
+    """The additions of one feature to the Job's container (`env` and `mounts`) and to the Pod.
+
+    Volume names start with `job-`, because the user's volumes may join them.
+    """
+
+    env: Sequence[Mapping[str, Any]] = ()
+    mounts: Sequence[Mapping[str, Any]] = ()
+    volumes: Sequence[Mapping[str, Any]] = ()
+    init_containers: Sequence[Mapping[str, Any]] = ()
+
+
 @dataclass(frozen=True, kw_only=True)
 class JobPod:
     """The inputs of the Pod template of a Job.
@@ -75,21 +86,18 @@ class JobPod:
         read_only: Whether a PVC is mounted read-only.
         user: The system user whose password is mounted, or None if the Job does not connect to the servers.
         scratch: Whether the Pod has a scratch server, which loads RDB files.
-        env: Additional environment variables of the Job's container, as are `mounts`.
-        volumes: Additional volumes.
+        added: What only this Job needs.
     """
 
     identity: Identity
-    spec: InstanceSettings = field(hash=False)
+    spec: Settings = field(hash=False)
     settings: JobSettings = field(hash=False)
     args: Sequence[str]
     storage: Destination | None = None
     read_only: bool = False
     user: str | None = BACKUP
     scratch: bool = False
-    env: Sequence[Mapping[str, Any]] = ()
-    volumes: Sequence[Mapping[str, Any]] = ()
-    mounts: Sequence[Mapping[str, Any]] = ()
+    added: Part = field(default=Part(), hash=False)
 
 
 def job_labels(identity: Identity) -> dict[str, str]:
@@ -97,7 +105,7 @@ def job_labels(identity: Identity) -> dict[str, str]:
     return identity.labels() | job_selector(identity.instance) | {COMPONENT_LABEL: JOB_COMPONENT}
 
 
-def backup_cron_job_spec(identity: Identity, spec: InstanceSettings, backup: Backup) -> Object:
+def backup_cron_job_spec(identity: Identity, spec: Settings, backup: Backup) -> Object:
     """Return the spec of the CronJob that takes backups."""
     limits = {
         "keep": backup.retention.count,
@@ -108,12 +116,12 @@ def backup_cron_job_spec(identity: Identity, spec: InstanceSettings, backup: Bac
         "timeout": backup.timeout_s,
     }
     args = ["create", *(f"--{flag}={value}" for flag, value in limits.items() if value is not None)]
-    env = _variables({SHRINK_VARIABLE: str(backup.max_shrink_percent)})
-    pod = JobPod(identity=identity, spec=spec, settings=backup, args=args, storage=backup.destination, env=env)
+    added = Part(env=_variables({SHRINK_VARIABLE: str(backup.max_shrink_percent)}))
+    pod = JobPod(identity=identity, spec=spec, settings=backup, args=args, storage=backup.destination, added=added)
     return _scheduled(pod, backup, backup.schedule)
 
 
-def verify_cron_job_spec(identity: Identity, spec: InstanceSettings, backup: Backup) -> Object:
+def verify_cron_job_spec(identity: Identity, spec: Settings, backup: Backup) -> Object:
     """Return the spec of the CronJob whose Jobs verify the newest backup."""
     pod = JobPod(
         identity=identity,
@@ -124,7 +132,7 @@ def verify_cron_job_spec(identity: Identity, spec: InstanceSettings, backup: Bac
         read_only=True,
         user=None,
         scratch=True,
-        env=_variables({RECORD_VARIABLE: "true"}),
+        added=Part(env=_variables({RECORD_VARIABLE: "true"})),
     )
     return _scheduled(pod, backup, backup.verify.schedule)
 
@@ -158,19 +166,6 @@ def cron_job_spec(pod: JobPod, *, timeout_s: int | None = None) -> Object:
     }
 
 
-@dataclass(frozen=True)
-class _Part:
-    """The additions of one feature to the Job's container (`env` and `mounts`) and to the Pod.
-
-    Volume names start with `job-`, because the user's volumes may join them.
-    """
-
-    env: Sequence[Mapping[str, Any]] = ()
-    mounts: Sequence[Mapping[str, Any]] = ()
-    volumes: Sequence[Mapping[str, Any]] = ()
-    init_containers: Sequence[Mapping[str, Any]] = ()
-
-
 def job_pod_template(pod: JobPod) -> Object:
     """Return the Pod template of a Job.
 
@@ -184,7 +179,7 @@ def job_pod_template(pod: JobPod) -> Object:
         *([_bucket_part(pod, bucket)] if (bucket := bucket_of(storage, pod.identity.instance)) else []),
         *([_pvc_part(pod, storage.pvc)] if storage and storage.pvc else []),
         *([_scratch_part(pod)] if pod.scratch else []),
-        _Part(pod.env, pod.mounts, pod.volumes),
+        pod.added,
     ]
     container = {
         **base_container(JOB_CONTAINER, spec.agent.image, pod.settings.resources),
@@ -245,8 +240,8 @@ def _secret_volume(name: str, secret: str, key: str, file: str) -> Object:
     return {"name": name, "secret": {"secretName": secret, "items": items, "defaultMode": 0o440}}
 
 
-def _base_part(pod: JobPod) -> _Part:
-    encoding = encoding_settings(settings_input(cast("Settings", pod.spec))["live"])
+def _base_part(pod: JobPod) -> Part:
+    encoding = encoding_settings(settings_input(pod.spec)["live"])
     identity = {
         "INSTANCE": pod.identity.instance,
         "INSTANCE_OWNER": pod.identity.owner,
@@ -254,7 +249,7 @@ def _base_part(pod: JobPod) -> _Part:
         "VALKEY_WORKLOAD": pod.spec.workload_type,
         "VALKEY_ENCODING": json.dumps(encoding) if encoding else None,
     }
-    return _Part(
+    return Part(
         env=[from_field("POD_NAMESPACE", "metadata.namespace"), *_variables(identity)],
         mounts=[
             *INSTALLER_MOUNTS,
@@ -269,11 +264,11 @@ def _base_part(pod: JobPod) -> _Part:
     )
 
 
-def _servers_part(pod: JobPod, user: str) -> _Part:
+def _servers_part(pod: JobPod, user: str) -> Part:
     """Return the credentials for the servers: the password of `user` and no other, and the certificates."""
     certificates = pod.spec.tls.secret_of(pod.identity.instance) if pod.spec.tls else None
     login = {"VALKEY_USER": user, "VALKEY_SYSTEM_SECRET": SYSTEM_DIR}
-    return _Part(
+    return Part(
         env=_variables(login | (tls.ENVIRONMENT if certificates else {})),
         mounts=[_read_only(SYSTEM_VOLUME, SYSTEM_DIR), *([tls.MOUNT] if certificates else [])],
         volumes=[
@@ -296,7 +291,7 @@ def bucket_of(storage: Destination | None, instance: str) -> BucketAccess | None
     return None
 
 
-def _bucket_part(pod: JobPod, bucket: BucketAccess) -> _Part:
+def _bucket_part(pod: JobPod, bucket: BucketAccess) -> Part:
     """Return rclone's settings, and an init container that copies rclone out of its image."""
     settings = {
         **bucket.variables,
@@ -315,24 +310,23 @@ def _bucket_part(pod: JobPod, bucket: BucketAccess) -> _Part:
         "command": ["cp", _RCLONE_IN_IMAGE, _RCLONE_DIR],
         "volumeMounts": [{"name": "job-rclone", "mountPath": _RCLONE_DIR}],
     }
-    return _Part(env, mounts, volumes, [install])
+    return Part(env, mounts, volumes, [install])
 
 
-def _pvc_part(pod: JobPod, pvc: Pvc) -> _Part:
+def _pvc_part(pod: JobPod, pvc: Pvc) -> Part:
     access, claim = {"readOnly": True} if pod.read_only else {}, pvc.claim_of(pod.identity.instance)
-    return _Part(
+    return Part(
         env=_variables({URL_VARIABLE: storage_path(_PVC_DIR, pvc.path, pod.identity.instance)}),
         mounts=[{"name": "job-storage", "mountPath": _PVC_DIR, **access}],
         volumes=[{"name": "job-storage", "persistentVolumeClaim": {"claimName": claim, **access}}],
     )
 
 
-def _scratch_part(pod: JobPod) -> _Part:
+def _scratch_part(pod: JobPod) -> Part:
     """Return the scratch server as a native sidecar, with the image, resources and modules of the servers."""
     spec, mount = pod.spec, {"name": "job-scratch", "mountPath": scratch.DIRECTORY}
     config = {name: str(value) for name, value in spec.config.items()}
-    modules = [(module.path, *(module.args or ())) for module in spec.modules or ()]
-    sources, arguments = _module_sources(spec), scratch.server_arguments(config, modules)
+    sources, arguments = _module_sources(spec), scratch.server_arguments(config, modules_input(spec))
     server = {
         **base_container(SCRATCH_CONTAINER, spec.server_image, spec.resources),
         "command": ["valkey-server", *arguments],
@@ -340,22 +334,19 @@ def _scratch_part(pod: JobPod) -> _Part:
         "restartPolicy": "Always",
         "volumeMounts": [mount, *sources.mounts],
     }
-    return _Part(
+    return Part(
         mounts=[mount],
         volumes=[{"name": "job-scratch", "emptyDir": {}}, *sources.volumes],
         init_containers=[*sources.init_containers, server],
     )
 
 
-def _module_sources(spec: InstanceSettings) -> _Part:
+def _module_sources(spec: Settings) -> Part:
     """Return the user's volumes with modules, their mounts in a server, and the init containers that fill them."""
     volumes = {volume["name"]: volume for volume in spec.volumes or ()}
-    patches = (*(spec.containers or ()), *(spec.init_containers or ()))
     mounts = [
         mount
-        for patch in patches
-        if patch["name"] == SERVER_CONTAINER
-        for mount in patch.get("volumeMounts") or ()
+        for mount in spec.added_server_mounts
         if mount.get("name") in volumes
         and any(PurePosixPath(module.path).is_relative_to(str(mount.get("mountPath"))) for module in spec.modules or ())
     ]
@@ -366,4 +357,4 @@ def _module_sources(spec: InstanceSettings) -> _Part:
         if "image" in container and "restartPolicy" not in container and used & needed and used <= volumes.keys():
             installers.append(added_container(container))
             needed |= used
-    return _Part(mounts=mounts, volumes=[volumes[name] for name in sorted(needed)], init_containers=installers)
+    return Part(mounts=mounts, volumes=[volumes[name] for name in sorted(needed)], init_containers=installers)

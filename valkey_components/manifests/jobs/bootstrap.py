@@ -8,19 +8,19 @@ from valkeyctl.dataplane.auth.acl import RESTORE
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.kube.labels import PASSWORD_KEY, SOURCE_SECRETS_DIR
 from valkeyctl.kube.records.desired_state import SourceConfig
-from valkeyctl.operations.props import BootstrapSpec, SecretKeyRef
+from valkeyctl.operations.props import BootstrapSpec
 
-from ...args.backup import CaSecret, Destination
+from ...args.backup import Destination
 from ...args.bootstrap import Bootstrap, Source, SourceServer, SourceTls
 from ...args.instance import InstanceSettings
-from ...args.validation import SecretKey
+from ...config.render import Settings
 from ..metadata import Identity
-from .backup import JobPod, Object, bucket_of, cron_job_spec, storage_path
+from .backup import JobPod, Object, Part, bucket_of, cron_job_spec, storage_path
 
 _SOURCE_VOLUME = "job-source"
 
 
-def bootstrap_cron_job_spec(identity: Identity, spec: InstanceSettings, bootstrap: Bootstrap) -> Object:
+def bootstrap_cron_job_spec(identity: Identity, spec: Settings, bootstrap: Bootstrap) -> Object:
     """Return the spec of the suspended CronJob from which `pulumi up` creates the Job.
 
     The Job has no deadline, because its duration depends on the data. `pulumi up` stops it if it stalls.
@@ -39,8 +39,7 @@ def bootstrap_cron_job_spec(identity: Identity, spec: InstanceSettings, bootstra
         read_only=True,
         user=RESTORE,
         scratch=bootstrap.source is None,
-        volumes=[volume] if secrets else [],
-        mounts=[mount] if secrets else [],
+        added=Part(mounts=[mount], volumes=[volume]) if secrets else Part(),
     )
     return cron_job_spec(pod)
 
@@ -101,16 +100,10 @@ def _origin_flags(bootstrap: Bootstrap) -> list[str]:
 def _source_secrets(source: Source) -> list[Object]:
     """Return the sources of a projected volume with the password and the TLS files."""
     tls = source.tls or SourceTls()
-    files = {
-        PASSWORD_KEY: _reference(source.password_secret),
-        CA_FILE: _reference(tls.ca_secret),
-        **{key: SecretKeyRef(tls.certificate_secret, key) for key in (CERT_FILE, KEY_FILE) if tls.certificate_secret},
-    }
-    return [
-        {"secret": {"name": reference.name, "items": [{"key": reference.key, "path": file}]}}
-        for file, reference in files.items()
-        if reference is not None
-    ]
+    keys = {PASSWORD_KEY: source.password_secret, CA_FILE: tls.ca_secret}
+    files = [(file, secret.name, secret.key) for file, secret in keys.items() if secret]
+    files += [(key, tls.certificate_secret, key) for key in (CERT_FILE, KEY_FILE) if tls.certificate_secret]
+    return [{"secret": {"name": name, "items": [{"key": key, "path": file}]}} for file, name, key in files]
 
 
 def source_config(source: SourceServer, *, standby: bool = False) -> SourceConfig:
@@ -130,7 +123,3 @@ def source_config(source: SourceServer, *, standby: bool = False) -> SourceConfi
         server_name=tls.server_name,
         standby=standby,
     )
-
-
-def _reference(secret: SecretKey | CaSecret | None) -> SecretKeyRef | None:
-    return None if secret is None else SecretKeyRef(secret.name, secret.key)
