@@ -148,7 +148,8 @@ class Rule:
     `check` runs on each resource before it is created or updated. `stack_check` runs once, on all resources, at the
     end. With `includes_related`, `check` also runs at the end on objects that belong to Valkey only through a workload,
     such as an unlabeled ConfigMap that the Pods mount. A `valkey_only` rule has no `scope` parameter. A rule that calls
-    `Context.previous_state` must set `needs_previous_state`, so that the state is read early.
+    `Context.previous_state` must set `needs_previous_state`, so that the state is read early. A problem that
+    `stack_check` finds in several shards of an instance is reported once, unless `reports_each_workload` is set.
     """
 
     name: str
@@ -160,6 +161,7 @@ class Rule:
     includes_related: bool = False
     valkey_only: bool = False
     needs_previous_state: bool = False
+    reports_each_workload: bool = False
     limitations: str = ""
     parameters: Mapping[str, Parameter] = field(default_factory=dict[str, Parameter])
 

@@ -30,15 +30,12 @@ _DOCKER_HUBS = (DOCKER_HUB, "index.docker.io", "registry-1.docker.io", "registry
 _REFERENCE = re.compile(r"(?P<repository>[^@\s]+?)(?::(?P<tag>[\w][\w.-]{0,127}))?(?:@(?P<digest>\w+:[0-9a-f]{32,}))?")
 
 
-def at(value: Any, *path: str | int) -> Any:
+def at(value: Any, *path: str) -> Any:
     """Return the value at a path: None if it is missing, UNKNOWN if it or one of its parents is unknown."""
     for part in path:
         if value is UNKNOWN:
             return UNKNOWN
-        if isinstance(part, int):
-            value = value[part] if _is_list(value) and part < len(value) else None
-        else:
-            value = value.get(part) if isinstance(value, Mapping) else None
+        value = as_map(value).get(part)
     return value
 
 
@@ -115,12 +112,7 @@ class Image:
 def parse_image(reference: str) -> Image:
     """Split an image reference into repository, tag and digest."""
     match = _REFERENCE.fullmatch(reference)
-    if not match:
-        return Image(reference, "", "")
-    repository, tag = match["repository"], match["tag"] or ""
-    if "/" in tag:
-        return Image(f"{repository}:{tag}", "", match["digest"] or "")
-    return Image(repository, tag, match["digest"] or "")
+    return Image(match["repository"], match["tag"] or "", match["digest"] or "") if match else Image(reference, "", "")
 
 
 def selects(selector: Any, labels: Any) -> bool | None:
@@ -149,19 +141,16 @@ def _matches_expression(expression: Any, labels: Mapping[str, Any]) -> bool:
 @lru_cache(maxsize=256)
 def parse_config(content: str) -> tuple[tuple[str, list[str]], ...]:
     """Parse valkey.conf into (lowercase directive, arguments) pairs, skipping comments."""
-    return tuple(_config_lines(content))
+    lines = (_words(line) for line in content.splitlines() if not line.lstrip().startswith("#"))
+    return tuple((words[0].lower(), words[1:]) for words in lines if words)
 
 
-def _config_lines(content: str) -> Iterator[tuple[str, list[str]]]:
-    for line in content.splitlines():
-        if not line.strip() or line.lstrip().startswith("#"):
-            continue
-        try:
-            words = shlex.split(line)
-        except ValueError:
-            words = line.split()
-        if words:
-            yield words[0].lower(), words[1:]
+def _words(text: str) -> list[str]:
+    """Split text as a shell does, or at whitespace if its quotes are unbalanced."""
+    try:
+        return shlex.split(text)
+    except ValueError:
+        return text.split()
 
 
 def parse_arguments(words: Sequence[str]) -> Iterator[tuple[str, list[str]]]:
@@ -191,13 +180,7 @@ def _split_embedded_options(words: Sequence[str]) -> Iterator[str]:
 def script_words(script: str) -> Iterator[str]:
     """Yield the words of a shell script, with the operators between commands as separate words."""
     for part in re.split(r"([;&|\n])", script.replace("\\\n", " ")):
-        if part in OPERATORS:
-            yield part
-            continue
-        try:
-            yield from shlex.split(part)
-        except ValueError:
-            yield from part.split()
+        yield from [part] if part in OPERATORS else _words(part)
 
 
 def is_variable_reference(word: str, *, in_script: bool = False) -> bool:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Any
 
-from .model import UNKNOWN, Params, Resource, Violation
+from .model import UNKNOWN, Resource
 from .parsing import as_list, as_map, as_str, at, selects
 
 _TEMPLATES: Mapping[str, tuple[str, ...]] = {
@@ -33,16 +33,14 @@ _SHARD = "valkeyctl/shard"
 
 @dataclass(frozen=True)
 class Container:
-    """A container spec with its label for messages, such as `init container setup`."""
+    """A container spec with its label for messages, such as `init container setup`.
+
+    `init` is false for a native sidecar, which is an init container with `restartPolicy: Always`.
+    """
 
     label: str
     spec: Any
-    init: bool = False
-
-    @property
-    def sidecar(self) -> bool:
-        """Whether this is a native sidecar: an init container with `restartPolicy: Always`."""
-        return self.init and at(self.spec, "restartPolicy") == "Always"
+    init: bool
 
 
 def pod_template(resource: Resource) -> Any:
@@ -51,7 +49,7 @@ def pod_template(resource: Resource) -> Any:
     if path is None or not resource.is_kubernetes:
         return None
     # A resource may have no properties before it exists, so a missing template is unknown.
-    template = at(resource.props, *path) if path else resource.props
+    template = at(resource.props, *path)
     return UNKNOWN if template is None else template
 
 
@@ -72,8 +70,7 @@ def with_desired_storage(resource: Resource) -> Resource:
 
 def pod_spec(resource: Resource) -> Any:
     """Return the Pod spec, with None and UNKNOWN as in `pod_template`."""
-    template = pod_template(resource)
-    return None if template is None else UNKNOWN if template is UNKNOWN else at(template, "spec")
+    return at(pod_template(resource), "spec")
 
 
 def pod_labels(resource: Resource) -> Any:
@@ -85,11 +82,11 @@ def containers(resource: Resource) -> list[Container]:
     """Return the known containers of the resource's Pods, init containers first."""
     spec = pod_spec(resource)
     found: list[Container] = []
-    for field, init in (("initContainers", True), ("containers", False)):
+    for field in ("initContainers", "containers"):
         for index, container in enumerate(as_list(at(spec, field))):
             name = as_str(at(container, "name")) or f"{field}[{index}]"
-            kind = "init container" if init and at(container, "restartPolicy") != "Always" else "container"
-            found.append(Container(f"{kind} {name}", container, init))
+            init = field == "initContainers" and at(container, "restartPolicy") != "Always"
+            found.append(Container(f"{'init container' if init else 'container'} {name}", container, init))
     return found
 
 
@@ -108,21 +105,6 @@ def same_namespace(first: Resource, second: Resource) -> bool:
     """Return whether two resources may be in the same namespace. An unknown namespace matches any other."""
     namespaces = (namespace_of(first), namespace_of(second))
     return UNKNOWN in namespaces or namespaces[0] == namespaces[1]
-
-
-def once_per_instance(violations: Iterable[Violation], params: Params) -> Iterator[Violation]:
-    """Drop duplicate violations, so that a problem shared by all shards of an instance is reported once.
-
-    Exempt resources are dropped first. Otherwise an exempt shard would hide the same violation in the other shards.
-    """
-    seen: set[tuple[object, str]] = set()
-    for violation in violations:
-        if violation.resource.matches_name(params["exempt"]):
-            continue
-        owner = instance_of(violation.resource) or violation.resource.urn
-        if (owner, violation.detail) not in seen:
-            seen.add((owner, violation.detail))
-            yield violation
 
 
 def instance_of(workload: Resource) -> tuple[str, str, str] | None:

@@ -159,6 +159,7 @@ RULES: tuple[Rule, ...] = (
         "raise `replicas` in the stack config, or spec.replicas of a plain StatefulSet",
         check=redundancy.replicas,
         stack_check=redundancy.replicas_across_workloads,
+        reports_each_workload=True,
         parameters={"minReplicas": _integer(1, 0, "The minimum number of replicas per primary.")},
         valkey_only=True,
     ),
@@ -169,6 +170,7 @@ RULES: tuple[Rule, ...] = (
         "a minority declare a healthy primary down",
         "run 3 or 5 Sentinels, and set the quorum to more than half of them",
         stack_check=redundancy.sentinel_quorum,
+        reports_each_workload=True,
         valkey_only=True,
     ),
     Rule(
@@ -368,6 +370,7 @@ RULES: tuple[Rule, ...] = (
         "its data",
         "revert the change. If it is intended, add the resource to `allowed` in the profile for this update only",
         stack_check=data.deleted_or_replaced,
+        reports_each_workload=True,
         needs_previous_state=True,
         limitations="replacements of explicitly named objects that no field change causes, such as a new provider or "
         "`replaceOnChanges`; use `protect` for those. With `--target`, the rule also reports removed resources that "

@@ -11,11 +11,10 @@ from typing import Any
 
 from .model import SCOPE, UNKNOWN, Context, Params, Resource, Rule, Violation
 from .parsing import as_list, as_str, at
-from .pods import LONG_RUNNING, config_map_names, pod_labels, pod_spec, selects_pods
+from .pods import LONG_RUNNING, config_map_names, instance_of, pod_labels, pod_spec, selects_pods
 from .servers import server_container, valkey_containers
 
 _NAME, _PART_OF = "app.kubernetes.io/name", "app.kubernetes.io/part-of"
-_VALKEY_NAMES = ("valkey",)
 #: Kinds that select Pods by label, and kinds that Pods refer to by name.
 _SELECTING = ("Service", "NetworkPolicy", "PodDisruptionBudget")
 _MOUNTED = ("ConfigMap", "PersistentVolumeClaim")
@@ -126,7 +125,7 @@ def _associated_namespace(resource: Resource) -> Any:
 
 
 def _has_valkey_label(labels: Any) -> bool:
-    return any(as_str(at(labels, key)) in _VALKEY_NAMES for key in (_NAME, _PART_OF))
+    return any(at(labels, key) == "valkey" for key in (_NAME, _PART_OF))
 
 
 def evaluate(rule: Rule, resource: Resource, params: Params, context: Context) -> list[Violation]:
@@ -145,6 +144,10 @@ def evaluate_stack(rule: Rule, resources: Sequence[Resource], params: Params, co
     # The engine lists resources in registration order, which varies between runs.
     resources = sorted(resources, key=lambda resource: resource.urn)
     found = list(rule.stack_check(resources, params, context)) if rule.stack_check is not None else []
+    # Exempt resources are dropped first. Otherwise an exempt shard would hide the same violation in the other shards.
+    found = [one for one in found if not one.resource.matches_name(params["exempt"])]
+    if not rule.reports_each_workload:
+        found = _once_per_instance(found)
     if rule.check is not None and rule.includes_related and not applies_to_all(params):
         related = [resource for resource in resources if not is_valkey(resource) and serves_valkey(resource, resources)]
         found += [violation for resource in related for violation in rule.check(resource, params, context)]
@@ -158,3 +161,11 @@ def evaluate_stack(rule: Rule, resources: Sequence[Resource], params: Params, co
         return serves_valkey(resource, workloads)
 
     return [one for one in found if not one.resource.matches_name(params["exempt"]) and is_in_scope(one.resource)]
+
+
+def _once_per_instance(violations: Sequence[Violation]) -> list[Violation]:
+    """Drop duplicate violations, so that a problem shared by all shards of an instance is reported once."""
+    first: dict[tuple[object, str], Violation] = {}
+    for one in violations:
+        first.setdefault((instance_of(one.resource) or one.resource.urn, one.detail), one)
+    return list(first.values())

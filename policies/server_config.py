@@ -130,6 +130,8 @@ def _config_map_data(name: str, workload: Resource, resources: Sequence[Resource
 
 def text_entries(config_map: Resource) -> dict[str, str]:
     """Return the entries of a ConfigMap's `data`, and the entries of `binaryData` that decode to UTF-8 text."""
+    if config_map.kind != "ConfigMap" or not config_map.is_kubernetes:
+        return {}
     entries = {str(key): as_str(value) for key, value in as_map(at(config_map.props, "data")).items()}
     for key, value in as_map(at(config_map.props, "binaryData")).items():
         # Skip binary content such as archives.

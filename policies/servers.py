@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 from .model import Resource
@@ -58,7 +58,7 @@ def valkey_containers(resource: Resource) -> list[Container]:
     """Return the long-running containers that run a Valkey server or a Sentinel."""
     if resource.kind in ("Job", "CronJob"):
         return []
-    running = [container for container in containers(resource) if not container.init or container.sidecar]
+    running = [container for container in containers(resource) if not container.init]
     # The components accept any image and start it through a script, so match their containers by name.
     names = (*_CONTAINER_NAMES, SERVER, "sentinel") if resource.is_from_component else _CONTAINER_NAMES
     named = [container for container in running if as_str(at(container.spec, "name")) in names]
@@ -125,8 +125,6 @@ def _runs_sentinel(container: Container, resource: Resource) -> bool:
     return by_image or by_command or by_name or _has_sentinel_label(resource)
 
 
-def data_workloads(resources: Sequence[Resource]) -> Iterator[Resource]:
-    """Yield the workloads that run a Valkey server other than a Sentinel."""
-    for resource in resources:
-        if data_containers(resource):
-            yield resource
+def data_workloads(resources: Sequence[Resource]) -> list[Resource]:
+    """Return the workloads that run a Valkey server other than a Sentinel."""
+    return [resource for resource in resources if data_containers(resource)]

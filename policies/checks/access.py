@@ -8,21 +8,26 @@ from pathlib import PurePosixPath
 from typing import Any
 
 from ..model import Context, Params, Resource, Violation
-from ..parsing import as_int, as_list, as_map, as_str, at
-from ..pods import (
-    INSTANCE_LABEL,
-    containers,
-    instance_of,
-    namespace_of,
-    once_per_instance,
-    pod_spec,
-    same_namespace,
-    selects_pods,
-)
+from ..parsing import as_int, as_list, as_map, as_str, at, parse_arguments
+from ..pods import INSTANCE_LABEL, containers, instance_of, namespace_of, pod_spec, same_namespace, selects_pods
 from ..scope import selector_of, workloads_in_scope
-from ..server_config import configured_port, has_tls_port, plaintext_port, server_settings, target_ports
-from ..servers import data_containers, data_workloads, is_sentinel, sentinel_containers, server_container
-from .users import find_open_user, has_password, known_directives, secures_default_user
+from ..server_config import (
+    configured_port,
+    has_tls_port,
+    plaintext_port,
+    server_directives,
+    server_settings,
+    target_ports,
+)
+from ..servers import (
+    data_containers,
+    data_workloads,
+    is_sentinel,
+    sentinel_containers,
+    server_command,
+    server_container,
+)
+from .users import find_open_user, has_password, secures_default_user
 
 _EXTERNAL_TYPES = ("NodePort", "LoadBalancer")
 #: Annotations that make a load balancer internal on the major cloud providers.
@@ -32,12 +37,8 @@ _INTERNAL = re.compile(
 _PRIVATE = ("10.", "192.168.", "100.64.", *(f"172.{number}." for number in range(16, 32)), "fd", "fc")
 
 
-def tls(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+def tls(resources: Sequence[Resource], _params: Params, _: Context) -> Iterator[Violation]:
     """Report servers that accept plaintext connections."""
-    yield from once_per_instance(_tls_violations(resources), params)
-
-
-def _tls_violations(resources: Sequence[Resource]) -> Iterator[Violation]:
     for workload in data_workloads(resources):
         for server in data_containers(workload):
             encrypted = has_tls_port(workload, resources, server.spec)
@@ -73,9 +74,12 @@ def exposed_service(resources: Sequence[Resource], _params: Params, _: Context) 
 
 
 def _missing_protections(service: Resource, workload: Resource, resources: Sequence[Resource]) -> Iterator[str]:
-    if has_tls_port(workload, resources) is False or _targets_plaintext_port(service, workload, resources):
+    plain = plaintext_port(workload, resources)
+    if has_tls_port(workload, resources) is False or (plain and plain in target_ports(service, workload)):
         yield "TLS"
-    directives = list(known_directives(workload, resources))
+    # If the config files are unknown, only the command line counts.
+    from_command = parse_arguments(server_command(server_container(workload)))
+    directives = server_directives(workload, resources) or list(from_command)
     if not (has_password(workload) or secures_default_user(directives)) or find_open_user(directives):
         yield "a password"
 
@@ -92,12 +96,6 @@ def _instance_selector(service: Resource) -> Any:
     """Return a selector for the Pods of the Service's instance, the assumed backends of a selectorless Service."""
     instance = at(service.props, "metadata", "labels", INSTANCE_LABEL)
     return {"matchLabels": {INSTANCE_LABEL: instance}} if as_str(instance) else None
-
-
-def _targets_plaintext_port(service: Resource, workload: Resource, resources: Sequence[Resource]) -> bool:
-    """Return whether a Service is known to target the server's plaintext port."""
-    plain = plaintext_port(workload, resources)
-    return bool(plain) and plain in target_ports(service, workload)
 
 
 def _may_target_server(service: Resource, workload: Resource, resources: Sequence[Resource]) -> bool:
@@ -120,15 +118,13 @@ def _may_target_server(service: Resource, workload: Resource, resources: Sequenc
 def shared_tls_secrets(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
     """Report an instance whose servers use the same private key as those of another instance in its namespace."""
     first_user: dict[tuple[Any, str], Resource] = {}
-    found: list[Violation] = []
     for workload in workloads_in_scope(resources, params):
         # Sentinels belong to the instances that they monitor, and may use their certificate.
         secret = "" if is_sentinel(workload) else _tls_secret(workload, resources)
         if secret and instance_of(workload):
             other = first_user.setdefault((namespace_of(workload), secret), workload)
             if instance_of(other) != instance_of(workload):
-                found.append(Violation(workload, f"uses the TLS Secret {secret}, as {other.label} does"))
-    yield from once_per_instance(found, params)
+                yield Violation(workload, f"uses the TLS Secret {secret}, as {other.label} does")
 
 
 def _tls_secret(workload: Resource, resources: Sequence[Resource]) -> str:

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
-from ..parsing import as_list, as_str, at, has_unknown
-from ..pods import INSTANCE_LABEL, LONG_RUNNING, member_ordinal, once_per_instance, pod_labels, pod_spec, same_namespace
+from ..parsing import as_list, as_map, as_str, at, has_unknown
+from ..pods import INSTANCE_LABEL, LONG_RUNNING, member_ordinal, pod_labels, pod_spec, same_namespace
 from ..server_config import server_settings
 from ..servers import data_containers, data_workloads, is_sentinel
 from .resources import is_persistent, may_be_persistent
@@ -67,47 +67,31 @@ def retained(resource: Resource, params: Params, _: Context) -> Iterator[Violati
 
 def persistence_disabled(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
     """Report servers that have a persistent volume but have both RDB and AOF disabled."""
-    found = (
-        Violation(workload, 'has a volume, but RDB and AOF are disabled (save "" and appendonly no)')
-        for workload in data_workloads(resources)
-        if params["required"]
-        and is_persistent(workload)
-        and _writes_nothing(server_settings(workload, resources) or {})
-    )
-    yield from once_per_instance(found, params)
+    for workload in filter(is_persistent, data_workloads(resources)) if params["required"] else ():
+        settings = server_settings(workload, resources) or {}
+        if settings.get("save") == [""] and settings.get("appendonly", [])[:1] != ["yes"]:
+            yield Violation(workload, 'has a volume, but RDB and AOF are disabled (save "" and appendonly no)')
 
 
-def _writes_nothing(settings: Mapping[str, Sequence[str]]) -> bool:
-    return list(settings.get("save", ())) == [""] and list(settings.get("appendonly", ["no"]))[:1] != ["yes"]
-
-
-def unscheduled_backups(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+def unscheduled_backups(resources: Sequence[Resource], _params: Params, _: Context) -> Iterator[Violation]:
     """Report the components' instances whose backup CronJob is missing or suspended."""
-    found = (
-        Violation(workload, problem)
-        for workload in data_workloads(resources)
-        if workload.is_from_component and (problem := _backup_problem(workload, resources))
-    )
-    yield from once_per_instance(found, params)
-
-
-def _backup_problem(workload: Resource, resources: Sequence[Resource]) -> str:
-    instance = at(pod_labels(workload), INSTANCE_LABEL)
-    if not isinstance(instance, str):
-        return ""
-    cron_jobs = [
-        resource
-        for resource in resources
-        if resource.kind == "CronJob"
-        and at(resource.props, "metadata", "name") in (f"{instance}-backup", UNKNOWN)
-        and same_namespace(resource, workload)
-    ]
-    if not cron_jobs:
-        return f"instance {instance} has no backup destination"
-    # The CronJob of a paused instance is suspended whatever its schedule is.
-    is_running = at(workload.props, "spec", "replicas") not in (0, UNKNOWN)
-    is_suspended = all(at(cron_job.props, "spec", "suspend") is True for cron_job in cron_jobs)
-    return f"instance {instance} has no backup schedule" if is_running and is_suspended else ""
+    for workload in data_workloads(resources):
+        instance = at(pod_labels(workload), INSTANCE_LABEL)
+        if not workload.is_from_component or not isinstance(instance, str):
+            continue
+        cron_jobs = [
+            resource
+            for resource in resources
+            if resource.kind == "CronJob"
+            and at(resource.props, "metadata", "name") in (f"{instance}-backup", UNKNOWN)
+            and same_namespace(resource, workload)
+        ]
+        # The CronJob of a paused instance is suspended whatever its schedule is.
+        is_running = at(workload.props, "spec", "replicas") not in (0, UNKNOWN)
+        if not cron_jobs:
+            yield Violation(workload, f"instance {instance} has no backup destination")
+        elif is_running and all(at(cron_job.props, "spec", "suspend") is True for cron_job in cron_jobs):
+            yield Violation(workload, f"instance {instance} has no backup schedule")
 
 
 def storage_classes(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
@@ -161,24 +145,19 @@ def slots_moved(resource: Resource, params: Params, context: Context) -> Iterato
         return
     planned = at(resource.props, "layout")
     old = context.previous_state().get(resource.urn)
-    if old is None or planned is UNKNOWN or has_unknown(planned) or not isinstance(planned, Mapping):
+    if old is None or has_unknown(planned):
         return
     previous = at(old.props, "planned_layout") or at(old.props, "layout")
-    moved = count_migrated_slots(_parse_layout(previous), _parse_layout(planned))
+    before, after = _shard_by_slot(previous), _shard_by_slot(planned)
+    # Previously unassigned slots do not count.
+    moved = sum(before.get(slot, shard) != shard for slot, shard in after.items())
     if moved > params["maxSlots"]:
         yield Violation(resource, f"would migrate {moved} slots in one update; the limit is {params['maxSlots']}")
 
 
-def count_migrated_slots(old: Mapping[str, frozenset[int]], new: Mapping[str, frozenset[int]]) -> int:
-    """Count the slots that change shards. Previously unassigned slots do not count."""
-    before = {slot: shard for shard, slots in old.items() for slot in slots}
-    return sum(before.get(slot, shard) != shard for shard, slots in new.items() for slot in slots)
-
-
-def _parse_layout(layout: Any) -> dict[str, frozenset[int]]:
-    """Parse a layout such as `{"s0": "0-5460,7000"}` into the set of slots of each shard."""
-    shards: Mapping[str, Any] = layout if isinstance(layout, Mapping) else {}
-    return {str(shard): frozenset(_slots(as_str(ranges))) for shard, ranges in shards.items()}
+def _shard_by_slot(layout: Any) -> dict[int, str]:
+    """Parse a layout such as `{"s0": "0-5460,7000"}` into the shard of each slot."""
+    return {slot: shard for shard, ranges in as_map(layout).items() for slot in _slots(as_str(ranges))}
 
 
 def _slots(ranges: str) -> Iterator[int]:

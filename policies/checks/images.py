@@ -74,15 +74,9 @@ def _is_pinned(tag: str, require: str) -> bool:
     """Return whether a tag is precise enough for `require`, which is `line` or `release`."""
     if require == "release" and _FLOATING.search(tag):
         return False
-    return _count_version_components(tag) >= _VERSION_COMPONENTS[require] or (
-        bool(_BUILD.search(tag)) and not _FLOATING.search(tag)
-    )
-
-
-def _count_version_components(tag: str) -> int:
-    """Count the components of the version in a tag: 3 for `9.1.2`, and 0 if there is no version."""
     version = _VERSION.search(tag)
-    return len(version[1].split(".")) if version else 0
+    has_version = version is not None and len(version[1].split(".")) >= _VERSION_COMPONENTS[require]
+    return has_version or (bool(_BUILD.search(tag)) and not _FLOATING.search(tag))
 
 
 def _images(resource: Resource) -> Iterator[tuple[str, str]]:

@@ -7,7 +7,7 @@ from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
 from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown
-from ..pods import once_per_instance, same_namespace, selects_pods
+from ..pods import same_namespace, selects_pods
 from ..scope import workloads_in_scope
 from ..server_config import configured_port, port_number, server_settings
 from ..servers import data_containers, is_sentinel
@@ -20,21 +20,6 @@ SENTINEL_PORT = 26379
 
 def network_policy(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
     """Report workloads without an ingress NetworkPolicy, and policies that open the cluster bus to all sources."""
-    yield from once_per_instance(_bus_violations(resources, params), params)
-
-
-def open_client_ports(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
-    """Report NetworkPolicies that open the client port of a server or Sentinel to all sources."""
-    found = (
-        Violation(policy, f"opens the client port ({port}) to all sources")
-        for workload in workloads_in_scope(resources, params)
-        for port in _client_ports(workload, resources)
-        for policy in _policies_that_open(range(port, port + 1), workload, resources)
-    )
-    yield from once_per_instance(found, params)
-
-
-def _bus_violations(resources: Sequence[Resource], params: Params) -> Iterator[Violation]:
     for workload in (candidate for candidate in workloads_in_scope(resources, params) if not is_sentinel(candidate)):
         if all(selected is False for _policy, selected in _ingress_policies(workload, resources)):
             yield Violation(workload, "no ingress NetworkPolicy selects its Pods")
@@ -44,11 +29,21 @@ def _bus_violations(resources: Sequence[Resource], params: Params) -> Iterator[V
                 yield Violation(policy, f"opens the cluster bus ({ports}) to all sources")
 
 
+def open_client_ports(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+    """Report NetworkPolicies that open the client port of a server or Sentinel to all sources."""
+    for workload in workloads_in_scope(resources, params):
+        for port in _client_ports(workload, resources):
+            for policy in _policies_that_open(range(port, port + 1), workload, resources):
+                yield Violation(policy, f"opens the client port ({port}) to all sources")
+
+
 def _ingress_policies(workload: Resource, resources: Sequence[Resource]) -> Iterator[tuple[Resource, bool | None]]:
     """Yield each ingress NetworkPolicy of the workload's namespace, and whether it selects the Pods, if known."""
     for policy in resources:
         is_policy = policy.kind == "NetworkPolicy" and policy.is_kubernetes
-        if is_policy and same_namespace(policy, workload) and _is_for_ingress(policy):
+        types = at(policy.props, "spec", "policyTypes")
+        is_for_ingress = not types or has_unknown(types) or "Ingress" in as_list(types)
+        if is_policy and is_for_ingress and same_namespace(policy, workload):
             yield policy, selects_pods(at(policy.props, "spec", "podSelector"), workload)
 
 
@@ -80,11 +75,6 @@ def _bus_ports(workload: Resource, resources: Sequence[Resource]) -> range:
     clients = encrypted if settings.get("tls-cluster") == ["yes"] or not plain else plain
     port = configured_port(settings, "cluster-port", 0) or (clients + 10000 if clients else BUS_PORT)
     return range(port, port + 1)
-
-
-def _is_for_ingress(policy: Resource) -> bool:
-    types = at(policy.props, "spec", "policyTypes")
-    return not types or has_unknown(types) or "Ingress" in as_list(types)
 
 
 def _allows_all_sources(rule: Any) -> bool:

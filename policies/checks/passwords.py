@@ -27,7 +27,7 @@ def plain_password(resource: Resource, _params: Params, context: Context) -> Ite
                 yield Violation(resource, detail, remedy="upgrade the Pulumi CLI to 3.272 or later")
     for path in scan_data("", dict(as_map(at(resource.props, "values")))) if resource.kind == "Release" else ():
         yield Violation(resource, f"the Helm values have {path.removeprefix('.')} in plain text")
-    for file, content in _entries(resource):
+    for file, content in text_entries(resource).items():
         for name in dict.fromkeys(scan_file(file, content)):
             location = f" ({name})" if name else ""
             yield Violation(resource, f"{file} contains a password in plain text{location}")
@@ -47,19 +47,6 @@ def _commands(container: Any) -> Iterator[list[str]]:
     probes = [at(container, f"{probe}Probe") for probe in ("liveness", "readiness", "startup")]
     for handler in (*hooks, *probes):
         yield [str(word) for word in as_list(at(handler, "exec", "command"))]
-
-
-def server_config_files(resource: Resource) -> Iterator[tuple[str, str]]:
-    """Yield (name, content) of each ConfigMap entry that can be a server config file or an ACL file."""
-    for file, content in _entries(resource):
-        if file.endswith((".conf", ".acl")) or "\n" in content or content.startswith(("user ", "requirepass ")):
-            yield file, content
-
-
-def _entries(resource: Resource) -> Iterator[tuple[str, str]]:
-    """Yield the text entries of the resource if it is a ConfigMap."""
-    if resource.kind == "ConfigMap" and resource.is_kubernetes:
-        yield from text_entries(resource).items()
 
 
 def _secret_names(resource: Resource) -> set[str]:

@@ -49,14 +49,9 @@ _SYSCTLS = frozenset(
 def restricted(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
     """Report each field of the Pod spec that violates the standard."""
     spec = pod_spec(resource)
-    if spec is None or spec is UNKNOWN:
-        return
-    found = [
-        *_pod_problems(spec),
-        *(problem for container in containers(resource) for problem in _container_problems(container, spec, params)),
-    ]
-    for problem in found:
-        yield Violation(resource, problem)
+    yield from (Violation(resource, problem) for problem in _pod_problems(spec))
+    for container in containers(resource):
+        yield from (Violation(resource, problem) for problem in _container_problems(container, spec, params))
 
 
 def _pod_problems(spec: Any) -> Iterator[str]:
@@ -67,9 +62,8 @@ def _pod_problems(spec: Any) -> Iterator[str]:
         if (name := as_str(at(sysctl, "name"))) and name not in _SYSCTLS:
             yield f"the Pod sets an unsafe sysctl ({name})"
     for volume in as_list(at(spec, "volumes")):
-        kinds = [key for key, value in as_map(volume).items() if key != "name" and value is not None]
-        for kind in kinds:
-            if kind not in _VOLUMES:
+        for kind, source in as_map(volume).items():
+            if kind != "name" and source is not None and kind not in _VOLUMES:
                 yield f"volume {as_str(at(volume, 'name'))} has the disallowed type {kind}"
 
 

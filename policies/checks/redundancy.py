@@ -13,7 +13,6 @@ from ..pods import (
     instance_of,
     member_ordinal,
     namespace_of,
-    once_per_instance,
     pod_labels,
     pod_spec,
     same_namespace,
@@ -162,25 +161,20 @@ def _quorum_violations(resource: Resource, count: int, quorum: int) -> Iterator[
 
 def anti_affinity(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
     """Report workloads that can have all of their Pods scheduled on one node."""
-    if _is_spread_out(resource, params, HOST) is False:
-        yield Violation(resource, f"no {_constraint(params)} spreads its Pods across nodes ({HOST})")
+    return _spread_violations(resource, params, HOST, "nodes")
 
 
 def zone_spread(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
     """Report workloads that can have all of their Pods scheduled in one zone."""
-    if _is_spread_out(resource, params, ZONE) is False:
-        yield Violation(resource, f"no {_constraint(params)} spreads its Pods across zones ({ZONE})")
+    return _spread_violations(resource, params, ZONE, "zones")
 
 
 def primary_spread(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
     """Report a `ValkeyCluster` whose initial primaries, the Pods with ordinal 0, can all be scheduled on one node."""
     strict = params["strength"] == "required"
-    crowded = (
-        Violation(workload, f"no {_constraint(params)} spreads the cluster's primaries across nodes or zones")
-        for workload in resources
-        if _is_cluster_shard(workload) and pod_count(workload) and not _spreads_primaries(workload, strict=strict)
-    )
-    yield from once_per_instance(crowded, params)
+    for workload in filter(_is_cluster_shard, resources):
+        if pod_count(workload) and not _spreads_primaries(workload, strict=strict):
+            yield Violation(workload, f"no {_constraint(params)} spreads the cluster's primaries across nodes or zones")
 
 
 def _spreads_primaries(workload: Resource, *, strict: bool) -> bool:
@@ -216,10 +210,6 @@ def _counts_by(term: Any, label: str) -> bool:
 
 def disruption_budget(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
     """Report workloads without exactly one PodDisruptionBudget, and budgets that allow too many evictions."""
-    yield from once_per_instance(_budget_violations(resources, params), params)
-
-
-def _budget_violations(resources: Sequence[Resource], params: Params) -> Iterator[Violation]:
     maximum = params["maxUnavailable"]
     budgets = [item for item in resources if item.kind == "PodDisruptionBudget" and item.is_kubernetes]
     # A single-Pod workload also needs a budget if its primary or replicas are in another workload.
@@ -292,7 +282,7 @@ def pod_count(resource: Resource) -> int | None:
     if resource.kind not in (*REPLICATED, "Pod"):
         return None
     value = at(resource.props, "spec", "replicas")
-    if at(resource.props, "spec") is None or value is UNKNOWN:
+    if at(resource.props, "spec") is None:
         return None
     return 1 if value is None else as_int(value)
 
@@ -302,13 +292,13 @@ def _has_multiple_pods(resource: Resource) -> bool:
     return count is not None and count > 1
 
 
-def _is_spread_out(resource: Resource, params: Params, key: str) -> bool | None:
-    """Return whether the Pods are spread by the topology key, or None if the rule does not apply to the resource."""
+def _spread_violations(resource: Resource, params: Params, key: str, domains: str) -> Iterator[Violation]:
+    """Report a workload with several Pods that are not spread by the topology key. `domains` is for the message."""
     # The Deployments of a shard share one template, so that of the second member stands for all of them.
     has_peers = _has_multiple_pods(resource) or member_ordinal(resource) == 1
-    if not (has_peers and workloads_in_scope([resource], params)):
-        return None
-    return _has_spreading_term(resource, key, strict=params["strength"] == "required")
+    strict = params["strength"] == "required"
+    if has_peers and workloads_in_scope([resource], params) and not _has_spreading_term(resource, key, strict=strict):
+        yield Violation(resource, f"no {_constraint(params)} spreads its Pods across {domains} ({key})")
 
 
 def _has_spreading_term(resource: Resource, key: str, *, strict: bool) -> bool:

@@ -9,15 +9,7 @@ from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
 from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown, parse_arguments, parse_memory, parse_quantity
-from ..pods import (
-    INSTANCE_LABEL,
-    containers,
-    mounted_volume_names,
-    namespace_of,
-    once_per_instance,
-    pod_labels,
-    pod_spec,
-)
+from ..pods import INSTANCE_LABEL, containers, mounted_volume_names, namespace_of, pod_labels, pod_spec
 from ..scope import workloads_in_scope
 from ..server_config import server_settings
 from ..servers import data_containers, data_workloads, is_sentinel, server_command, server_container
@@ -58,10 +50,6 @@ def _sets_resource(spec: Any, name: str) -> bool:
 
 def maxmemory(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
     """Report servers that have a memory limit and a missing, invalid or too high maxmemory."""
-    yield from once_per_instance(_maxmemory_violations(resources, params), params)
-
-
-def _maxmemory_violations(resources: Sequence[Resource], params: Params) -> Iterator[Violation]:
     for workload in data_workloads(resources):
         for server in data_containers(workload):
             limit = _memory_limit(workload, server.spec)
@@ -102,14 +90,11 @@ def _maxmemory_problems(configured: str, limit: int, params: Params) -> Iterator
         yield f"maxmemory is {value} bytes; the maximum is {maximum}, {share}"
 
 
-def volume_size(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+def volume_size(resources: Sequence[Resource], _params: Params, _: Context) -> Iterator[Violation]:
     """Report servers whose volume cannot hold the files of a full server while it rewrites them."""
-    found = (
-        Violation(workload, problem)
-        for workload in data_workloads(resources)
-        if (problem := _volume_size_problem(workload, resources))
-    )
-    yield from once_per_instance(found, params)
+    for workload in data_workloads(resources):
+        if problem := _volume_size_problem(workload, resources):
+            yield Violation(workload, problem)
 
 
 def _volume_size_problem(workload: Resource, resources: Sequence[Resource]) -> str:

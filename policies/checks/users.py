@@ -4,17 +4,15 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Iterator, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterator, Sequence
 from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
 from ..parsing import as_list, as_map, as_str, at, has_unknown, parse_arguments, parse_config
 from ..password_scan import is_secret_reference
-from ..pods import config_map_names, containers, mounted_volume_names, once_per_instance, pod_spec, pod_template
-from ..server_config import server_directives
+from ..pods import config_map_names, containers, mounted_volume_names, pod_spec, pod_template
+from ..server_config import server_directives, text_entries
 from ..servers import server_command, server_container
-from .passwords import server_config_files
 
 _DEFAULT = "default"
 #: The key of the ConfigMap in which the Valkey components list an instance's application users.
@@ -34,21 +32,11 @@ _INJECTED = re.compile(r"(vault|bao|1password|secrets?|conjur|doppler)\S*/\S*inj
 _CERTIFICATES = re.compile(r"(^|[-_.])(tls|ssl|ca|crt|certs?|certificates?)([-_.]secret)?$|^csi\.cert-manager\.io$")
 
 
-@dataclass(frozen=True)
-class OpenUser:
-    """An ACL user that needs no password, and the setting that causes it."""
-
-    name: str
-    setting: str
-
-    def __str__(self) -> str:
-        return f"user {self.name} to connect without a password ({self.setting})"
-
-
 def open_users(resource: Resource, _params: Params, _: Context) -> Iterator[Violation]:
     """Report ACL users that need no password, and servers with neither a password nor a ConfigMap."""
-    for file, content in server_config_files(resource):
-        if user := find_open_user(parse_config(content)):
+    for file, content in text_entries(resource).items():
+        is_config = file.endswith((".conf", ".acl")) or "\n" in content or content.startswith(("user ", "requirepass "))
+        if is_config and (user := find_open_user(parse_config(content))):
             yield Violation(resource, f"{file} allows {user}")
     server = server_container(resource)
     if server is None:
@@ -60,57 +48,46 @@ def open_users(resource: Resource, _params: Params, _: Context) -> Iterator[Viol
         yield _open_by_default(resource)
 
 
-def missing_password(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
+def missing_password(resources: Sequence[Resource], _params: Params, _: Context) -> Iterator[Violation]:
     """Report servers that have no password, and use ConfigMaps that do not secure the default user either."""
-    found = (
-        _open_by_default(workload)
-        for workload in resources
-        if server_container(workload) is not None
-        and config_map_names(workload)
-        and not has_password(workload)
-        and not secures_default_user(server_directives(workload, resources) or ())
-    )
-    yield from once_per_instance(found, params)
+    for workload in resources:
+        if server_container(workload) is None or not config_map_names(workload) or has_password(workload):
+            continue
+        if not secures_default_user(server_directives(workload, resources) or ()):
+            yield _open_by_default(workload)
 
 
 def _open_by_default(workload: Resource) -> Violation:
     return Violation(workload, "the server uses no Secret, so the default user has no password")
 
 
-def secures_default_user(lines: Iterable[tuple[str, Sequence[str]]]) -> bool:
+def secures_default_user(lines: Sequence[tuple[str, Sequence[str]]]) -> bool:
     """Return whether the directives disable the default user or give it a password.
 
     A plaintext password counts here. The `no-plain-password` rule reports it.
     """
-    lines = list(lines)
     by_password = any(name == "requirepass" and words[:1] not in ([], [""]) for name, words in lines)
     return by_password or any(
         "off" in rules or any(rule[0] in "#>" for rule in rules) for rules in _users(lines).get(_DEFAULT, ())
     )
 
 
-def find_open_user(lines: Iterable[tuple[str, Sequence[str]]]) -> OpenUser | None:
-    """Return the first user that can access keys without a password, or None.
+def find_open_user(lines: Sequence[tuple[str, Sequence[str]]]) -> str | None:
+    """Return the end of a message about the first user that can access keys without a password, or None.
 
     Users without access to keys, such as a user for health probes, are allowed.
     """
-    lines = list(lines)
     settings, users = dict(lines), _users(lines)
     for name, definitions in users.items():
         if any(_needs_no_password(rules, on=name == _DEFAULT) for rules in definitions):
-            return OpenUser(name, "nopass")
+            return f"user {name} to connect without a password (nopass)"
     elsewhere = {"aclfile", "include"} & settings.keys() or _DEFAULT in users
     if settings.get("requirepass") == [""] and not elsewhere:
-        return OpenUser(_DEFAULT, "requirepass is empty")
+        return f"user {_DEFAULT} to connect without a password (requirepass is empty)"
     return None
 
 
-def known_directives(workload: Resource, resources: Sequence[Resource]) -> Iterable[tuple[str, list[str]]]:
-    """Return the server's directives, or only those on its command line if the config files are unknown."""
-    return server_directives(workload, resources) or parse_arguments(server_command(server_container(workload)))
-
-
-def _users(lines: Iterable[tuple[str, Sequence[str]]]) -> dict[str, list[list[str]]]:
+def _users(lines: Sequence[tuple[str, Sequence[str]]]) -> dict[str, list[list[str]]]:
     """Return the lowercase ACL rules of each `user` directive, by user name."""
     found: dict[str, list[list[str]]] = {}
     for name, words in lines:
