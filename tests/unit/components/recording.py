@@ -8,13 +8,17 @@ import json
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import Any, ClassVar
+from unittest import mock
 
 import pulumi
 from google.protobuf.json_format import MessageToDict
 from pulumi.runtime import mocks, rpc, settings
 
+from valkey_components import ClusterArgs, FailoverArgs, ReplicaArgs, SentinelArgs, ValkeySentinel, create_instance
+
 #: The signature key that marks a secret in serialized inputs.
 SECRET = rpc._special_sig_key
+ARCHITECTURES = ("cluster", "failover", "replica")
 #: The default organization, project and stack of a program.
 STACK = "acme/valkey/dev"
 
@@ -52,12 +56,13 @@ class Registered:
         return f"{self.kind} {self.name}"
 
 
+@dataclass(frozen=True)
 class Program:
-    """The resources that a program registered, in order, and its outputs."""
+    """The resources that a program registered, in order, its outputs, and the warnings that it logged."""
 
-    def __init__(self, resources: list[Registered], outputs: dict[str, Any]) -> None:
-        self.resources = resources
-        self.outputs = outputs
+    resources: list[Registered]
+    outputs: dict[str, Any]
+    warnings: list[str]
 
     def __iter__(self) -> Iterator[Registered]:
         return iter(self.resources)
@@ -70,6 +75,10 @@ class Program:
     def of(self, kind: str) -> list[Registered]:
         """Return the resources of a kind by name, because independent ones register in any order."""
         return sorted((resource for resource in self.resources if resource.kind == kind), key=lambda one: one.name)
+
+    def template(self, workload: str = "sessions-s0") -> dict[str, Any]:
+        """Return the Pod template of a StatefulSet."""
+        return self[f"StatefulSet {workload}"].inputs["spec"]["template"]
 
     def below(self, label: str) -> set[str]:
         """Return the labels of all direct and transitive dependencies of a resource."""
@@ -127,13 +136,23 @@ def record(
         return pulumi.Output.all(**returned).apply(outputs.update)
 
     try:
-        pulumi.runtime.test(run)()
+        with mock.patch.object(pulumi.log, "warn", wraps=pulumi.log.warn) as warn:
+            pulumi.runtime.test(run)()
     finally:
         _discard_pending_tasks(loop)
         loop.close()
         asyncio.set_event_loop(asyncio.new_event_loop())
     # Omit the stack resource: it is registered only once per test process.
-    return Program([_registered(request) for request in requests if request.type != "pulumi:pulumi:Stack"], outputs)
+    resources = [_registered(request) for request in requests if request.type != "pulumi:pulumi:Stack"]
+    return Program(resources, outputs, [call.args[0] for call in warn.call_args_list])
+
+
+def declare(architecture: str = "replica", name: str = "sessions", **spec: Any) -> Program:
+    """Record one instance, or a standalone set of Sentinels for the architecture `sentinel`."""
+    if architecture == "sentinel":
+        return record(lambda: dict(ValkeySentinel(name, SentinelArgs.model_validate(spec)).summary))
+    args = {"cluster": ClusterArgs, "failover": FailoverArgs, "replica": ReplicaArgs}[architecture].model_validate(spec)
+    return record(lambda: dict(create_instance(name, args).summary))
 
 
 def _discard_pending_tasks(loop: asyncio.AbstractEventLoop) -> None:

@@ -8,25 +8,16 @@ import pulumi
 import pytest
 from pydantic import ValidationError
 
-from tests.unit.components.recording import Program, record
-from valkey_components import Access, ClusterArgs, FailoverArgs, Networking, ReplicaArgs, SentinelArgs, ValkeySentinel
-from valkey_components import create_instance as create
-from valkey_components.servers import Args
+from tests.unit.components.recording import Program, declare
+from valkey_components import Access, Networking, SentinelArgs, ValkeySentinel
 
 TLS = {"certificate": {"secretName": "tls"}}
 NODE_PORT, BALANCER = {"type": "NodePort"}, {"type": "LoadBalancer"}
 DOMAIN = {"hostnames": {"domain": "example.com"}}
 
 
-def args_of(model: type[Args], access: dict[str, Any], *, tls: object = None, **more: object) -> Args:
-    return model.model_validate({"networking": {"access": access, "tls": tls}, **more}, by_alias=True, by_name=False)
-
-
-def deploy(args: Args) -> Program:
-    def program() -> None:
-        create("t", args)
-
-    return record(program)
+def deploy(architecture: str, access: dict[str, Any], *, tls: object = None, **more: object) -> Program:
+    return declare(architecture, "t", networking={"access": access, "tls": tls}, **more)
 
 
 def exposed(program: Program) -> dict[str, dict[str, Any]]:
@@ -42,7 +33,7 @@ def test_cluster_gets_a_service_for_each_member() -> None:
         "ipFamilies": ["IPv6", "IPv4"],
         "sourceRanges": ["10.0.0.0/8"],
     }
-    program = deploy(args_of(ClusterArgs, access, tls=TLS))
+    program = deploy("cluster", access, tls=TLS)
     services = exposed(program)
     assert sorted(services) == [f"t-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(2)]
     annotations, spec = services["t-s1-1"]["metadata"]["annotations"], services["t-s1-1"]["spec"]
@@ -60,7 +51,7 @@ def test_cluster_gets_a_service_for_each_member() -> None:
 
 
 def test_outside_sentinel_clients_get_a_service_for_each_pod() -> None:
-    program = deploy(args_of(FailoverArgs, {**BALANCER, "sentinels": True}, replicas=1))
+    program = deploy("failover", {**BALANCER, "sentinels": True}, replicas=1)
     services = exposed(program)
     assert sorted(services) == ["t-ro", "t-rw", "t-s0-0", "t-s0-1", "t-sentinel-0", "t-sentinel-1", "t-sentinel-2"]
     assert services["t-sentinel-2"]["spec"]["selector"]["apps.kubernetes.io/pod-index"] == "2"
@@ -69,16 +60,16 @@ def test_outside_sentinel_clients_get_a_service_for_each_pod() -> None:
 
 
 @pytest.mark.parametrize(
-    ("model", "access"), [(ClusterArgs, {**NODE_PORT, **DOMAIN}), (FailoverArgs, {**BALANCER, "sentinels": True})]
+    ("architecture", "access"), [("cluster", {**NODE_PORT, **DOMAIN}), ("failover", {**BALANCER, "sentinels": True})]
 )
-def test_exposing_an_instance_replaces_no_pod(model: type[Args], access: dict[str, Any]) -> None:
-    before, after = ([one.inputs for one in deploy(args_of(model, a)).of("StatefulSet")] for a in ({}, access))
+def test_exposing_an_instance_replaces_no_pod(architecture: str, access: dict[str, Any]) -> None:
+    before, after = ([one.inputs for one in deploy(architecture, a).of("StatefulSet")] for a in ({}, access))
     assert before == after
 
 
 @pytest.mark.parametrize(("hostnames", "preferred"), [(True, "hostname"), (False, "ip")])
 def test_hostnames_select_the_endpoint_type(*, hostnames: bool, preferred: str) -> None:
-    settings = deploy(args_of(ClusterArgs, {"hostnames": hostnames}))["SlotAssignment t"].inputs["settings"]
+    settings = deploy("cluster", {"hostnames": hostnames})["SlotAssignment t"].inputs["settings"]
     assert settings["live"]["cluster-preferred-endpoint-type"] == preferred
 
 
@@ -86,35 +77,35 @@ SENTINELS = {**BALANCER, "sentinels": True}
 
 
 @pytest.mark.parametrize(
-    ("model", "access", "more", "key", "fact"),
+    ("architecture", "access", "more", "key", "fact"),
     [
-        (ClusterArgs, NODE_PORT, {"version": "8.1"}, "type", "Valkey 9.0"),
-        (ClusterArgs, NODE_PORT, {"image": "example.com/valkey:stable"}, "type", "Valkey 9.0"),
-        (ClusterArgs, BALANCER, {"tls": TLS}, "type", "hostnames.domain"),
-        (ClusterArgs, {**BALANCER, "hostnames": True}, {}, "type", "hostnames.domain"),
-        (ClusterArgs, {**BALANCER, "ports": {"s3-0": 30001}}, {}, "ports.s3-0", "no such Service"),
-        (ClusterArgs, {**BALANCER, "ports": {"s0-0": 30001, "s0-1": 30001}}, {}, "ports.s0-1", "port of s0-0"),
-        (ClusterArgs, {**BALANCER, "ports": {"s0-0": 70000}}, {}, "ports.s0-0", "node port range"),
-        (ClusterArgs, {"ports": {"s0-0": 30001}}, {}, "ports", "NodePort or LoadBalancer"),
-        (ClusterArgs, DOMAIN, {}, "hostnames.domain", "NodePort or LoadBalancer"),
-        (ClusterArgs, {**BALANCER, "hostnames": {"domain": "a.svc"}}, {}, "hostnames.domain", "label svc"),
-        (ClusterArgs, {**BALANCER, "hostnames": {"domain": "*.a.com"}}, {}, "hostnames.domain", "DNS domain"),
-        (ClusterArgs, {**NODE_PORT, "sourceRanges": ["10.0.0.0/8"]}, {}, "sourceRanges", "LoadBalancer"),
-        (ClusterArgs, {**BALANCER, "sourceRanges": ["10.0.0.1"]}, {}, "sourceRanges.0", "/32"),
-        (ClusterArgs, {**BALANCER, "ipFamilies": ["IPv4", "IPv4"]}, {}, "ipFamilies", "once"),
-        (ClusterArgs, {"annotations": {"valkeyctl/owner": "x"}}, {}, "annotations.valkeyctl/owner", "reserved"),
-        (ClusterArgs, {"trafficDistribution": "PreferClose"}, {}, "trafficDistribution", "AZ affinity"),
-        (ClusterArgs, SENTINELS, {}, "sentinels", "architecture: failover"),
-        (ReplicaArgs, SENTINELS, {}, "sentinels", "architecture: failover"),
-        (ReplicaArgs, {**BALANCER, "ipFamilies": ["IPv4", "IPv6"]}, {}, "ipFamilies", "one entry"),
-        (FailoverArgs, SENTINELS, {"sentinel": {"reference": {"name": "other"}}}, "sentinels", "sentinel.reference"),
-        (FailoverArgs, SENTINELS, {"tls": TLS}, "type", "hostnames.domain"),
-        (FailoverArgs, {**SENTINELS, **NODE_PORT}, {}, "type", "hostnames.domain"),
+        ("cluster", NODE_PORT, {"version": "8.1"}, "type", "Valkey 9.0"),
+        ("cluster", NODE_PORT, {"image": "example.com/valkey:stable"}, "type", "Valkey 9.0"),
+        ("cluster", BALANCER, {"tls": TLS}, "type", "hostnames.domain"),
+        ("cluster", {**BALANCER, "hostnames": True}, {}, "type", "hostnames.domain"),
+        ("cluster", {**BALANCER, "ports": {"s3-0": 30001}}, {}, "ports.s3-0", "no such Service"),
+        ("cluster", {**BALANCER, "ports": {"s0-0": 30001, "s0-1": 30001}}, {}, "ports.s0-1", "port of s0-0"),
+        ("cluster", {**BALANCER, "ports": {"s0-0": 70000}}, {}, "ports.s0-0", "node port range"),
+        ("cluster", {"ports": {"s0-0": 30001}}, {}, "ports", "NodePort or LoadBalancer"),
+        ("cluster", DOMAIN, {}, "hostnames.domain", "NodePort or LoadBalancer"),
+        ("cluster", {**BALANCER, "hostnames": {"domain": "a.svc"}}, {}, "hostnames.domain", "label svc"),
+        ("cluster", {**BALANCER, "hostnames": {"domain": "*.a.com"}}, {}, "hostnames.domain", "DNS domain"),
+        ("cluster", {**NODE_PORT, "sourceRanges": ["10.0.0.0/8"]}, {}, "sourceRanges", "LoadBalancer"),
+        ("cluster", {**BALANCER, "sourceRanges": ["10.0.0.1"]}, {}, "sourceRanges.0", "/32"),
+        ("cluster", {**BALANCER, "ipFamilies": ["IPv4", "IPv4"]}, {}, "ipFamilies", "once"),
+        ("cluster", {"annotations": {"valkeyctl/owner": "x"}}, {}, "annotations.valkeyctl/owner", "reserved"),
+        ("cluster", {"trafficDistribution": "PreferClose"}, {}, "trafficDistribution", "AZ affinity"),
+        ("cluster", SENTINELS, {}, "sentinels", "architecture: failover"),
+        ("replica", SENTINELS, {}, "sentinels", "architecture: failover"),
+        ("replica", {**BALANCER, "ipFamilies": ["IPv4", "IPv6"]}, {}, "ipFamilies", "one entry"),
+        ("failover", SENTINELS, {"sentinel": {"reference": {"name": "other"}}}, "sentinels", "sentinel.reference"),
+        ("failover", SENTINELS, {"tls": TLS}, "type", "hostnames.domain"),
+        ("failover", {**SENTINELS, **NODE_PORT}, {}, "type", "hostnames.domain"),
     ],
 )
-def test_refusals(model: type[Args], access: dict[str, Any], more: dict[str, Any], key: str, fact: str) -> None:
+def test_refusals(architecture: str, access: dict[str, Any], more: dict[str, Any], key: str, fact: str) -> None:
     with pytest.raises(ValidationError) as raised:
-        args_of(model, access, **more)
+        deploy(architecture, access, **more)
     (error,) = raised.value.errors()
     assert ".".join(map(str, error["loc"])) == f"networking.access.{key}"
     assert fact in error["msg"]
@@ -134,7 +125,7 @@ def test_restricted_clients_must_include_the_addresses_of_outside_clients() -> N
 
 @pytest.mark.parametrize(("access", "port"), [(SENTINELS, 6379), ({**SENTINELS, **NODE_PORT, **DOMAIN}, 30000)])
 def test_egress_allows_the_external_addresses_of_monitored_servers(access: dict[str, Any], port: int) -> None:
-    args = FailoverArgs.model_validate({"networking": {"access": access, "policy": {"egress": True}}}, by_alias=True)
-    servers, sentinels = (policy.inputs["spec"]["egress"] for policy in deploy(args).of("NetworkPolicy"))
+    policies = declare("failover", networking={"access": access, "policy": {"egress": True}}).of("NetworkPolicy")
+    servers, sentinels = (policy.inputs["spec"]["egress"] for policy in policies)
     for rules in (servers, sentinels):
         assert any("to" not in rule and rule["ports"][0]["port"] == port for rule in rules)

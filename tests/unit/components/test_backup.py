@@ -7,25 +7,20 @@ import pytest
 from pydantic import ValidationError
 
 from local.toolchain import rclone
-from tests.unit.components.recording import Program, record
-from tests.unit.components.test_networking import ARCHITECTURES, rules_for, selects
-from valkey_components import ValkeyReplica, create_instance
-from valkey_components.args.backup import RCLONE_IMAGE, Backup
-from valkey_components.args.defaults import INSTANCE_MODELS, to_args
+from tests.unit.components.recording import ARCHITECTURES, Program, declare, record
+from tests.unit.components.test_networking import rules_for, selects
+from valkey_components import ValkeyReplica
+from valkey_components.args.backup import RCLONE_IMAGE, Backup, longest_interval_s
 from valkey_components.args.validation import format_errors
 from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, agent_bundle
 
 PVC = {"pvc": {"claimName": "backups"}}
+HOUR_S, DAY_S = 3600, 86400
 NIGHTLY = {"schedule": "0 3 * * *", "destination": PVC}
 
 
 def bucket(**more: Any) -> dict[str, Any]:
     return {"destination": {"s3": {"bucket": "backups", **more}}}
-
-
-def declare(architecture: str = "replica", name: str = "sessions", **spec: Any) -> Program:
-    instance = INSTANCE_MODELS[architecture].model_validate({"architecture": architecture, **spec})
-    return record(lambda: dict(create_instance(name, to_args(instance)).summary))
 
 
 def job_of(program: Program, name: str = "sessions-backup") -> dict[str, Any]:
@@ -145,11 +140,8 @@ def test_workload_identity_needs_no_secret() -> None:
     program = declare(backup=bucket(path="/", region="eu-west-1") | {"serviceAccountAnnotations": role})
     assert role.items() <= program["ServiceAccount sessions-backup"].inputs["metadata"]["annotations"].items()
     env = {variable["name"]: variable.get("value") for variable in pod_of(program)["containers"][0]["env"]}
-    assert (env["STORAGE_URL"], env["RCLONE_S3_PROVIDER"], env["RCLONE_S3_REGION"]) == (
-        "s3://backups",
-        "AWS",
-        "eu-west-1",
-    )
+    expected = {"STORAGE_URL": "s3://backups", "RCLONE_S3_PROVIDER": "AWS", "RCLONE_S3_REGION": "eu-west-1"}
+    assert env.items() >= expected.items()
     assert not any(name.startswith("AWS_") for name in env)
 
 
@@ -242,3 +234,44 @@ def test_code_of_the_jobs_is_not_in_the_agent_bundle() -> None:
 
 def test_local_cluster_has_the_default_rclone_image() -> None:
     assert RCLONE_IMAGE.endswith(f":{rclone.VERSION}")
+
+
+def test_upgrade_backup_runs_after_its_settings_and_before_the_workloads_change() -> None:
+    program = declare(version="9.1.2", backup=NIGHTLY)
+    backup = program["UpgradeBackup sessions"]
+    assert (backup.inputs["image"], backup.inputs["version"]) == ("valkey/valkey:9.1.2", "9.1.2")
+    assert {"CronJob sessions-backup", "RoleBinding sessions-backup", "NetworkPolicy sessions"} <= backup.depends_on
+    assert backup.label in program.below("StatefulSet sessions-s0")
+    assert not declare(backup=NIGHTLY | {"beforeUpgrade": False}).of("UpgradeBackup")
+
+
+@pytest.mark.parametrize(
+    ("schedule", "expected_s"),
+    [
+        ("*/15 * * * *", 900),
+        ("@hourly", HOUR_S),
+        ("0 */7 * * *", 7 * HOUR_S),
+        ("0 20/2 * * *", 22 * HOUR_S),
+        ("30 8,18 * * *", 14 * HOUR_S),
+        ("0 3 * * *", DAY_S),
+        ("0 9-17 * * MON-fri", 2 * DAY_S + 16 * HOUR_S),
+        ("@monthly", 31 * DAY_S),
+        ("0 0 31 * ?", 61 * DAY_S),
+        ("0 0 1 * 0", 7 * DAY_S),
+        ("0 0 29 feb *", 1461 * DAY_S),
+    ],
+)
+def test_longest_interval_of_a_schedule(schedule: str, expected_s: int) -> None:
+    assert longest_interval_s(schedule) == expected_s
+
+
+@pytest.mark.parametrize(
+    ("settings", "expected_s"),
+    [
+        ({}, None),
+        ({"schedule": "@daily", "timeoutSeconds": 600}, DAY_S + 600),
+        ({"schedule": "@daily", "timeZone": "Europe/Berlin"}, DAY_S + 2 * HOUR_S),
+    ],
+)
+def test_backup_is_overdue_once_its_job_must_have_ended(settings: dict[str, Any], expected_s: int | None) -> None:
+    assert Backup.model_validate({"destination": PVC, **settings}).max_age_s == expected_s

@@ -8,24 +8,17 @@ from typing import Any
 import pytest
 
 from settings import parse
-from tests.unit.components.recording import Program, record
-from valkey_components import ClusterArgs, FailoverArgs, ReplicaArgs, ValkeyCluster, ValkeyFailover, ValkeyReplica
+from tests.unit.components.recording import Program, declare
 from valkeyctl.backup.main import _parser  # pyright: ignore[reportPrivateUsage]
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.props import BootstrapSpec
 
 BUCKET = {"s3": {"bucket": "backups", "credentialsSecret": {"name": "s3"}}}
 SOURCE = {"host": "redis.legacy.svc"}
-TOPOLOGIES: dict[str, tuple[Any, Any, str]] = {
-    "cluster": (ValkeyCluster, ClusterArgs, "SlotAssignment"),
-    "failover": (ValkeyFailover, FailoverArgs, "PrimaryAssignment"),
-    "replica": (ValkeyReplica, ReplicaArgs, "PrimaryAssignment"),
-}
 
 
 def declared(architecture: str = "replica", **spec: Any) -> Program:
-    component, args, _ = TOPOLOGIES[architecture]
-    return record(lambda: component("carts", args(namespace="shop", **spec)) and None)
+    return declare(architecture, "carts", namespace="shop", **spec)
 
 
 def job_pod(program: Program) -> dict[str, Any]:
@@ -72,10 +65,10 @@ def test_instance_name_must_leave_room_for_the_cron_job() -> None:
     assert "shorter instance name" in problem
 
 
-@pytest.mark.parametrize("architecture", TOPOLOGIES)
-def test_backup_is_read_from_the_own_destination_without_changing_the_servers(architecture: str) -> None:
+@pytest.mark.parametrize(("architecture", "kind"), [("cluster", "SlotAssignment"), ("failover", "PrimaryAssignment")])
+def test_backup_is_read_from_the_own_destination_without_changing_the_servers(architecture: str, kind: str) -> None:
     program = declared(architecture, backup={"destination": BUCKET}, bootstrap={"backup": {}})
-    assignment = f"{TOPOLOGIES[architecture][2]} carts"
+    assignment = f"{kind} carts"
     spec = decode(BootstrapSpec, program[assignment].inputs["bootstrap"]).in_namespace("shop")
     assert spec.bucket is not None
     assert spec.origin == "the latest backup in s3://backups/shop/carts"
@@ -114,12 +107,6 @@ def test_source_secrets_are_mounted_as_files() -> None:
     assert "initContainers" not in pod
 
 
-def test_followed_source_has_no_job() -> None:
-    program = declared(bootstrap={"source": {**SOURCE, "follow": True}})
-    assert program.of("CronJob") == []
-    assert not program["PrimaryAssignment carts"].inputs.get("bootstrap")
-
-
 def test_followed_source_adds_only_objects_that_outlive_the_cutover() -> None:
     tls = {"caSecret": {"name": "ca"}, "certificateSecret": "client"}
     source = {**SOURCE, "port": 6380, "passwordSecret": {"name": "old"}, "tls": tls, "follow": True}
@@ -127,6 +114,7 @@ def test_followed_source_adds_only_objects_that_outlive_the_cutover() -> None:
     following, after = declared(bootstrap={"source": source}, networking=networking), declared(networking=networking)
     added = {resource.label for resource in following} - {resource.label for resource in after}
     assert added == {"Role carts-source", "RoleBinding carts-source", "NetworkPolicy carts-source"}
+    assert not following["PrimaryAssignment carts"].inputs.get("bootstrap")
     assert added <= following.below("PrimaryAssignment carts")
     for resource in after:
         if resource.type.startswith("kubernetes:"):
@@ -140,15 +128,6 @@ def test_followed_source_adds_only_objects_that_outlive_the_cutover() -> None:
     assert following["Preflight carts"].inputs["source"] == following["PrimaryAssignment carts"].inputs["source"]
 
 
-@pytest.mark.parametrize("more", [{"paused": True}, {"primary": 1}, {"switchover": {"token": "now"}}])
-def test_followed_source_excludes_keys_that_need_a_primary(more: dict[str, Any]) -> None:
-    spec = {"architecture": "replica", "persistence": {"size": "1Gi"}, **more}
-    instances = {"carts": {**spec, "bootstrap": {"source": {**SOURCE, "follow": True}}}}
-    (problem,), _ = parse({"valkey:instances": json.dumps(instances)})
-    assert problem.startswith(f"valkey:instances.carts.{next(iter(more))}")
-    assert "once the instance accepts writes" in problem
-
-
 @pytest.mark.parametrize(
     ("spec", "fact"),
     [
@@ -156,9 +135,11 @@ def test_followed_source_excludes_keys_that_need_a_primary(more: dict[str, Any])
         ({"bootstrap": {"source": SOURCE}}, "remove bootstrap"),
         ({"standby": {"source": SOURCE, "promotionToken": "id:1"}}, "requires enabled: false"),
         ({"switchover": {"token": "now"}}, "which a standby lacks"),
+        ({"paused": True, "persistence": {"size": "1Gi"}}, "carts.paused = true: requires a primary"),
+        ({"standby": None, "bootstrap": {"source": {**SOURCE, "follow": True}}, "primary": 1}, "source.follow lacks"),
     ],
 )
-def test_invalid_standby_is_rejected(spec: dict[str, Any], fact: str) -> None:
+def test_invalid_standby_or_follower_is_rejected(spec: dict[str, Any], fact: str) -> None:
     instances = {"carts": {"architecture": "failover", "standby": {"source": SOURCE}, **spec}}
     (problem,), _ = parse({"valkey:instances": json.dumps(instances)})
     assert fact in problem

@@ -4,22 +4,15 @@ from typing import Any
 
 import pytest
 
-from tests.unit.components.recording import Program, record
-from valkey_components import SentinelArgs, ValkeySentinel, create_instance
-from valkey_components.args.defaults import INSTANCE_MODELS, to_args
+from tests.unit.components.recording import ARCHITECTURES, Program, declare
 from valkeyctl.kube.labels import ROLE_LABEL
 
-ARCHITECTURES = ("cluster", "failover", "replica")
 WEB = {"namespaceSelector": {}, "podSelector": {"matchLabels": {"app_name": "web"}}}
 ISSUED = {"certificate": {"issuerRef": {"name": "ca"}}}
 
 
-def declare(architecture: str, **networking: Any) -> Program:
-    if architecture == "sentinel":
-        args = SentinelArgs.model_validate({"networking": networking})
-        return record(lambda: dict(ValkeySentinel("sessions", args).summary))
-    instance = INSTANCE_MODELS[architecture].model_validate({"architecture": architecture, "networking": networking})
-    return record(lambda: dict(create_instance("sessions", to_args(instance)).summary))
+def with_networking(architecture: str, **networking: Any) -> Program:
+    return declare(architecture, networking=networking)
 
 
 def rules_for(policy: dict[str, Any], direction: str, port: int) -> list[dict[str, Any]]:
@@ -36,7 +29,7 @@ def selects(peer: dict[str, Any], workload: dict[str, Any]) -> bool:
 @pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
 @pytest.mark.parametrize("clients", [None, [], [WEB]])
 def test_client_port_is_open_only_to_clients(architecture: str, clients: list[Any] | None) -> None:
-    policies = declare(architecture, policy={"clients": clients}).of("NetworkPolicy")
+    policies = with_networking(architecture, policy={"clients": clients}).of("NetworkPolicy")
     assert policies
     for policy in policies:
         rules = rules_for(policy.inputs, "ingress", 26379 if policy.name.endswith("sentinel") else 6379)
@@ -46,7 +39,7 @@ def test_client_port_is_open_only_to_clients(architecture: str, clients: list[An
 
 
 def test_servers_and_sentinels_reach_each_other_under_the_strictest_policy() -> None:
-    stack = declare("failover", policy={"clients": [], "egress": True})
+    stack = with_networking("failover", policy={"clients": [], "egress": True})
     groups = [
         (stack[f"StatefulSet {workload}"].inputs, stack[f"NetworkPolicy {policy}"].inputs, port)
         for workload, policy, port in (("sessions-s0", "sessions", 6379), ("sessions-sentinel",) * 2 + (26379,))
@@ -60,7 +53,7 @@ def test_servers_and_sentinels_reach_each_other_under_the_strictest_policy() -> 
 @pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
 def test_policies_do_not_select_the_role_label(architecture: str) -> None:
     """The label changes in a failover, and docs/platforms.md removes it from Cilium's identities."""
-    policies = declare(architecture, policy={"clients": [], "scrapers": [], "egress": True}).of("NetworkPolicy")
+    policies = with_networking(architecture, policy={"clients": [], "scrapers": [], "egress": True}).of("NetworkPolicy")
     specs = str([policy.inputs["spec"] for policy in policies])
     assert "matchLabels" in specs
     assert ROLE_LABEL not in specs
@@ -68,7 +61,7 @@ def test_policies_do_not_select_the_role_label(architecture: str) -> None:
 
 def test_api_server_rule_can_be_narrowed() -> None:
     to = [{"ipBlock": {"cidr": "10.0.0.0/28"}}]
-    stack = declare("cluster", policy={"egress": True, "apiServer": {"to": to, "ports": [8443]}})
+    stack = with_networking("cluster", policy={"egress": True, "apiServer": {"to": to, "ports": [8443]}})
     egress = stack["NetworkPolicy sessions"].inputs["spec"]["egress"]
     assert {"to": to, "ports": [{"port": 8443, "protocol": "TCP"}]} in egress
     assert {port["port"] for rule in egress if "to" not in rule for port in rule["ports"]} == {53}
@@ -76,14 +69,14 @@ def test_api_server_rule_can_be_narrowed() -> None:
 
 @pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
 def test_disabled_policy_is_neither_created_nor_claimed(architecture: str) -> None:
-    stack = declare(architecture, policy={"enabled": False})
+    stack = with_networking(architecture, policy={"enabled": False})
     assert stack.of("NetworkPolicy") == []
     assert "NetworkPolicy" not in {item["kind"] for item in stack.of("Preflight")[0].inputs["objects"]}
 
 
 @pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
 def test_all_pods_wait_for_one_issued_certificate(architecture: str) -> None:
-    stack = declare(architecture, tls=ISSUED)
+    stack = with_networking(architecture, tls=ISSUED)
     name = "sessions-sentinel-cert" if architecture == "sentinel" else "sessions-cert"
     (certificate,) = stack.of("Certificate")
     assert certificate.inputs["spec"]["secretName"] == name
@@ -97,18 +90,16 @@ def test_all_pods_wait_for_one_issued_certificate(architecture: str) -> None:
 
 @pytest.mark.parametrize("architecture", ARCHITECTURES)
 def test_downtime_follows_the_certificate_and_precedes_the_new_settings_and_pods(architecture: str) -> None:
-    spec = {"architecture": architecture, "networking": {"tls": ISSUED}, "persistence": {"size": "1Gi"}}
-    instance = INSTANCE_MODELS[architecture].model_validate({**spec, "allowDowntime": True})
-    stack = record(lambda: dict(create_instance("sessions", to_args(instance)).summary))
+    stack = declare(architecture, networking={"tls": ISSUED}, persistence={"size": "1Gi"}, allowDowntime=True)
     assert "IssuedCertificate sessions-cert" in stack.below("Downtime sessions")
     for label in ("ConfigMap sessions-config", *(workload.label for workload in stack.of("StatefulSet"))):
         assert "Downtime sessions" in stack.below(label)
-    assert declare(architecture, tls=ISSUED).of("Downtime") == []
+    assert with_networking(architecture, tls=ISSUED).of("Downtime") == []
 
 
 @pytest.mark.parametrize(("client_auth", "value"), [("none", "no"), ("optional", "optional"), ("required", "yes")])
 def test_client_auth_applies_to_servers_without_restart_and_to_sentinels(client_auth: str, value: str) -> None:
-    stack, default = (declare("failover", tls={**ISSUED, **more}) for more in ({"clientAuth": client_auth}, {}))
+    stack, default = (with_networking("failover", tls={**ISSUED, **more}) for more in ({"clientAuth": client_auth}, {}))
     assert f'tls-auth-clients "{value}"\n' in stack["ConfigMap sessions-config"].inputs["data"]["live.conf"]
     assert f"tls-auth-clients {value}\n" in stack["PodCode sessions-sentinel"].inputs["texts"]["sentinel.conf"]
     assert stack["StatefulSet sessions-s0"].inputs == default["StatefulSet sessions-s0"].inputs
@@ -116,11 +107,7 @@ def test_client_auth_applies_to_servers_without_restart_and_to_sentinels(client_
 
 @pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])
 def test_cluster_domain_qualifies_every_host_name(architecture: str) -> None:
-    inputs = str(
-        [
-            resource.inputs
-            for resource in declare(architecture, clusterDomain="k8s.example")
-            if not resource.inputs.keys() & {"data", "texts"}  # The scripts add the domain at run time.
-        ]
-    )
+    stack = with_networking(architecture, clusterDomain="k8s.example")
+    # The scripts add the domain at run time.
+    inputs = str([resource.inputs for resource in stack if not resource.inputs.keys() & {"data", "texts"}])
     assert inputs.count(".svc") == inputs.count(".svc.k8s.example") > 0

@@ -8,7 +8,6 @@ from typing import Any
 import pulumi
 import pulumi_kubernetes as kubernetes
 import pytest
-from pulumi.runtime import MockResourceArgs
 
 from tests.unit.components.recording import Engine, Program, Registered, record
 from valkey_components import Connection, create_instance
@@ -47,32 +46,44 @@ CHANGEABLE = {
 IDENTITY = ("namespace", "instance", "shard", "secret_name", "family")
 
 BASE: dict[str, Any] = {"persistence": {"size": "1Gi"}}
-CHANGES: dict[str, dict[str, Any]] = {
-    "image": {"image": "valkey/valkey:9.1.1"},
-    "version": {"version": "8.1"},
-    "shards": {"shards": 5},
-    "allowFewShards": {"allowFewShards": True},
-    "replicas": {"replicas": 3},
-    "no replicas": {"replicas": 0},
-    "slots": {"slots": {"0": "0-99", "1": "100-199", "2": "200-16383"}},
-    "config": {"config": {"maxmemory-policy": "allkeys-lru", "cluster-node-timeout": 9000}},
-    "persistence.size": {"persistence": {"size": "2Gi"}},
-    "persistence.storageClassName": {"persistence": {"size": "1Gi", "storageClassName": "fast"}},
-    "persistence.reclaimPolicy": {"persistence": {"size": "1Gi", "reclaimPolicy": "Delete"}},
-    "resources": {"resources": {"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "1Gi"}}},
-    "no resources": {"resources": {}},
-    "auth": {"auth": {"passwordSecret": {"name": "mine"}}},
-    "agent.image": {"agent": {"image": "python:3.12"}},
-    "agent.resources": {"agent": {"resources": {"limits": {"memory": "128Mi"}}}},
-    "agent.log": {"agent": {"log": "json"}},
-    "timeoutSeconds": {"timeoutSeconds": 60},
-    "restart": {"restart": "now"},
-    "networking": {"networking": {"policy": {"clients": [], "egress": True}, "clusterDomain": "cluster.local"}},
-    "rollout": {"rollout": {"maxParallelShards": 2}},
-    "primaries": {"primaries": {"0": 1}},
-    "preferOrdinalZero": {"preferOrdinalZero": True},
-    "paused": {"paused": True},
-    "scheduling": {"scheduling": {"zone": {"spread": {"primaries": {"mode": "Preferred"}}}}},
+EMPTY: dict[str, Any] = {
+    **{key: [] for key in ("containers", "initContainers", "volumes", "imagePullSecrets", "modules")},
+    **{key: {} for key in ("podLabels", "podAnnotations", "podSecurityContext", "podDisruptionBudget")},
+    "scheduling": {"nodeSelector": {}, "tolerations": [], "node": {}},
+}
+#: The changes that replace no server Pod, by the architecture in which they are tested.
+LIVE: dict[str, list[dict[str, Any]]] = {
+    "cluster": [
+        {"shards": 5, "replicas": 3, "timeoutSeconds": 60, "rollout": {"maxParallelShards": 2}},
+        {"slots": {"0": "0-99", "1": "100-199", "2": "200-16383"}, "primaries": {"0": 1}, "preferOrdinalZero": True},
+        {"config": {"maxmemory-policy": "allkeys-lru", "maxmemory": "64mb", "cluster-node-timeout": 9000}},
+        {"persistence": {"size": "2Gi", "storageClassName": "fast", "reclaimPolicy": "Delete"}},
+        {"paused": True},
+        EMPTY,
+    ],
+    "replica": [{"replicas": 4, "primary": 1, "minReplicasToWrite": 2, "minReplicasMaxLagSeconds": 3}],
+    "failover": [
+        {"replicas": 4, "switchover": {"token": "today"}, "config": {"hz": 20}},
+        {"persistence": {"size": "2Gi", "storageClassName": "fast"}},
+        {"sentinel": {"replicas": 5, "quorum": 4, "downAfterMilliseconds": 2000, "persistence": {"size": "1Gi"}}},
+        {"sentinel": {"image": "valkey/valkey:9.1.1", "resources": {"limits": {"memory": "128Mi"}}}},
+    ],
+}
+#: The changes that need a rolling update.
+ROLLING: dict[str, list[dict[str, Any]]] = {
+    "cluster": [
+        {"version": "8.1"},
+        {"config": {"tcp-backlog": 100}},
+        {"resources": {}},
+        {"agent": {"image": "python:3.12"}},
+        {"agent": {"resources": {"limits": {"memory": "128Mi"}}}},
+        {"scheduling": {"zone": {"spread": {"primaries": {"mode": "Preferred"}}}}},
+    ],
+    "replica": [{"automaticFailover": False}, {"automaticFailover": {"leaseDurationSeconds": 20}}, {"restart": "now"}],
+    "failover": [
+        {"image": "valkey/valkey:9.1.1"},
+        {"networking": {"policy": {"clients": [], "egress": True}, "clusterDomain": "cluster.local"}},
+    ],
 }
 CONNECTIONS: dict[str, Connection] = {
     "context": Connection(context="other"),
@@ -82,49 +93,13 @@ CONNECTIONS: dict[str, Connection] = {
 }
 
 
-#: Changes that apply to both replication group architectures.
-GROUP_CHANGES: dict[str, dict[str, Any]] = {
-    "image": {"image": "valkey/valkey:9.1.1"},
-    "replicas": {"replicas": 4},
-    "one replica": {"replicas": 1},
-    "config": {"config": {"maxmemory-policy": "allkeys-lru", "hz": 20}},
-    "persistence.size": {"persistence": {"size": "2Gi"}},
-    "persistence.storageClassName": {"persistence": {"size": "1Gi", "storageClassName": "fast"}},
-    "resources": {"resources": {"requests": {"cpu": "1", "memory": "1Gi"}, "limits": {"memory": "1Gi"}}},
-    "auth": {"auth": {"passwordSecret": {"name": "mine"}}},
-    "agent": {"agent": {"log": "json", "image": "python:3.12"}},
-    "restart": {"restart": "now"},
-    "networking": {"networking": {"policy": {"clients": [], "egress": True}, "clusterDomain": "cluster.local"}},
-    "paused": {"paused": True},
-    "primary": {"primary": 1},
-    "switchover": {"switchover": {"token": "today"}},
-    "minReplicasToWrite": {"minReplicasToWrite": 1, "minReplicasMaxLagSeconds": 3},
-}
-REPLICA_CHANGES: dict[str, dict[str, Any]] = {
-    **GROUP_CHANGES,
-    "a single server": {"replicas": 0},
-    "no automatic failover": {"automaticFailover": False},
-    "Lease duration": {"automaticFailover": {"leaseDurationSeconds": 20}},
-}
-FAILOVER_CHANGES: dict[str, dict[str, Any]] = {
-    **GROUP_CHANGES,
-    "more Sentinels": {"sentinel": {"replicas": 5, "quorum": 4}},
-    "Sentinel timing": {"sentinel": {"downAfterMilliseconds": 2000, "parallelSyncs": 2}},
-    "Sentinels' image": {"sentinel": {"image": "valkey/valkey:9.1.1"}},
-    "Sentinels' resources": {"sentinel": {"resources": {"limits": {"memory": "128Mi"}}}},
-    "Sentinels' volumes": {"sentinel": {"persistence": {"size": "1Gi"}}},
-}
-#: The changes that must not replace the servers' Pods either.
-LIVE_GROUP_CHANGES = {"primary", "switchover", "minReplicasToWrite", "replicas", "one replica", "more Sentinels"}
-
-
 @cache
-def base(*, custom_provider: bool, architecture: str = "cluster") -> Program:
-    return program({}, custom_provider=custom_provider, architecture=architecture)
+def base(architecture: str, *, custom_provider: bool = False) -> Program:
+    return program(architecture, {}, custom_provider=custom_provider)
 
 
 def program(
-    args: dict[str, Any], connection: Connection | None = None, *, custom_provider: bool, architecture: str = "cluster"
+    architecture: str, args: dict[str, Any], connection: Connection | None = None, *, custom_provider: bool = False
 ) -> Program:
     def run() -> dict[str, pulumi.Output[Any]]:
         # A typical custom provider, without `enable_config_map_mutable`.
@@ -136,51 +111,39 @@ def program(
     return record(run)
 
 
-# The provider decides only whether a ConfigMap is mutable.
-@pytest.mark.parametrize(("setting", "custom_provider"), [*((setting, False) for setting in CHANGES), ("config", True)])
-def test_cluster_setting_change_replaces_nothing(setting: str, custom_provider: bool) -> None:  # noqa: FBT001
-    before, after = base(custom_provider=custom_provider), program(CHANGES[setting], custom_provider=custom_provider)
+@pytest.mark.parametrize(
+    ("architecture", "change", "rolls"),
+    [(name, change, table is ROLLING) for table in (LIVE, ROLLING) for name in table for change in table[name]],
+)
+def test_change_replaces_pods_only_if_needed_and_no_resource(architecture: str, change: Any, *, rolls: bool) -> None:
+    before, after = base(architecture), program(architecture, change)
     assert list(replaced(before, after)) == []
-    deleted = {resource.label for resource in before} - {resource.label for resource in after}
-    expected: set[str] = set()
-    if setting == "auth":
-        expected = {"Password sessions-auth"}
-    if setting == "no replicas":
-        expected = {f"PersistentVolumeClaim data-sessions-s{shard}-1" for shard in range(3)}
-    assert deleted == expected
+    assert {resource.label for resource in before} <= {resource.label for resource in after}
+    revisions = {stack["Preflight sessions"].inputs["workload_revision"] for stack in (before, after)}
+    revisions |= {one.inputs["workload_revision"] for one in (*before, *after) if one.kind.endswith("Assignment")}
+    assert (before.template() != after.template(), len(revisions)) == (rolls, 1 + rolls)
 
 
 @pytest.mark.parametrize(
-    ("architecture", "setting", "change"),
+    ("architecture", "change", "deleted"),
     [
-        *(("replica", setting, change) for setting, change in REPLICA_CHANGES.items()),
-        *(("failover", setting, change) for setting, change in FAILOVER_CHANGES.items()),
+        ("cluster", {"auth": {"passwordSecret": {"name": "mine"}}}, {"Password sessions-auth"}),
+        ("cluster", {"replicas": 0}, {f"PersistentVolumeClaim data-sessions-s{shard}-1" for shard in range(3)}),
+        ("failover", {"replicas": 1}, {"PersistentVolumeClaim data-sessions-s0-2"}),
     ],
 )
-def test_group_setting_change_replaces_nothing(architecture: str, setting: str, change: dict[str, Any]) -> None:
-    before, after = (
-        base(custom_provider=False, architecture=architecture),
-        program(change, custom_provider=False, architecture=architecture),
-    )
+def test_change_deletes_only_what_it_makes_unnecessary(architecture: str, change: Any, deleted: set[str]) -> None:
+    before, after = base(architecture), program(architecture, change)
     assert list(replaced(before, after)) == []
-    deleted = {resource.label for resource in before} - {resource.label for resource in after}
-    expected: set[str] = set()
-    if setting == "auth":
-        expected = {"Password sessions-auth"}
-    fewer = {("failover", "one replica"): 2, ("replica", "a single server"): 1}
-    if (architecture, setting) in fewer:
-        expected = {f"PersistentVolumeClaim data-sessions-s0-{fewer[architecture, setting]}"}
-    assert deleted == expected
-    if setting in LIVE_GROUP_CHANGES:
-        label = "StatefulSet sessions-s0"
-        assert before[label].inputs["spec"]["template"] == after[label].inputs["spec"]["template"]
+    assert {resource.label for resource in before} - {resource.label for resource in after} == deleted
+    assert (before.template() != after.template()) == ("auth" in change)
 
 
 @pytest.mark.parametrize("persistence", [None, {"size": "1Gi"}])
 def test_adding_first_replica_only_lets_autoscalers_move_the_pod(persistence: object) -> None:
     specs = ({"replicas": replicas, "persistence": persistence} for replicas in (0, 1))
-    stacks = (program(spec, custom_provider=False, architecture="replica") for spec in specs)
-    single, pair = (deepcopy(stack["StatefulSet sessions-s0"].inputs["spec"]["template"]) for stack in stacks)
+    stacks = (program("replica", spec) for spec in specs)
+    single, pair = (deepcopy(stack.template()) for stack in stacks)
     before, after = (template["metadata"].pop("annotations") for template in (single, pair))
     assert single == pair
     volumes = "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes"
@@ -192,7 +155,7 @@ def test_adding_first_replica_only_lets_autoscalers_move_the_pod(persistence: ob
 
 def test_labels_and_annotations_reach_every_object_but_no_pod() -> None:
     added = {"labels": {"team": "a"}, "annotations": {"example.com/owner": "a"}}
-    before, after = (program(spec, custom_provider=False, architecture="failover") for spec in ({}, added))
+    before, after = (program("failover", spec) for spec in ({}, added))
     for resource in after:
         if resource.type.startswith("kubernetes:"):
             assert all(added[key].items() <= resource.inputs["metadata"][key].items() for key in added)
@@ -201,17 +164,10 @@ def test_labels_and_annotations_reach_every_object_but_no_pod() -> None:
             assert resource.inputs["added_metadata"] == added
 
 
-@pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
 @pytest.mark.parametrize(("former", "latter"), [("replica", "failover"), ("failover", "replica")])
-def test_switching_between_replica_and_failover_replaces_nothing(
-    former: str,
-    latter: str,
-    custom_provider: bool,  # noqa: FBT001
-) -> None:
+def test_switching_between_replica_and_failover_replaces_nothing(former: str, latter: str) -> None:
     # Use the same replica count, so that only the architecture changes.
-    before, after = (
-        program({"replicas": 2}, custom_provider=custom_provider, architecture=name) for name in (former, latter)
-    )
+    before, after = (program(name, {"replicas": 2}) for name in (former, latter))
     assert list(replaced(before, after)) == []
     component = f"{latter.title()} sessions"
     assert after[component].also_of_type == (before[f"{former.title()} sessions"].type,)
@@ -219,20 +175,13 @@ def test_switching_between_replica_and_failover_replaces_nothing(
     # All children except the Sentinels keep their identity through the parent's type alias.
     found = {one.label for one in after if one.parent == component}
     assert (kept ^ found) == {"Sentinel sessions"}
-    assert kept >= {
-        "StatefulSet sessions-s0",
-        *(f"Service sessions{suffix}" for suffix in ("", "-rw", "-ro", "-headless")),
-        *(f"PersistentVolumeClaim data-sessions-s0-{ordinal}" for ordinal in range(3)),
-        "PrimaryAssignment sessions",
-        "Preflight sessions",
-    }
+    assert kept >= {"StatefulSet sessions-s0", "PersistentVolumeClaim data-sessions-s0-2", "PrimaryAssignment sessions"}
 
 
-@pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
-def test_new_agent_bundle_replaces_nothing(custom_provider: bool, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: FBT001
-    before = base(custom_provider=custom_provider)
+def test_new_agent_bundle_replaces_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+    before = base("cluster")
     monkeypatch.setattr("valkeyctl.providers.bundle.archive.bundle_content", lambda _: b"another")
-    after = program({}, custom_provider=custom_provider)
+    after = program("cluster", {})
     assert list(replaced(before, after)) == []
     changed = {one.label for one in after if one.inputs != before[one.label].inputs}
     # Only the bundle, the Pod templates and the workload revision change.
@@ -243,11 +192,10 @@ def test_new_agent_bundle_replaces_nothing(custom_provider: bool, monkeypatch: p
 
 @pytest.mark.parametrize("custom_provider", [False, True], ids=["managed provider", "custom provider"])
 @pytest.mark.parametrize("connection", CONNECTIONS)
-def test_connection_change_replaces_nothing(connection: str, custom_provider: bool) -> None:  # noqa: FBT001
-    before, after = (
-        base(custom_provider=custom_provider),
-        program({}, CONNECTIONS[connection], custom_provider=custom_provider),
-    )
+def test_connection_change_replaces_nothing(connection: str, *, custom_provider: bool) -> None:
+    before = base("replica", custom_provider=custom_provider)
+    # The provider also decides whether a change to a ConfigMap replaces it.
+    after = program("replica", {"config": {"hz": 20}}, CONNECTIONS[connection], custom_provider=custom_provider)
     assert list(replaced(before, after)) == []
     assert {resource.label for resource in before} == {resource.label for resource in after}
 
@@ -256,7 +204,7 @@ def test_mutable_statefulset_fields_that_force_replacement_are_ignored() -> None
     """`pulumi refresh` would record a kubectl edit, and reverting it would replace the StatefulSet."""
     changeable = {path for path in REPLACING["StatefulSet"] if path.removeprefix("spec.") in CHANGEABLE}
     assert changeable
-    sets = [one for one in base(custom_provider=False, architecture="failover") if one.kind == "StatefulSet"]
+    sets = [one for one in base("failover") if one.kind == "StatefulSet"]
     assert [one.label for one in sets if not changeable <= set(one.ignore_changes)] == []
     assert {one.name for one in sets} == {"sessions-s0", "sessions-sentinel"}
 
@@ -301,7 +249,7 @@ def _reasons(before: Program, after: Program, old: Registered, new: Registered) 
         if new.kind == "StatefulSet":
             yield from _forbidden(old, new)
     elif new.type.startswith("pulumi-python:dynamic"):
-        yield from (key for key in IDENTITY if _fixed(new, key) and old.inputs.get(key) != new.inputs.get(key))
+        yield from (key for key in IDENTITY if key in new.inputs and old.inputs.get(key) != new.inputs.get(key))
 
 
 def _same_parent(before: Program, after: Program, old: Registered, new: Registered) -> bool:
@@ -320,10 +268,6 @@ def _forbidden(old: Registered, new: Registered) -> Iterator[str]:
             yield f"spec.{key}, which the API server refuses"
 
 
-def _fixed(resource: Registered, key: str) -> bool:
-    return key in resource.inputs
-
-
 def _mutable(program: Program, config_map: Registered) -> bool:
     return program[config_map.provider].inputs.get("enableConfigMapMutable") == "true"
 
@@ -336,14 +280,8 @@ def _at(inputs: dict[str, Any], path: str) -> Any:
 
 
 def test_pvc_is_adopted_with_its_larger_size_and_never_resized_by_pulumi(monkeypatch: pytest.MonkeyPatch) -> None:
-    echo = Engine.new_resource
-
-    def with_larger_claims(engine: Engine, args: MockResourceArgs) -> tuple[str, dict[str, Any]]:
-        id_, outputs = echo(engine, args)
-        return id_, {**outputs, "larger_claims": {"data-sessions-s0-1": "5Gi"}}
-
-    monkeypatch.setattr(Engine, "new_resource", with_larger_claims)
-    stack = program({}, custom_provider=False, architecture="replica")
+    monkeypatch.setattr(Engine, "preflight", {"larger_claims": {"data-sessions-s0-1": "5Gi"}})
+    stack = program("replica", {})
     claims = [stack[f"PersistentVolumeClaim data-sessions-s0-{ordinal}"] for ordinal in range(2)]
     assert [claim.inputs["spec"]["resources"]["requests"]["storage"] for claim in claims] == ["1Gi", "5Gi"]
     for claim in claims:

@@ -17,10 +17,6 @@ REFERENCE = Path(__file__).parents[3] / "docs" / "reference"
 def test_reference_page_is_up_to_date() -> None:
     text = (REFERENCE / "stack-config.md").read_text()
     assert stack_config.page(text) == text
-
-
-def test_reference_page_has_every_generated_section() -> None:
-    text = (REFERENCE / "stack-config.md").read_text()
     assert sorted(re.findall(r"<!-- begin ([\w-]+) -->", text)) == sorted(stack_config.PARTS)
 
 

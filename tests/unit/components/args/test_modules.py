@@ -4,39 +4,26 @@ from typing import Any
 
 import pytest
 
-from tests.unit.components.manifests.test_customize import config_problems, program, template
-from valkey_components.args.cluster import ClusterArgs
-from valkey_components.args.defaults import INSTANCE_MODELS
+from tests.unit.components.manifests.test_customize import config_problems
+from tests.unit.components.recording import declare
 from valkey_components.args.modules import bundle_warning
-from valkey_components.config.render import start_input
 from valkeyctl.operations.output.preview import describe_config_changes
 
 JSON, SEARCH = "/usr/lib/valkey/libjson.so", "/opt/modules/libsearch.so"
 
 
-@pytest.mark.parametrize("architecture", INSTANCE_MODELS)
+@pytest.mark.parametrize("architecture", ["cluster", "replica"])
 def test_modules_and_their_settings_are_loaded_at_start(architecture: str) -> None:
     modules = [{"path": JSON}, {"path": SEARCH, "args": ['a "b"', 4, True]}]
-    result = program(architecture, modules=modules, config={"search.reader-threads": 2})
+    result = declare(architecture, modules=modules, config={"search.reader-threads": 2})
     files = result["ConfigMap sessions-config"].inputs["data"]
     assert f'loadmodule "{JSON}"\nloadmodule "{SEARCH}" "a \\"b\\"" "4" "yes"\n' in files["valkey.conf"]
     assert 'search.reader-threads "2"\n' in files["valkey.conf"]
     assert "search" not in files["live.conf"]
-    assert template(result) != template(program(architecture))
+    assert result.template() != declare(architecture).template()
     (assignment,) = (*result.of("SlotAssignment"), *result.of("PrimaryAssignment"))
     assert assignment.inputs["modules"] == [JSON, SEARCH]
     assert result["Preflight sessions"].inputs["start"]["modules"] == [[JSON], [SEARCH, 'a "b"', "4", "yes"]]
-
-
-def test_dry_run_skips_modules_if_one_is_on_an_added_volume() -> None:
-    result = program(
-        modules=[{"path": SEARCH}],
-        config={"search.reader-threads": 2, "databases": 4},
-        containers=[{"name": "server", "volumeMounts": [{"name": "modules", "mountPath": "/opt/modules"}]}],
-        volumes=[{"name": "modules", "emptyDir": {}}],
-    )
-    start = result["Preflight sessions"].inputs["start"]
-    assert (start["settings"], start.get("modules")) == ({"databases": "4"}, None)
 
 
 @pytest.mark.parametrize(
@@ -74,15 +61,14 @@ def test_preview_says_that_an_unloaded_module_must_have_no_keys() -> None:
 @pytest.mark.parametrize(
     "spec",
     [
+        {"modules": [{"path": "/extra/libexample.so"}], "config": {"example.threads": 2}},
         {"modules": [{"path": "/usr/lib/valkey/libexample.so", "args": ["config", "/extra/example.conf"]}]},
         {"modules": [{"path": "/usr/lib/valkey/libexample.so"}], "config": {"example.ca-path": "/extra/ca.crt"}},
     ],
-    ids=["argument", "setting"],
+    ids=["module", "argument", "setting"],
 )
-def test_dry_run_skips_modules_that_read_a_file_on_an_added_volume(spec: dict[str, object]) -> None:
+def test_dry_run_skips_modules_that_read_a_file_on_an_added_volume(spec: dict[str, Any]) -> None:
     server = {"name": "server", "volumeMounts": [{"name": "extra", "mountPath": "/extra"}]}
-    start = start_input(ClusterArgs.model_validate({**spec, "containers": [server]}))
-    assert start is not None
-    assert start.get("lacks_modules")
-    assert "modules" not in start
-    assert "example.ca-path" not in start["settings"]
+    config = {**spec.get("config", {}), "databases": 4}
+    start = declare("cluster", **spec | {"config": config}, containers=[server])["Preflight sessions"].inputs["start"]
+    assert (start["lacks_modules"], start["settings"], start.get("modules")) == (True, {"databases": "4"}, None)

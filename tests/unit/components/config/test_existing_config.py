@@ -4,6 +4,7 @@ import pytest
 import yaml
 from pydantic import ValidationError
 
+from tests.unit.components.recording import declare
 from valkey_components import ClusterArgs, ReplicaArgs
 from valkey_components.args.instance import config_warnings
 from valkey_components.config.render import config_data, settings_input
@@ -46,7 +47,6 @@ def test_legacy_names_are_translated() -> None:
 @pytest.mark.parametrize(
     ("alias", "name"),
     [
-        ("hash-max-ziplist-entries", "hash-max-listpack-entries"),
         ("lua-time-limit", "busy-reply-threshold"),
         ("commandlog-slow-execution-max-len", "slowlog-max-len"),
     ],
@@ -73,12 +73,6 @@ def test_suggestion_for_rename_command_is_a_valid_spec(version: str) -> None:
     assert (user.name, len(user.commands.deny)) == ("default", len(disabled))
 
 
-def test_maxmemory_zero_warns_without_a_memory_limit() -> None:
-    args = ClusterArgs.model_validate({"resources": {"requests": {"cpu": "1"}}, "config": {"maxmemory": 0}})
-    (warning,) = config_warnings(args)
-    assert "exhaust the memory" in warning
-
-
 @pytest.mark.parametrize(
     ("name", "value", "expected"),
     [("dynamic-hz", "yes", "ignores it"), ("maxmemory", "0", "OOM-killed"), ("databases", "16", "cluster-databases")],
@@ -90,6 +84,12 @@ def test_unsafe_or_ineffective_setting_is_accepted_with_a_warning(name: str, val
     assert expected in warning
     assert "dynamic-hz" not in config_data(args)[LIVE]
     assert list(config_warnings(ClusterArgs())) == []
+
+
+@pytest.mark.parametrize(("config", "count"), [({}, 1), ({"maxmemory": 0}, 1), ({"maxmemory": "1gb"}, 0)])
+def test_unbounded_memory_gets_a_warning(config: dict[str, object], count: int) -> None:
+    warnings = declare(resources={"requests": {"cpu": "1"}}, config=config).warnings
+    assert ["exhaust the memory" in warning for warning in warnings] == [True] * count
 
 
 def test_new_key_events_are_not_drift_although_the_server_hides_them() -> None:

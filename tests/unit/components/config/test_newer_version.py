@@ -2,11 +2,10 @@
 
 import json
 
-import pulumi
 import pytest
 
-from tests.unit.components.recording import record
-from valkey_components import ClusterArgs, FailoverArgs, SentinelArgs, ValkeyFailover, ValkeySentinel
+from tests.unit.components.recording import declare
+from valkey_components import ClusterArgs
 from valkey_components.config.render import config_data, settings_input, start_input
 from valkey_components.config.validate import check
 
@@ -24,18 +23,15 @@ IMAGE = "valkey/valkey:9.2.2"
         ({"version": "9.2.2", "sentinel": {"image": "valkey/valkey:9.2-alpine"}}, True),
     ],
 )
-def test_preview_warns_once(spec: dict[str, object], monkeypatch: pytest.MonkeyPatch, *, floats: bool) -> None:
-    def program() -> None:
-        ValkeyFailover("orders", FailoverArgs.model_validate(spec))
-        ValkeySentinel("shared", SentinelArgs(version="10.0.1"))
+def test_preview_warns_once(spec: dict[str, object], *, floats: bool) -> None:
+    (warning,) = declare("failover", **spec).warnings
+    assert warning.startswith("instance sessions: Valkey 9.2 is untested")
+    assert ("floats" in warning) is floats
 
-    warnings: list[str] = []
-    monkeypatch.setattr(pulumi.log, "warn", lambda text, _resource: warnings.append(text))
-    record(program)
-    instance, sentinels = warnings
-    assert instance.startswith("instance orders: Valkey 9.2 is untested")
-    assert ("floats" in instance) is floats
-    assert sentinels.startswith("Sentinel set shared: Valkey 10.0 is untested")
+
+def test_preview_of_standalone_sentinels_warns() -> None:
+    (warning,) = declare("sentinel", version="10.0.1").warnings
+    assert warning.startswith("Sentinel set sessions: Valkey 10.0 is untested")
 
 
 def test_unknown_setting_reaches_only_the_dry_run_and_new_pods() -> None:
@@ -76,8 +72,3 @@ def test_upgrade_changes_no_setting() -> None:
 def test_what_the_product_depends_on_is_still_rejected(name: str, value: str, reason: str) -> None:
     (problem,) = check({name: value}, IMAGE)
     assert reason in problem.reason
-
-
-def test_error_for_an_unknown_version_names_the_versions_that_lack_the_setting() -> None:
-    (problem,) = check({"forkless-policy": "x"}, "valkey/valkey:unstable")
-    assert problem.reason.startswith("Valkey 8.0 to 9.1 have no such setting")

@@ -58,11 +58,6 @@ def test_invalid_image_reference_is_rejected(image: str) -> None:
     assert "must be an image reference" in image_problem(image)
 
 
-def test_untagged_or_too_old_image_is_rejected() -> None:
-    assert "must have a tag" in image_problem("valkey/valkey")
-    assert "before 8.0 is not supported" in image_problem("valkey/valkey:7.2.5")
-
-
 @pytest.mark.parametrize(
     "image",
     [

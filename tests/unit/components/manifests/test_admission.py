@@ -2,13 +2,13 @@
 
 import pytest
 
-from tests.unit.components.args.test_scheduling import program
+from tests.unit.components.recording import declare
 
 KINDS = ("ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding")
 
 
 def test_policies_are_optional_and_replace_no_pod() -> None:
-    before, after = program("failover"), program("failover", agent={"admissionPolicy": True})
+    before, after = declare("failover"), declare("failover", agent={"admissionPolicy": True})
     assert [one for one in before if one.kind in KINDS] == []
     assert before["StatefulSet sessions-s0"].inputs == after["StatefulSet sessions-s0"].inputs
 
@@ -18,7 +18,7 @@ def test_policies_are_optional_and_replace_no_pod() -> None:
     [("cluster", {"pods", "secrets"}), ("replica", {"pods", "secrets", "endpointslices"})],
 )
 def test_each_policy_is_bound_and_applies_only_to_the_agents(architecture: str, resources: set[str]) -> None:
-    result = program(architecture, agent={"admissionPolicy": True})
+    result = declare(architecture, agent={"admissionPolicy": True})
     names = {f"valkey.valkey.sessions.{resource}" for resource in resources}
     policies, bindings = map(result.of, KINDS)
     assert {one.inputs["metadata"]["name"] for one in policies} == names

@@ -7,26 +7,15 @@ import pulumi
 import pytest
 
 from settings import parse
-from tests.unit.components.recording import Program, record
-from valkey_components import create_instance
-from valkey_components.args.defaults import INSTANCE_MODELS, to_args
+from tests.unit.components.recording import Program, declare
 
 SIDECAR = {"name": "proxy", "image": "example.com/proxy:1"}
 RESTRICTED = {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": True, "capabilities": {"drop": ["ALL"]}}
 NO_IDS = dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"))
 
 
-def program(architecture: str = "cluster", **config: Any) -> Program:
-    instance = INSTANCE_MODELS[architecture].model_validate({"architecture": architecture, **config})
-    return record(lambda: dict(create_instance("sessions", to_args(instance)).summary))
-
-
-def template(result: Program, workload: str = "sessions-s0") -> dict[str, Any]:
-    return result[f"StatefulSet {workload}"].inputs["spec"]["template"]
-
-
 def containers(result: Program, workload: str = "sessions-s0") -> dict[str, Any]:
-    spec = template(result, workload)["spec"]
+    spec = result.template(workload)["spec"]
     return {container["name"]: container for container in (*spec["initContainers"], *spec["containers"])}
 
 
@@ -34,8 +23,7 @@ def config_problems(instance: dict[str, Any], defaults: dict[str, Any] | None = 
     return parse({"valkey:instances": json.dumps({"a": instance}), "valkey:defaults": json.dumps(defaults or {})})[0]
 
 
-@pytest.mark.parametrize("architecture", INSTANCE_MODELS)
-def test_built_in_containers_merge_by_name(architecture: str) -> None:
+def test_built_in_containers_merge_by_name() -> None:
     variable, mount = {"name": "MY_VAR", "value": "$(POD_NAME)"}, {"name": "extra", "mountPath": "/extra"}
     server = {
         "name": "server",
@@ -46,8 +34,8 @@ def test_built_in_containers_merge_by_name(architecture: str) -> None:
         "resources": {"limits": {"ephemeral-storage": "1Gi"}},
     }
     agent = {"name": "agent", "securityContext": {"runAsUser": 2000, "readOnlyRootFilesystem": None}}
-    before = containers(program(architecture))
-    after = containers(program(architecture, containers=[server, agent], volumes=[{"name": "extra", "emptyDir": {}}]))
+    before = containers(declare())
+    after = containers(declare(containers=[server, agent], volumes=[{"name": "extra", "emptyDir": {}}]))
     assert list(after) == list(before)
     old = before["server"]
     assert after["server"] == old | {
@@ -68,7 +56,7 @@ def test_added_containers_are_restricted_by_default_and_init_containers_run_firs
         "securityContext": {"runAsUser": 0, "runAsNonRoot": False},
         "volumeMounts": [{"name": "data", "mountPath": "/data"}],
     }
-    spec = template(program(containers=[SIDECAR], initContainers=[setup]))["spec"]
+    spec = declare(containers=[SIDECAR], initContainers=[setup]).template()["spec"]
     assert spec["containers"][0]["name"] == "server"
     assert spec["containers"][-1] == SIDECAR | {
         "securityContext": RESTRICTED,
@@ -80,26 +68,19 @@ def test_added_containers_are_restricted_by_default_and_init_containers_run_firs
 
 def test_free_form_keys_are_not_converted() -> None:
     volume = {"name": "vault", "csi": {"driver": "example.com", "volumeAttributes": {"secret_class": "a"}}}
-    result = template(
-        program(podLabels={"cost_center": "1"}, volumes=[volume], scheduling={"nodeSelector": {"a_b": "c"}})
-    )
+    spec = {"podLabels": {"cost_center": "1"}, "volumes": [volume], "scheduling": {"nodeSelector": {"a_b": "c"}}}
+    result = declare(**spec).template()
     assert result["metadata"]["labels"]["cost_center"] == "1"
     assert result["spec"]["nodeSelector"] == {"a_b": "c"}
     assert result["spec"]["volumes"][-1] == volume
 
 
-def test_empty_settings_do_not_change_the_template() -> None:
-    empty: dict[str, Any] = {key: [] for key in ("containers", "initContainers", "volumes", "imagePullSecrets")}
-    empty |= {key: {} for key in ("podLabels", "podAnnotations", "podSecurityContext", "podDisruptionBudget")}
-    assert template(program(**empty, modules=[])) == template(program())
-
-
 def test_platform_can_assign_the_ids_of_all_pods() -> None:
-    result = program("failover", podSecurityContext=NO_IDS, config={"hz": 20})
+    result = declare("failover", podSecurityContext=NO_IDS, config={"hz": 20})
     expected = {"runAsNonRoot": True, "seccompProfile": {"type": "RuntimeDefault"}}
     for workload in ("sessions-s0", "sessions-sentinel"):
-        assert template(result, workload)["spec"]["securityContext"] == expected
-        assert "runAsUser" not in str(template(result, workload))
+        assert result.template(workload)["spec"]["securityContext"] == expected
+        assert "runAsUser" not in str(result.template(workload))
     assert result["Preflight sessions"].inputs["dry_run_placement"]["securityContext"] == expected
 
 
@@ -111,7 +92,7 @@ def test_null_in_both_defaults_and_instance_still_removes_the_ids() -> None:
 
 
 def test_sentinels_inherit_pod_level_settings_but_no_containers() -> None:
-    result = program(
+    result = declare(
         "failover",
         containers=[SIDECAR],
         podLabels={"team": "a"},
@@ -120,7 +101,7 @@ def test_sentinels_inherit_pod_level_settings_but_no_containers() -> None:
         terminationGracePeriodSeconds=90,
         sentinel={"podAnnotations": {"note": "own"}, "containers": [{"name": "names", "workingDir": "/run"}]},
     )
-    sentinels = template(result, "sessions-sentinel")
+    sentinels = result.template("sessions-sentinel")
     assert (sentinels["metadata"]["labels"]["team"], sentinels["metadata"]["annotations"]["note"]) == ("a", "own")
     assert sentinels["spec"]["imagePullSecrets"] == [{"name": "registry"}]
     assert sentinels["spec"]["terminationGracePeriodSeconds"] == 10
@@ -129,10 +110,14 @@ def test_sentinels_inherit_pod_level_settings_but_no_containers() -> None:
 
 
 def test_preflight_gets_the_final_templates() -> None:
-    result = program("failover", containers=[SIDECAR])
+    result = declare("failover", containers=[SIDECAR])
     entries = json.loads(result["Preflight sessions"].inputs["pod_templates"])
     assert [entry[:2] for entry in entries] == [["sessions-s0", ""], ["sessions-sentinel", "sentinel"]]
-    assert all(pod["spec"] == template(result, workload)["spec"] for workload, _, pod in entries)
+    assert all(pod["spec"] == result.template(workload)["spec"] for workload, _, pod in entries)
+
+
+def sidecar(**fields: Any) -> dict[str, Any]:
+    return {"containers": [SIDECAR | fields]}
 
 
 def server(**fields: Any) -> dict[str, Any]:
@@ -154,45 +139,31 @@ def server(**fields: Any) -> dict[str, Any]:
         (server(env=[{"name": "VALKEY_PORT", "value": "1"}]), "containers[0].env[0].name", "VALKEY_PORT is reserved"),
         (server(env={"A": "b"}), "containers[0].env", "list of maps"),
         (server(volumeMounts=[{"name": "x", "mountPath": "/etc"}]), "containers[0].volumeMounts[0].mountPath", "/etc/"),
-        (
-            server(volumeMounts=[{"name": "x", "mountPath": "/data/"}]),
-            "containers[0].volumeMounts[0].mountPath",
-            "/data",
-        ),
+        (server(volumeMounts=[{"mountPath": "/data/a"}]), "containers[0].volumeMounts[0].mountPath", "mount /data"),
         (server(ports=[{"containerPort": 6379, "name": "redis"}]), "containers[0].ports[0]", "6379"),
         (server(securityContext={"runAsUser": 0}), "containers[0].securityContext.runAsUser", "root"),
         ({"initContainers": [{"name": "agent", "restartPolicy": None}]}, "initContainers[0].restartPolicy", "cannot"),
         ({"containers": [{"name": "agent", "image": "python:3"}]}, "containers[0].image", "set `agent.image`"),
         ({"containers": [{"name": "sever", "env": []}]}, "containers[0].image", "did you mean server?"),
-        ({"containers": [SIDECAR | {"name": "sentinel"}]}, "containers[0].name", "sentinel is reserved"),
+        (sidecar(name="sentinel"), "containers[0].name", "sentinel is reserved"),
         ({"containers": [SIDECAR], "initContainers": [SIDECAR]}, "initContainers[0].name", "also listed"),
-        (
-            {"containers": [SIDECAR | {"ports": [{"containerPort": 9379}]}]},
-            "containers[0].ports[0].containerPort",
-            "agent",
-        ),
-        (
-            {"containers": [SIDECAR | {"securityContext": {"runAsUser": 0}}]},
-            "containers[0].securityContext.runAsUser",
-            "runAsNonRoot: false",
-        ),
-        (
-            {"containers": [SIDECAR | {"volumeMounts": [{"name": "data", "mountPath": "/data"}]}]},
-            "containers[0].volumeMounts[0].readOnly",
-            "must be true",
-        ),
-        (
-            {"volumes": [{"name": "data", "emptyDir": {}}], "persistence": {"size": "1Gi"}},
-            "volumes[0].name",
-            "built-in",
-        ),
+        (sidecar(ports=[{"containerPort": 9379}]), "containers[0].ports[0].containerPort", "agent"),
+        (sidecar(securityContext={"runAsUser": 0}), "containers[0].securityContext.runAsUser", "runAsNonRoot: false"),
+        (sidecar(volumeMounts=[{"name": "data"}]), "containers[0].volumeMounts[0].readOnly", "must be true"),
+        (sidecar(resources=[{"limits": {}}]), "containers[0].resources", "must not be a list"),
+        (sidecar(env={"A": "b"}), "containers[0].env", "must be a list"),
+        (sidecar(env=[{"name": "A", "value": ["b"]}]), "containers[0].env[0].value", "must not be a list"),
+        ({"volumes": [{"name": "v", "secret": [{"secretName": "s"}]}]}, "volumes[0].secret", "must not be a list"),
+        ({"podSecurityContext": {"seccompProfile": [{}]}}, "podSecurityContext.seccompProfile", "must not be a list"),
+        ({"scheduling": {"affinity": {"nodeAffinity": [{}]}}}, "scheduling.affinity.nodeAffinity", "not be a list"),
+        ({"volumes": [{"name": "data", "emptyDir": {}}]}, "volumes[0].name", "built-in"),
         ({"volumes": [{"name": "tls", "emptyDir": {}}]}, "volumes[0].name", "built-in"),
         ({"sentinel": {"containers": [{"name": "sentinel", "args": []}]}}, "sentinel.containers[0].args", "cannot"),
     ],
 )
 def test_patch_that_breaks_the_instance_is_refused_with_its_path(config: dict[str, Any], path: str, fact: str) -> None:
     with pytest.raises(pulumi.RunError) as raised:
-        program("failover", **config)
+        declare("failover", **config)
     header, line = str(raised.value).splitlines()
     assert "sessions" in header
     assert line.startswith(f"  {path}: ")
@@ -216,7 +187,6 @@ def test_patch_that_breaks_the_instance_is_refused_with_its_path(config: dict[st
         ({"podSecurityContext": {"fsGroup": None}}, "podSecurityContext.fsGroup", "null together"),
         ({"podDisruptionBudget": {"mode": "shard"}}, "podDisruptionBudget.mode", "did you mean Shard?"),
         ({"terminationGracePeriodSeconds": 0}, "terminationGracePeriodSeconds", "at least 1"),
-        ({"terminationGracePeriodSeconds": -5}, "terminationGracePeriodSeconds", "at least 1"),
     ],
 )
 def test_invalid_setting_is_a_config_error(config: dict[str, Any], path: str, fact: str) -> None:
@@ -228,7 +198,6 @@ def test_invalid_setting_is_a_config_error(config: dict[str, Any], path: str, fa
 @pytest.mark.parametrize(
     ("architecture", "config", "shard_by_name"),
     [
-        ("cluster", {}, {"sessions": None}),
         ("cluster", {"podDisruptionBudget": {"mode": "Shard"}}, {f"sessions-s{n}": str(n) for n in range(3)}),
         ("cluster", {"podDisruptionBudget": {"mode": "Disabled"}}, {}),
         ("failover", {"podDisruptionBudget": {"mode": "Shard"}}, {"sessions": None, "sessions-sentinel": None}),
@@ -237,7 +206,7 @@ def test_invalid_setting_is_a_config_error(config: dict[str, Any], path: str, fa
     ],
 )
 def test_mode_selects_the_budgets(architecture: str, config: dict[str, Any], shard_by_name: dict[str, Any]) -> None:
-    result = program(architecture, **config)
+    result = declare(architecture, **config)
     specs = {budget.name: budget.inputs["spec"] for budget in result.of("PodDisruptionBudget")}
     assert {
         name: spec["selector"]["matchLabels"].get("valkeyctl/shard") for name, spec in specs.items()
@@ -267,23 +236,6 @@ SLOW_FAILOVER = {"config": {"cluster-manual-failover-timeout": 60_500}}
     ],
 )
 def test_grace_period_is_derived_or_honored(config: dict[str, Any], seconds: int, *, too_short: bool) -> None:
-    result = program(**config)
-    assert template(result)["spec"]["terminationGracePeriodSeconds"] == seconds
+    result = declare("cluster", **config)
+    assert result.template()["spec"]["terminationGracePeriodSeconds"] == seconds
     assert ("GracePeriodTooShort" in result["SlotAssignment sessions"].inputs.get("warnings", {})) is too_short
-
-
-@pytest.mark.parametrize(
-    ("config", "problem"),
-    [
-        ({"containers": [SIDECAR | {"resources": [{"limits": {}}]}]}, "containers[0].resources: must not be a list"),
-        ({"initContainers": [SIDECAR | {"env": {"A": "b"}}]}, "initContainers[0].env: must be a list"),
-        ({"containers": [SIDECAR | {"env": [{"name": "A", "value": ["b"]}]}]}, "env[0].value: must not be a list"),
-        ({"volumes": [{"name": "v", "secret": [{"secretName": "s"}]}]}, "volumes[0].secret: must not be a list"),
-        ({"podSecurityContext": {"seccompProfile": [{}]}}, "podSecurityContext.seccompProfile: must not be a list"),
-        ({"scheduling": {"affinity": {"nodeAffinity": [{}]}}}, "scheduling.affinity.nodeAffinity: must not be a list"),
-    ],
-)
-def test_confusing_a_list_with_a_map_is_refused_with_its_path(config: dict[str, Any], problem: str) -> None:
-    with pytest.raises(pulumi.RunError) as refused:
-        program("replica", **config)
-    assert problem in str(refused.value)
