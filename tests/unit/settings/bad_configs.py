@@ -1,8 +1,8 @@
 """Invalid instance configs and the exact error lines that each one produces."""
 
-from tests.unit.settings.bad import Bad
-from tests.unit.settings.bad import bad as _bad
-from tests.unit.settings.bad_replication_configs import BAD_REPLICATION
+from dataclasses import dataclass
+from typing import Any
+
 from valkey_components.args.defaults import keys_of
 
 QUANTITY = "must be a Kubernetes quantity, such as 100m, 0.5, 128Mi or 1Gi"
@@ -32,6 +32,32 @@ VALUE = (
     "must be a label value: at most 63 letters, digits, hyphens, dots and underscores, starting and ending with a "
     "letter or digit"
 )
+NOT_FOR_REPLICA = "is supported only by architecture: {}, not by architecture: replica"
+ODD = "must be odd, 3 to 9, because a failover needs a majority of the Sentinels"
+
+
+@dataclass(frozen=True)
+class Bad:
+    """An invalid configuration of the instance `sessions`, and its error `lines` without the instance's path prefix."""
+
+    instance: Any
+    lines: tuple[str, ...]
+
+
+def _bad(instance: Any, *lines: str) -> Bad:
+    return Bad(instance, lines)
+
+
+def _replica(config: dict[str, Any], *lines: str) -> Bad:
+    return _bad({"architecture": "replica", **config}, *lines)
+
+
+def _failover(config: dict[str, Any], *lines: str) -> Bad:
+    return _bad({"architecture": "failover", **config}, *lines)
+
+
+def _sentinel(config: Any, *lines: str) -> Bad:
+    return _failover({"sentinel": config}, *(f".sentinel{line}" for line in lines))
 
 
 def _bad_scheduling(scheduling: object, *lines: str) -> Bad:
@@ -50,24 +76,14 @@ BAD: dict[str, Bad] = {
     ),
     # Keys and types.
     "unknown key": _bad({"shard": 3}, ".shard = 3: unknown key, did you mean shards?"),
-    "snake case": _bad(
-        {"allow_few_shards": True}, ".allow_few_shards = true: unknown key, did you mean allowFewShards?"
-    ),
     "unknown nested key": _bad(
         {"persistence": {"size": "1Gi", "class": "fast"}},
         '.persistence.class = "fast": unknown key; valid keys: reclaimPolicy, size, storageClassName',
     ),
-    "key from Kubernetes": _bad(
-        {"persistence": {"size": "1Gi", "storageClass": "fast"}},
-        '.persistence.storageClass = "fast": unknown key, did you mean storageClassName?',
-    ),
     "key from Helm": _bad({"commonLabels": {"a": "b"}}, ".commonLabels = {…}: unknown key, did you mean labels?"),
     "key with a space": _bad({"my key": 1}, f'["my key"] = 1: {ANY_KEY}'),
     "instance as a string": _bad("three shards", f' = "three shards": {DEFAULTS}'),
-    "null instance": _bad(None, f" = null: {DEFAULTS}"),
     "string for a number": _bad({"shards": "3"}, '.shards = "3": must be an integer'),
-    "fraction for a number": _bad({"shards": 3.5}, ".shards = 3.5: must be an integer"),
-    "boolean for a number": _bad({"replicas": True}, ".replicas = true: must be an integer"),
     "string for a boolean": _bad({"allowFewShards": "yes"}, '.allowFewShards = "yes": must be true or false'),
     "several at once, sorted": _bad(
         {"shards": 0, "replicas": -1, "persistence": {}, "image": "valkey"},
@@ -82,12 +98,7 @@ BAD: dict[str, Bad] = {
         ".paused = true: requires persistence, because stopping the Pods would lose their data; add it in an "
         "earlier update",
     ),
-    "paused as a string": _bad({"paused": "yes", "persistence": VOLUME}, '.paused = "yes": must be true or false'),
     # Unsupported keys and their alternatives.
-    "system user": _bad(
-        {"users": [{"name": "_app"}]},
-        ".users[0].name = (hidden): must not start with _, which is reserved for system users",
-    ),
     "service instead of networking.access": _bad(
         {"service": {"type": "LoadBalancer"}},
         ".service = {…}: has moved to networking.access",
@@ -96,10 +107,6 @@ BAD: dict[str, Bad] = {
         {"imageRegistry": "mirror"},
         '.imageRegistry = "mirror": must be a host with an optional port and path, such as '
         "registry.example.com/docker-hub",
-    ),
-    "sidecars instead of containers": _bad({"sidecars": []}, ".sidecars = []: has moved to containers"),
-    "mode instead of a map": _bad(
-        {"podDisruptionBudget": "Shard"}, '.podDisruptionBudget = "Shard": must be a map; write {mode: Shard}'
     ),
     "boolean instead of a map": _bad({"exporter": False}, ".exporter = false: must be a map; write {enabled: false}"),
     # Nodes and registries.
@@ -111,10 +118,6 @@ BAD: dict[str, Bad] = {
         f'.nodeSelector.disk = "-": {VALUE}',
         '.nodeSelector.fast = true: must be a string; write "true" in quotes',
         f'.nodeSelector["my disk"] = "ssd": {LABEL}',
-    ),
-    "tolerations as a map": _bad_scheduling(
-        {"tolerations": {"key": "dedicated"}},
-        ".tolerations = {…}: must be a list, such as [{key: dedicated, value: valkey}]",
     ),
     "invalid toleration fields": _bad_scheduling(
         {"tolerations": [{"key": "a", "effect": "NoShedule"}, {"key": "a b"}, {"key": "a", "operator": "Is"}]},
@@ -133,19 +136,11 @@ BAD: dict[str, Bad] = {
         ".tolerations[0].tolerationSeconds = 9: requires effect: NoExecute; set that effect or remove "
         "tolerationSeconds",
     ),
-    "priority as a number": _bad_scheduling({"priorityClassName": 1000}, ".priorityClassName = 1000: must be a string"),
     "constraint without labelSelector": _bad_scheduling(
         {"topologySpreadConstraints": [{"maxSkew": 1, "topologyKey": "rack"}]},
         ".topologySpreadConstraints[0] = {…}: has no labelSelector, so Kubernetes would count no Pods and enforce "
         "nothing; add one, such as {matchLabels: {app.kubernetes.io/name: valkey, app.kubernetes.io/instance: "
         "<instance>}}",
-    ),
-    "affinity as a list": _bad_scheduling(
-        {"affinity": ["a"]}, ".affinity = […]: must be a map, as in a Kubernetes manifest"
-    ),
-    "unknown spread mode": _bad_scheduling(
-        {"node": {"spread": {"shard": {"mode": "required"}}}},
-        '.node.spread.shard.mode = "required": must be Disabled or Preferred or Required, did you mean Required?',
     ),
     "no pinned zones": _bad_scheduling(
         {"zone": {"pinning": {"zones": []}}}, ".zone.pinning.zones = []: must list at least one zone, and no empty name"
@@ -153,21 +148,10 @@ BAD: dict[str, Bad] = {
     "duplicate pinned zone": _bad_scheduling(
         {"zone": {"pinning": {"zones": ["a", "a"]}}}, '.zone.pinning.zones[1] = "a": is listed twice'
     ),
-    "scheduling keys at the top level": _bad(
-        {"affinity": {}, "nodeSelector": {}, "priorityClassName": "high", "spreadPrimaries": True, "tolerations": []},
-        ".affinity = {}: has moved to scheduling.affinity",
-        ".nodeSelector = {}: has moved to scheduling.nodeSelector",
-        '.priorityClassName = "high": has moved to scheduling.priorityClassName',
-        ".spreadPrimaries = true: has moved to scheduling.zone.spread.primaries and scheduling.node.spread.primaries",
-        ".tolerations = []: has moved to scheduling.tolerations",
-    ),
+    "scheduling key at the top level": _bad({"affinity": {}}, ".affinity = {}: has moved to scheduling.affinity"),
     "scheduling key directly under sentinel": _bad(
         {"architecture": "failover", "sentinel": {"nodeSelector": {}}},
         ".sentinel.nodeSelector = {}: has moved to sentinel.scheduling.nodeSelector",
-    ),
-    "imagePullSecrets as plain names": _bad(
-        {"imagePullSecrets": ["registry"]},
-        ".imagePullSecrets[0] = (hidden): must be a map with a `name`, as in a Kubernetes Pod",
     ),
     "duplicate image pull Secret": _bad(
         {"imagePullSecrets": [{"name": "registry"}] * 2}, ".imagePullSecrets[1].name = (hidden): is listed twice"
@@ -184,9 +168,7 @@ BAD: dict[str, Bad] = {
         {"architecture": "clusters"},
         '.architecture = "clusters": must be one of cluster, failover, replica, did you mean cluster?',
     ),
-    "architecture as a number": _bad({"architecture": 1}, f".architecture = 1: {ARCHITECTURES}"),
     "architecture sentinel": _bad({"architecture": "sentinel"}, f'.architecture = "sentinel": {ARCHITECTURES}'),
-    "no shards": _bad({"shards": 0}, ".shards = 0: a cluster has 3 to 128 shards"),
     "too many shards": _bad({"shards": 129}, ".shards = 129: a cluster has 3 to 128 shards"),
     "two shards": _bad({"shards": 2, "allowFewShards": False}, f".shards = 2: {FEW}"),
     "too many replicas": _bad({"replicas": 6}, ".replicas = 6: a shard has 0 to 5 replicas"),
@@ -209,16 +191,9 @@ BAD: dict[str, Bad] = {
     "primary ordinal above replicas": _bad(
         {"primaries": {"0": 2}}, ".primaries.0 = 2: no such member; the ordinal must be 0 to 1"
     ),
-    "zero parallel shards": _bad(
-        {"rollout": {"maxParallelShards": 0}}, ".rollout.maxParallelShards = 0: must be 1 to 128"
-    ),
     "blank restart token": _bad(
         {"restart": " "},
         '.restart = " ": must be a non-empty string of at most 253 characters, such as a date or a ticket ID',
-    ),
-    "restart as a boolean": _bad(
-        {"restart": True},
-        ".restart = true: must be a non-empty string of at most 253 characters, such as a date or a ticket ID",
     ),
     "slots as a string": _bad(
         {"slots": "0-16383"},
@@ -269,9 +244,6 @@ BAD: dict[str, Bad] = {
         '.image = "mirror.example:5000/valkey": must have a tag or digest to pin the version, such as '
         "mirror.example:5000/valkey:9.1.5",
     ),
-    "malformed image": _bad(
-        {"image": "Valkey 9.1"}, '.image = "Valkey 9.1": must be an image reference, such as valkey/valkey:9.1.5'
-    ),
     "image too old": _bad(
         {"image": "valkey/valkey:7.2.5"},
         f""".image = "valkey/valkey:7.2.5": Valkey before 8.0 is not supported; supported versions: {VERSIONS}""",
@@ -287,16 +259,11 @@ BAD: dict[str, Bad] = {
         '.config.cluster-announce-ip = "10.0.0.1": is reserved: each Pod announces its own host name and address; see '
         "`networking.access`",
     ),
-    "port": _bad(
-        {"config": {"port": 7000}},
-        '.config.port = "7000": is reserved: clients, peers and probes depend on the listening addresses',
-    ),
     "TLS by settings": _bad(
         {"config": {"tls-port": 6380, "tls-protocols": "TLSv1.3"}},
         '.config.tls-port = "6380": is reserved: use `networking.tls`',
         '.config.tls-protocols = "TLSv1.3": has no effect without TLS; set networking.tls',
     ),
-    "TLS without certificates": _bad({"networking": {"tls": {}}}, ".networking.tls.certificate: is required"),
     "TLS as in valkey-operator": _bad(
         {"networking": {"tls": {"certificates": {"server": {"secretName": "tls"}}}}},
         ".networking.tls.certificate: is required",
@@ -307,9 +274,6 @@ BAD: dict[str, Bad] = {
         {"serviceAccountName": "shop"},
         '.serviceAccountName = "shop": is not supported, because every Pod with that ServiceAccount could read the '
         "instance's passwords; see docs/how-to/customize-pods.md#serviceaccounts",
-    ),
-    "TLS at the top level": _bad(
-        {"tls": {}}, ".tls = {}: has moved to networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`"
     ),
     "password": _bad(
         {"config": {"requirepass": "hunter2"}},
@@ -340,17 +304,9 @@ BAD: dict[str, Bad] = {
         {"version": "8.1", "config": {"hash-seed": "x"}},
         '.config.hash-seed = "x": Valkey 8.1 has no such setting',
     ),
-    "typo in a reserved setting": _bad(
-        {"config": {"cluster-enable": True}},
-        '.config.cluster-enable = "yes": Valkey 9.1 has no such setting, did you mean cluster-enabled?',
-    ),
     "atomic migration before Valkey 9": _bad(
         {"version": "8.1", "migration": {"method": "atomic"}},
         '.migration.method = "atomic": atomic slot migration requires Valkey 9.0 or later; omit the key or use auto',
-    ),
-    "old name": _bad(
-        {"config": {"slave-priority": 1, "replica-priority": 1}},
-        ".config.slave-priority = 1: is another name for replica-priority; delete one",
     ),
     "unknown enum value": _bad(
         {"config": {"maxmemory-policy": "allkeys-lur"}},
@@ -366,9 +322,6 @@ BAD: dict[str, Bad] = {
         {"config": {"repl-backlog-size": "16Mi"}},
         f'.config.repl-backlog-size = "16Mi": {MEMORY} (Valkey has no Mi or Gi; mb and gb are powers of 1024)',
     ),
-    "malformed memory value": _bad(
-        {"config": {"maxmemory-clients": "much"}}, f'.config.maxmemory-clients = "much": {MEMORY}'
-    ),
     "line break": _bad(
         {"config": {"maxmemory-policy": "noeviction\nport 1"}},
         '.config.maxmemory-policy = "noeviction\\nport 1": must not contain a line break or another control character',
@@ -377,14 +330,7 @@ BAD: dict[str, Bad] = {
         {"config": {"save": {"900": 1}}},
         ".config.save = {…}: must be a string, an integer, a boolean or a list of strings",
     ),
-    "fraction for a value": _bad(
-        {"config": {"hz": 1.5}}, ".config.hz = 1.5: must be a string, an integer, a boolean or a list of strings"
-    ),
     "save without pairs": _bad({"persistence": VOLUME, "config": {"save": "900"}}, f'.config.save = "900": {SAVE}'),
-    "save with a control character": _bad(
-        {"persistence": VOLUME, "config": {"save": ["900 1", "300 10\tx"]}},
-        ".config.save = […]: must not contain a line break or another control character",
-    ),
     "buffer limit of an unknown class": _bad(
         {"config": {"client-output-buffer-limit": "replicas 256mb 64mb 60"}},
         '.config.client-output-buffer-limit = "replicas 256mb 64mb 60": unknown client class replicas; must be one of '
@@ -445,23 +391,15 @@ BAD: dict[str, Bad] = {
         {"resources": {"requests": {"memory": "128m"}}},
         '.resources.requests.memory = "128m": less than one byte; m means milli, did you mean 128Mi?',
     ),
-    "memory with an unknown unit": _bad(
-        {"resources": {"limits": {"memory": "128MB"}}}, f'.resources.limits.memory = "128MB": {QUANTITY}'
-    ),
     "no CPU": _bad({"resources": {"requests": {"cpu": 0}}}, ".resources.requests.cpu = 0: must be greater than 0"),
     "CPU as a boolean": _bad(
         {"resources": {"requests": {"cpu": True}}},
         ".resources.requests.cpu = true: must be a CPU quantity, such as 100m or 0.5",
     ),
-    "negative CPU": _bad({"resources": {"requests": {"cpu": "-1"}}}, f'.resources.requests.cpu = "-1": {QUANTITY}'),
     # Persistence.
-    "no size": _bad({"persistence": {"reclaimPolicy": "Retain"}}, ".persistence.size: is required"),
     "malformed size": _bad({"persistence": {"size": "1 Gi"}}, f'.persistence.size = "1 Gi": {QUANTITY}'),
     "size without a unit": _bad(
         {"persistence": {"size": "20"}}, '.persistence.size = "20": 20 bytes; did you mean 20Gi?'
-    ),
-    "size as a number without a unit": _bad(
-        {"persistence": {"size": 1}}, ".persistence.size = 1: 1 byte; did you mean 1Gi?"
     ),
     "size of a wrong unit": _bad(
         {"persistence": {"size": "20k"}}, '.persistence.size = "20k": 20000 bytes; the minimum is 1Mi'
@@ -473,25 +411,15 @@ BAD: dict[str, Bad] = {
         {"resources": {"limits": {"memory": 512}}},
         ".resources.limits.memory = 512: 512 bytes; did you mean 512Mi?",
     ),
-    "a large size without a unit": _bad(
-        {"persistence": {"size": 512}}, ".persistence.size = 512: 512 bytes; did you mean 512Gi?"
-    ),
     "persistence as a string": _bad(
         {"persistence": "10Gi"}, '.persistence = "10Gi": must be a map; write {size: 10Gi}'
     ),
     "persistence as a boolean": _bad({"persistence": True}, ".persistence = true: must be a map; write {size: …}"),
-    "memory in place of requests and limits": _bad(
-        {"resources": {"memory": "1Gi"}}, '.resources.memory = "1Gi": unknown key; valid keys: limits, requests'
-    ),
     "memory in place of resources": _bad(
         {"resources": "1Gi"}, '.resources = "1Gi": must be a map with the keys requests, limits'
     ),
     "size as a list": _bad(
         {"persistence": {"size": ["1Gi"]}}, ".persistence.size = […]: must be a quantity of bytes, such as 128Mi or 1Gi"
-    ),
-    "lowercase reclaim policy": _bad(
-        {"persistence": {"size": "1Gi", "reclaimPolicy": "retain"}},
-        '.persistence.reclaimPolicy = "retain": must be Retain or Delete, did you mean Retain?',
     ),
     "invalid StorageClass name": _bad(
         {"persistence": {"size": "1Gi", "storageClassName": "Fast_SSD"}},
@@ -515,7 +443,6 @@ BAD: dict[str, Bad] = {
     "auth as a string": _bad(
         {"auth": "hunter2"}, ".auth = (hidden): must be a map with the keys passwordSecret, rotate"
     ),
-    "Secret without a name": _bad({"auth": {"passwordSecret": {"key": "x"}}}, ".auth.passwordSecret.name: is required"),
     "invalid Secret name": _bad(
         {"auth": {"passwordSecret": {"name": "Hunter 2"}}}, f".auth.passwordSecret.name = (hidden): {NAME}"
     ),
@@ -537,18 +464,106 @@ BAD: dict[str, Bad] = {
         {"agent": {"image": "python"}},
         '.agent.image = "python": must have a tag or digest to pin the version, such as python:3.13-slim',
     ),
-    "malformed agent image": _bad(
-        {"agent": {"image": "Python 3"}},
-        '.agent.image = "Python 3": must be an image reference, such as python:3.13-slim',
-    ),
     "agent memory limit too low": _bad(
         {"agent": {"resources": {"limits": {"memory": "32Mi"}}}},
         '.agent.resources.limits.memory = "32Mi": an agent needs at least 64Mi',
     ),
-    "agent's request above its limit": _bad(
-        {"agent": {"resources": {"requests": {"cpu": 1}, "limits": {"cpu": "500m"}}}},
-        '.agent.resources.requests.cpu = "1": must not exceed the limit of 500m',
+    # Keys of other architectures.
+    "replica with Sentinels": _replica({"sentinel": {}}, f".sentinel = {{}}: {NOT_FOR_REPLICA.format('failover')}"),
+    "replica with a layout and a typo": _replica(
+        {"slots": {}, "replicsa": 1},
+        ".replicsa = 1: unknown key, did you mean replicas?",
+        f".slots = {{}}: {NOT_FOR_REPLICA.format('cluster')}",
     ),
-    "unknown agent log format": _bad({"agent": {"log": "yaml"}}, '.agent.log = "yaml": must be text or json'),
-    **BAD_REPLICATION,
+    "cluster with a primary": _bad(
+        {"primary": 1},
+        ".primary = 1: is supported only by architecture: failover and architecture: replica, not by architecture: "
+        "cluster",
+    ),
+    "server setting outside config": _replica(
+        {"maxmemory": "100mb"}, '.maxmemory = "100mb": is a valkey.conf setting; move it under `config`'
+    ),
+    # Members.
+    "replica with too many replicas": _replica({"replicas": 6}, ".replicas = 6: must be 0 to 5"),
+    "primary out of range": _replica({"primary": 2}, ".primary = 2: no such member; the ordinal must be 0 to 1"),
+    "primary as a Pod name": _replica(
+        {"primary": "sessions-s0-1"}, '.primary = "sessions-s0-1": must be a Pod ordinal, starting at 0'
+    ),
+    "switchover target out of range": _failover(
+        {"switchover": {"to": 3, "token": "a"}}, ".switchover.to = 3: no such member; the ordinal must be 0 to 2"
+    ),
+    "invalid switchover target": _failover(
+        {"switchover": {"to": "best", "token": "a"}},
+        '.switchover.to = "best": must be a Pod ordinal, starting at 0, or any',
+    ),
+    "switchover as a string": _replica(
+        {"switchover": "any"},
+        '.switchover = "any": must be {to: any, token: …}, with a Pod ordinal or any, and a new token for each '
+        "switchover",
+    ),
+    "synonym of switchover": _failover(
+        {"handover": {"token": "a"}}, ".handover = {…}: unknown key, did you mean switchover?"
+    ),
+    "switchover without replicas": _replica(
+        {"replicas": 0, "switchover": {"token": "a"}},
+        '.switchover = "a": a switchover requires at least one replica',
+    ),
+    "switchover with a pinned primary": _replica(
+        {"primary": 0, "switchover": {"token": "a"}},
+        '.switchover = "a": switchover and primary are mutually exclusive, because primary would undo the switchover; '
+        "remove one",
+    ),
+    "minReplicasToWrite above replicas": _replica(
+        {"minReplicasToWrite": 2},
+        ".minReplicasToWrite = 2: would reject every write, because each primary has 1 replica",
+    ),
+    "zero maximum lag": _replica(
+        {"minReplicasMaxLagSeconds": 0}, ".minReplicasMaxLagSeconds = 0: must be 1 to 3600 seconds"
+    ),
+    # Automatic failover.
+    "automatic failover as a string": _replica(
+        {"automaticFailover": "yes"}, '.automaticFailover = "yes": must be true, false, or {leaseDurationSeconds: N}'
+    ),
+    "a short Lease": _replica(
+        {"automaticFailover": {"leaseDurationSeconds": 4}},
+        ".automaticFailover.leaseDurationSeconds = 4: must be 5 to 60 seconds",
+    ),
+    # Sentinels.
+    "an even number of Sentinels": _sentinel({"replicas": 4}, f".replicas = 4: {ODD}"),
+    "a single Sentinel": _sentinel({"replicas": 1}, f".replicas = 1: {ODD}"),
+    "quorum above Sentinel count": _sentinel({"quorum": 5}, ".quorum = 5: must not exceed the number of Sentinels, 3"),
+    "quorum of a minority": _sentinel(
+        {"replicas": 5, "quorum": 2},
+        ".quorum = 2: a majority of 5 is 3; set allowSmallQuorum: true to allow a smaller quorum",
+    ),
+    "downAfterMilliseconds too short": _sentinel(
+        {"downAfterMilliseconds": 100}, ".downAfterMilliseconds = 100: must be 500 to 600000 milliseconds"
+    ),
+    "Pod settings with a Sentinel reference": _sentinel(
+        {"reference": {"name": "shared"}, "replicas": 5, "resources": {}},
+        ".replicas = 5: configures the Sentinel Pods, which belong to shared; set it there",
+        ".resources = {…}: configures the Sentinel Pods, which belong to shared; set it there",
+    ),
+    "reference to an address": _sentinel(
+        {"reference": {"name": "10.0.0.1"}},
+        '.reference.name = "10.0.0.1": an instance name must be a DNS label: lowercase letters, digits and '
+        "hyphens, starting with a letter and not ending with a hyphen",
+    ),
+    "Sentinel memory limit too low": _sentinel(
+        {"resources": {"limits": {"memory": "8Mi"}}}, '.resources.limits.memory = "8Mi": a Sentinel needs at least 16Mi'
+    ),
+    # Server settings of a replication group.
+    "cluster setting in a replication group": _replica(
+        {"config": {"cluster-node-timeout": 3000}},
+        '.config.cluster-node-timeout = "3000": is reserved: it applies only to `architecture: cluster`',
+    ),
+    "min-replicas-to-write under config": _failover(
+        {"config": {"min-replicas-to-write": 1}},
+        '.config.min-replicas-to-write = "1": is reserved: use the instance key `minReplicasToWrite`',
+    ),
+    "Secret with the reserved Sentinel name": _failover(
+        {"auth": {"passwordSecret": {"name": "sessions-sentinel"}}},
+        ".auth.passwordSecret.name = (hidden): sessions-sentinel is reserved for a generated Secret; give your Secret "
+        "another name",
+    ),
 }

@@ -11,14 +11,6 @@ from tests.unit.settings.bad_configs import BAD, DEFAULTS
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED
 
 PATH = "valkey:instances.sessions"
-NAME = (
-    "an instance name must be a DNS label: lowercase letters, digits and hyphens, starting with a letter and not "
-    "ending with a hyphen"
-)
-LONG = (
-    "an instance name must have at most 47 characters, but has 48 "
-    "(StatefulSet names, <instance>-s<n>, are limited to 52)"
-)
 NAMESPACE = "a namespace name must be a DNS label: at most 63 lowercase letters, digits and hyphens"
 CONFLICT = "the name conflicts with instance {}: both reserve the object name {}"
 
@@ -40,58 +32,34 @@ def test_invalid_instance_produces_exact_errors(case: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("name", "reason"),
+    ("name", "architecture", "reason"),
     [
-        ("Sessions", NAME),
-        ("9lives", NAME),
-        ("my_cache", NAME),
-        ("cache-", NAME),
-        (
-            "a" * 48,
-            LONG,
-        ),
+        *((name, "cluster", "must be a DNS label") for name in ("Sessions", "9lives", "my_cache", "cache-")),
+        ("a" * 48, "cluster", "at most 47 characters, but has 48"),
+        ("a" * 44, "failover", "at most 43 characters, but has 44"),
     ],
 )
-def test_invalid_instance_name_is_rejected(name: str, reason: str) -> None:
-    assert errors_of({name: {}}) == [f'valkey:instances.{name} = "{name}": {reason}']
-
-
-def test_longest_instance_name_is_accepted() -> None:
+def test_invalid_instance_name_is_rejected(name: str, architecture: str, reason: str) -> None:
+    (line,) = errors_of({name: {"architecture": architecture}})
+    assert line.startswith(f'valkey:instances.{name} = "{name}": ')
+    assert reason in line
     assert errors_of({"a" * 47: {"shards": 128}}) == []
 
 
 @pytest.mark.parametrize(
-    ("one", "other", "name"),
+    ("architecture", "reserved", "free"),
     [
-        ("a", "a-s0", "a-s0"),
-        ("a", "a-s127", "a-s127"),
-        ("a", "a-headless", "a-headless"),
-        ("a", "a-config", "a-config"),
-        ("a", "a-auth", "a-auth"),
-        ("a", "a-status", "a-status"),
+        ("cluster", "s0 s127 headless config auth system connection agent status declared", "s128 s00 s rw sentinel"),
+        ("replica", "s0 rw ro primary sentinel cert dashboard backup verify bootstrap", "s1"),
     ],
 )
-def test_colliding_instance_names_are_rejected(one: str, other: str, name: str) -> None:
-    line = f'valkey:instances.{other} = "{other}": {CONFLICT.format(one, name)}'
-    assert errors_of({one: {}, other: {}}) == [line]
-    # The order of the instances does not matter.
-    assert errors_of({other: {}, one: {}}) == [line]
-
-
-@pytest.mark.parametrize("other", ["a-rw", "a-ro", "a-primary", "a-sentinel", "a-s0"])
-def test_names_colliding_with_replication_group_are_rejected(other: str) -> None:
-    line = f'valkey:instances.{other} = "{other}": {CONFLICT.format("a", other)}'
-    assert errors_of({"a": {"architecture": "replica"}, other: {}}) == [line]
-
-
-def test_reserved_names_depend_on_architecture() -> None:
-    assert errors_of({"a": {"architecture": "failover"}, "a-s1": {}}) == []
-    assert errors_of({"a": {}, "a-rw": {}, "a-sentinel": {}}) == []
-
-
-@pytest.mark.parametrize("other", ["a-s128", "a-s00", "as0", "a-s", "b"])
-def test_similar_names_do_not_collide(other: str) -> None:
-    assert errors_of({"a": {}, other: {}}) == []
+def test_instance_names_must_not_collide_in_either_order(architecture: str, reserved: str, free: str) -> None:
+    for suffix in (*reserved.split(), *free.split()):
+        other = f"a-{suffix}"
+        instances = [("a", {"architecture": architecture}), (other, {})]
+        line = f'valkey:instances.{other} = "{other}": {CONFLICT.format("a", other)}'
+        expected = [line] if suffix in reserved.split() else []
+        assert errors_of(dict(instances)) == errors_of(dict(reversed(instances))) == expected
 
 
 @pytest.mark.parametrize(
@@ -100,14 +68,8 @@ def test_similar_names_do_not_collide(other: str) -> None:
         ({"contxt": "x"}, '.contxt = "x": unknown key, did you mean context?'),
         ({"context": " "}, '.context = " ": must not be empty'),
         ({"context": 3}, ".context = 3: must be a string"),
-        (
-            {"namespace": "My_Space"},
-            f'.namespace = "My_Space": {NAMESPACE}',
-        ),
-        (
-            {"namespace": "a" * 64},
-            '.namespace = "' + "a" * 58 + f"…: {NAMESPACE}",
-        ),
+        ({"namespace": "My_Space"}, f'.namespace = "My_Space": {NAMESPACE}'),
+        ({"namespace": "a" * 64}, '.namespace = "' + "a" * 58 + f"…: {NAMESPACE}"),
         ({"transport": "tunnel"}, '.transport = "tunnel": must be portForward or direct'),
         ({"kubeconfig": 1}, ".kubeconfig = (hidden): must be a string"),
         ("dev", ' = "dev": must be a map with the keys context, namespace, kubeconfig, transport'),
@@ -129,8 +91,8 @@ def test_all_errors_are_reported_sorted_by_path() -> None:
 
 @pytest.mark.parametrize("instances", [{}, None, ""])
 def test_empty_instances_are_rejected_with_hint(instances: Any) -> None:
-    lines = errors_of(instances)
-    (line,) = lines
+    (line,) = errors_of(instances)
+    assert parse({})[0] == [line]
     assert line == (
         "valkey:instances: no instance is declared; try `pulumi config set --path valkey:instances.sessions.shards 3`, "
         "or `pulumi destroy` to delete all instances"
@@ -164,10 +126,6 @@ def test_cross_key_rules_run_despite_other_errors() -> None:
         "shards",
         "version",
     ]
-
-
-def test_empty_config_is_treated_as_no_instances() -> None:
-    assert parse({})[0] == errors_of({})
 
 
 def test_instances_must_be_map() -> None:

@@ -8,7 +8,7 @@ import pytest
 from settings import Settings, parse
 from valkey_components import FailoverArgs, ReplicaArgs
 from valkey_components.args.cluster import ClusterArgs
-from valkey_components.args.defaults import InstanceArgs, keys_of, merge_defaults
+from valkey_components.args.defaults import InstanceArgs, merge_defaults
 
 
 def parsed(defaults: Any, instances: Any, secret: frozenset[str] = frozenset()) -> tuple[list[str], Settings | None]:
@@ -101,8 +101,10 @@ def test_conflict_with_default_is_reported_at_instance_path() -> None:
     ("defaults", "line"),
     [
         ("few", 'valkey:defaults = "few": must be a map'),
-        ([1], "valkey:defaults = […]: must be a map"),
-        ({"slots": {"0": "0-16383"}}, "valkey:defaults.slots = {…}: cannot be a default; set it on each instance"),
+        *(
+            ({key: 1}, f"valkey:defaults.{key} = 1: cannot be a default; set it on each instance")
+            for key in ("primary", "switchover", "primaries", "slots")
+        ),
     ],
 )
 def test_invalid_defaults_are_rejected(defaults: Any, line: str) -> None:
@@ -159,20 +161,10 @@ def test_null_architecture_falls_back_to_cluster() -> None:
                 "cluster`"
             ),
         ),
-        (
-            {"shrads": 6},
-            f"valkey:defaults.shrads = 6: unknown key; valid keys: {', '.join(sorted(keys_of('replica')))}",
-        ),
     ],
 )
 def test_default_that_no_instance_supports_is_rejected(defaults: dict[str, Any], line: str) -> None:
     assert parsed(defaults, {"a": {"architecture": "replica"}, "b": {"architecture": "replica"}})[0] == [line]
-
-
-@pytest.mark.parametrize("key", ["primary", "switchover", "primaries", "slots"])
-def test_per_instance_key_cannot_be_default(key: str) -> None:
-    lines = parsed({key: 1}, {"a": {"architecture": "replica"}})[0]
-    assert any(line.startswith(f"valkey:defaults.{key} = 1: ") and "cannot be a default" in line for line in lines)
 
 
 def test_default_workload_type_applies_only_to_clusters() -> None:

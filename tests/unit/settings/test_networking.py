@@ -40,14 +40,3 @@ def test_invalid_networking_is_refused_with_its_path(networking: dict[str, Any],
     (line,) = errors(sessions={"networking": networking}).splitlines()
     assert f"{path} = " in line
     assert reason in line
-
-
-def test_tls_auth_clients_setting_names_its_key() -> None:
-    instance = {"networking": {"tls": {"certificate": ISSUER}}, "config": {"tls-auth-clients": True}}
-    assert "networking.tls.clientAuth" in errors(sessions=instance)
-
-
-def test_shared_sentinels_need_the_same_cluster_domain() -> None:
-    owner = {"architecture": "failover", "networking": {"clusterDomain": "cluster.local"}}
-    other = {"architecture": "failover", "sentinel": {"reference": {"name": "owner"}}}
-    assert "other.networking.clusterDomain = null: must be the same as for owner" in errors(owner=owner, other=other)

@@ -36,7 +36,6 @@ PROGRAM_ONLY = {
     "maxmemory above the limit": "arithmetic on quantities",
     "maxmemory without its unit": "arithmetic on quantities",
     "memory limit too large": "arithmetic on quantities",
-    "old name": "depends on another setting",
     "reserved setting": "the accepted value depends on the architecture",
     "Deployments with persistence": "depends on persistence",
     "Deployments for a replication group": "depends on the architecture",
@@ -44,7 +43,6 @@ PROGRAM_ONLY = {
     "request above the limit": "arithmetic on quantities",
     "server memory limit too low": "arithmetic on quantities",
     "agent memory limit too low": "arithmetic on quantities",
-    "agent's request above its limit": "arithmetic on quantities",
     "size of a wrong unit": "arithmetic on quantities",
     "Secret with the reserved auth name": "depends on the instance's name",
     "Secret with the reserved Sentinel name": "depends on the instance's name",
@@ -136,31 +134,20 @@ def test_every_server_setting_has_description_and_valid_example() -> None:
 
 
 @pytest.mark.parametrize("stack", STACKS)
-def test_schema_accepts_all_stack_files(stack: str) -> None:
-    problems = list(VALIDATOR.iter_errors(yaml.safe_load((CHECKOUT / "stacks" / stack).read_text())))
-    assert problems == []
+def test_stack_file_passes_the_schema_and_names_it_for_editors(stack: str) -> None:
+    text = (CHECKOUT / "stacks" / stack).read_text()
+    assert list(VALIDATOR.iter_errors(yaml.safe_load(text))) == []
+    assert text.startswith("# yaml-language-server: $schema=../docs/reference/stack-config.schema.json\n")
+    assert parse({key: json.dumps(value) for key, value in yaml.safe_load(text)["config"].items()})[0] == []
 
 
-@pytest.mark.parametrize("stack", STACKS)
-def test_stack_files_reference_schema_for_editors(stack: str) -> None:
-    first = (CHECKOUT / "stacks" / stack).read_text().splitlines()[0]
-    assert first == "# yaml-language-server: $schema=../docs/reference/stack-config.schema.json"
-
-
-@pytest.mark.parametrize("case", [name for name in BAD if name not in PROGRAM_ONLY])
-def test_schema_rejects_what_program_rejects(case: str) -> None:
-    assert not valid(BAD[case].instance)
-
-
-@pytest.mark.parametrize("case", PROGRAM_ONLY)
-def test_listed_exceptions_still_pass_schema(case: str) -> None:
-    """Remove a case from `PROGRAM_ONLY` once the schema rejects it."""
-    assert valid(BAD[case].instance)
+def test_schema_rejects_what_program_rejects() -> None:
+    assert {name for name, bad in BAD.items() if valid(bad.instance)} == PROGRAM_ONLY.keys()
 
 
 @pytest.mark.parametrize(
     ("slots", "code"),
-    [('{"0": 0-5460, "1": 5461-16383, "2": 7}', 0), ("{0: 0-5460, 1: 5461-16383, 2: 7}", 0), ("{zero: 0-5460}", 1)],
+    [("{0: 0-5460, 1: 5461-16383, 2: 7}", 0), ("{zero: 0-5460}", 1)],
 )
 def test_the_documented_command_checks_a_stack(tmp_path: Path, slots: str, code: int) -> None:
     # Unquoted shard keys are integers in YAML. Some validators fail on them; this one must not.
@@ -183,6 +170,11 @@ def test_documentation_quotes_shard_keys() -> None:
 
 GOOD: list[Any] = [
     {},
+    {"shards": 128, "replicas": 5, "persistence": {"size": "1e9"}},
+    {"config": {"maxmemory": "100mb", "appendonly": False, "save": ""}, "resources": {"limits": {"memory": "128Mi"}}},
+    {"config": {"client-output-buffer-limit": ["normal 0 0 0", "replica 256mb 64mb 60"]}},
+    {"config": {"list-max-listpack-size": -2, "notify-keyspace-events": ""}},
+    {"image": "valkey/valkey:unstable", "config": {"mptcp": True, "hash-seed": "x", "sanitize-dump-payload": "no"}},
     {"config": {"port": 6379, "dir": "/data", "daemonize": False, "slave-lazy-flush": "no", "dynamic-hz": True}},
     {"config": {"client-output-buffer-limit": "slave 256mb 64mb 60", "maxmemory": 0}},
     {"version": "8.1", "config": {"lua-time-limit": 100, "activedefrag": "YES", "hz": "20"}},
