@@ -45,11 +45,6 @@ def security() -> dict[str, Any]:
     }
 
 
-def without(name: str) -> dict[str, Any]:
-    """Return a compliant container securityContext without one field."""
-    return {key: value for key, value in security().items() if key != name}
-
-
 def container(name: str = "server", **changes: Any) -> dict[str, Any]:
     return {
         "name": name,
@@ -128,8 +123,13 @@ def shard(number: str, **changes: Any) -> Resource:
     return statefulset(f"cache-s{number}", template=template)
 
 
-def config_map(content: str = "maxmemory 800mb\ntls-port 6379\nport 0\n", name: str = "cache-config") -> Resource:
-    return resource("ConfigMap", name, {"data": {"valkey.conf": content}})
+def files(data: Mapping[str, str], name: str = "cache-config") -> Resource:
+    """Return a ConfigMap with the given files."""
+    return resource("ConfigMap", name, {"data": data})
+
+
+def config_map(content: str = "maxmemory 800mb\ntls-port 6379\nport 0\n") -> Resource:
+    return files({"valkey.conf": content})
 
 
 def budget(**changes: Any) -> Resource:
@@ -165,7 +165,7 @@ def sentinels(count: float, monitor: str = "sentinel monitor cache cache-0 6379 
         {"name": "secret", "secret": {"secretName": "cache-auth"}},
     ]
     workload = statefulset("sentinel", spec=pod_spec(server, volumes=volumes), replicas=count)
-    return [workload, resource("ConfigMap", "sentinel-config", {"data": {"sentinel.conf": monitor + "\n"}})]
+    return [workload, files({"sentinel.conf": monitor + "\n"}, "sentinel-config")]
 
 
 def topology(layout: Mapping[str, str] | Any, **more: Any) -> Resource:

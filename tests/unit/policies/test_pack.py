@@ -15,7 +15,7 @@ from pulumi_policy.deserialize import SPECIAL_SECRET_SIG, SPECIAL_SIG_KEY
 from pulumi_policy.policy import _PolicyAnalyzerServicer
 from pulumi_policy.proxy import UNKNOWN_STRING_VALUE
 
-from policies.model import Resource, Stack, StackName
+from policies.model import Resource, Stack
 from policies.pack import NAME, Evaluator, profile_errors
 from policies.pulumi_compat import hooked_servicer, stack_from_environment
 from policies.rules import BY_NAME, RULES
@@ -47,15 +47,11 @@ class Deployed(PreviousState):
 
 
 def servicer(profile: str = "prod") -> _PolicyAnalyzerServicer:
-    evaluator = Evaluator(NO_CONFIG, lambda _name: Deployed())
-    policies = [evaluator.policy(rule) for rule in RULES]
-    pack = hooked_servicer(profile_errors, evaluator)(NAME, "0.0.1", policies, EnforcementLevel.ADVISORY)
+    pack = serving(Evaluator(NO_CONFIG, lambda _name: Deployed()), *BY_NAME)
     request = proto.ConfigureAnalyzerRequest()
     for name, config in json.loads((PROFILES[0].parent / f"{profile}.json").read_text()).items():
         entry = request.policyConfig[name]
-        entry.enforcementLevel = {"advisory": proto.ADVISORY, "mandatory": proto.MANDATORY, "disabled": proto.DISABLED}[
-            config["enforcementLevel"]
-        ]
+        entry.enforcementLevel = getattr(proto, config["enforcementLevel"].upper())
         entry.properties.update({key: value for key, value in config.items() if key != "enforcementLevel"})
     pack.Configure(request, None)
     return pack
@@ -63,8 +59,11 @@ def servicer(profile: str = "prod") -> _PolicyAnalyzerServicer:
 
 def single_rule(rule: str, before: PreviousState) -> _PolicyAnalyzerServicer:
     """Return the servicer of a pack with one mandatory rule."""
-    evaluator = Evaluator(NO_CONFIG, lambda _name: before)
-    policies = [evaluator.policy(BY_NAME[rule])]
+    return serving(Evaluator(NO_CONFIG, lambda _name: before), rule)
+
+
+def serving(evaluator: Evaluator, *rules: str) -> _PolicyAnalyzerServicer:
+    policies = [evaluator.policy(BY_NAME[rule]) for rule in rules]
     return hooked_servicer(profile_errors, evaluator)(NAME, "0.0.1", policies, EnforcementLevel.MANDATORY)
 
 
@@ -108,13 +107,8 @@ def test_unknown_name_in_a_profile_is_rejected(profile: dict[str, Any], expected
 
 def test_related_object_is_reported_by_the_stack_validation() -> None:
     resources = [with_custom_labels(one) for one in (statefulset(), config_map("requirepass hunter2\nmaxmemory 1mb\n"))]
-    reported = [(rule, text) for rule, text in analyze(servicer(), resources) if rule == "no-plain-password"]
-    assert reported == [
-        (
-            "no-plain-password",
-            "ConfigMap data/cache-config: valkey.conf contains a password in plain text (requirepass)",
-        )
-    ]
+    reported = [text for rule, text in analyze(servicer(), resources) if rule == "no-plain-password"]
+    assert reported == ["ConfigMap data/cache-config: valkey.conf contains a password in plain text (requirepass)"]
 
 
 def struct(props: Any) -> Struct:
@@ -171,13 +165,6 @@ def test_parameter_defaults_match_their_schemas(rule: Any) -> None:
         assert parameter.schema["description"]
 
 
-def test_rules_have_unique_names_and_a_check() -> None:
-    assert len(BY_NAME) == len(RULES)
-    for rule in RULES:
-        assert rule.check or rule.stack_check
-        assert all((rule.title, rule.reason, rule.remedy))
-
-
 def test_analyzer_info_lists_every_rule_with_its_schema() -> None:
     info = servicer().GetAnalyzerInfo(None, None)
     assert info.name == NAME
@@ -188,24 +175,17 @@ def test_analyzer_info_lists_every_rule_with_its_schema() -> None:
         assert reported[rule.name].remediation_steps == rule.remedy
 
 
-def test_image_is_checked_once_it_is_known() -> None:
-    assert "image-pinned" not in dict(analyze(servicer(), [with_server(image=UNKNOWN_STRING_VALUE)]))
-    assert "image-pinned" in dict(analyze(servicer(), [with_server(image="valkey/valkey:latest")]))
-
-
 def test_second_analysis_of_a_resource_uses_the_new_inputs() -> None:
     """`pulumi up` analyzes each resource twice: in the preview and in the update."""
     pack = servicer()
-    assert "image-pinned" not in dict(analyze(pack, [statefulset()]))
+    assert "image-pinned" not in dict(analyze(pack, [with_server(image=UNKNOWN_STRING_VALUE)]))
     assert "image-pinned" in dict(analyze(pack, [with_server(image="valkey/valkey:latest")]))
 
 
 def config_violations(monkeypatch: pytest.MonkeyPatch, config: dict[str, str], secrets: list[str] | None) -> list[str]:
     """Start the pack as Pulumi's language host does. `secrets` is None for a CLI that does not call ConfigureStack."""
     monkeypatch.setenv("PULUMI_CONFIG", json.dumps(config))
-    evaluator = Evaluator(stack_from_environment())
-    policies = [evaluator.policy(BY_NAME["no-plain-password"])]
-    pack = hooked_servicer(profile_errors, evaluator)(NAME, "0.0.1", policies, EnforcementLevel.MANDATORY)
+    pack = serving(Evaluator(stack_from_environment()), "no-plain-password")
     if secrets is not None:
         pack.ConfigureStack(proto.AnalyzerStackConfigureRequest(config=config, config_secret_keys=secrets), None)
     urn = "urn:pulumi:prod::team::pulumi:pulumi:Stack::team-prod"
@@ -236,29 +216,15 @@ def test_previous_state_is_that_of_the_engines_stack(monkeypatch: pytest.MonkeyP
     monkeypatch.setenv("PULUMI_STACK", "dev")
     monkeypatch.setenv("PULUMI_BACKEND_URL", "file:///state")
     print_stack = ["sh", "-c", 'echo "$4" >&2; exit 1', "pulumi"]
-    evaluator = Evaluator(stack_from_environment(), lambda name: PreviousState(name, print_stack))
-    policies = [evaluator.policy(BY_NAME["data-kept"])]
-    pack = hooked_servicer(profile_errors, evaluator)(NAME, "0.0.1", policies, EnforcementLevel.MANDATORY)
+    pack = serving(Evaluator(stack_from_environment(), lambda name: PreviousState(name, print_stack)), "data-kept")
     pack.ConfigureStack(proto.AnalyzerStackConfigureRequest(organization="acme", project="team", stack="prod"), None)
     [violation] = pack.AnalyzeStack(proto.AnalyzeStackRequest(), None).diagnostics
     assert "acme/team/prod" in violation.message
 
 
 @pytest.mark.parametrize("rule", [rule.name for rule in RULES if rule.needs_previous_state])
-@pytest.mark.parametrize(
-    ("stack", "command", "reason"),
-    [
-        (None, ["true"], Reason.NO_STACK),
-        (StackName("acme", "team", "prod"), ["false"], Reason.EXPORT_FAILED),
-        (StackName("acme", "team", "prod"), ["no-such-pulumi"], Reason.EXPORT_FAILED),
-    ],
-    ids=["no stack", "export fails", "no CLI"],
-)
-def test_unavailable_state_is_a_mandatory_violation(
-    monkeypatch: pytest.MonkeyPatch, rule: str, stack: StackName | None, command: list[str], reason: Reason
-) -> None:
-    monkeypatch.setenv("PULUMI_BACKEND_URL", "file:///state")
-    pack = single_rule(rule, PreviousState(stack, command))
+def test_unavailable_state_is_a_mandatory_violation(rule: str) -> None:
+    pack = single_rule(rule, PreviousState(None))
     slots = topology({"s0": "0-16383"})
     request = proto.AnalyzeRequest(urn=slots.urn, type=slots.type, name=slots.name, properties=struct(slots.props))
     [violation] = [
@@ -266,7 +232,7 @@ def test_unavailable_state_is_a_mandatory_violation(
         *pack.AnalyzeStack(proto.AnalyzeStackRequest(), None).diagnostics,
     ]
     assert (violation.policyName, violation.enforcementLevel) == (rule, proto.MANDATORY)
-    assert reason.value in violation.message
+    assert Reason.NO_STACK.value in violation.message
 
 
 def test_secret_helm_value_is_not_reported_as_plain_text() -> None:

@@ -1,6 +1,5 @@
 """Each rule reports its bad cases, passes its good cases, and never reports on unknown values."""
 
-import copy
 import itertools
 import re
 from collections.abc import Sequence
@@ -34,16 +33,16 @@ def run_rule(rule_name: str, case: Case, resources: Sequence[Resource] | None = 
 
 
 def test_every_rule_has_good_and_bad_cases() -> None:
-    assert list(BAD) == [rule.name for rule in RULES]
-    assert sorted(GOOD) == sorted(BAD)
+    assert sorted(BAD) == sorted(GOOD) == sorted(rule.name for rule in RULES)
 
 
 @pytest.mark.parametrize(("rule", "case"), BAD_IDS)
-def test_bad_case_is_reported(rule: str, case: str) -> None:
-    violations = run_rule(rule, BAD[rule][case])
-    expected = BAD[rule][case].expected
-    assert len(violations) == len(expected), violations
-    for violation, part in zip(violations, expected, strict=True):
+def test_bad_case_is_reported_in_any_order_unless_it_is_exempt(rule: str, case: str) -> None:
+    bad = BAD[rule][case]
+    violations = run_rule(rule, bad)
+    assert sorted(run_rule(rule, bad, bad.resources[::-1]), key=str) == sorted(violations, key=str)
+    assert run_rule(rule, replace(bad, params={**bad.params, "exempt": [one.name for one in all_of(bad)]})) == []
+    for violation, part in zip(violations, bad.expected, strict=True):
         assert part in violation.detail
         message = BY_NAME[rule].format_violation(violation)
         headline, *advice = message.splitlines()
@@ -53,24 +52,15 @@ def test_bad_case_is_reported(rule: str, case: str) -> None:
         assert "hunter2" not in message
 
 
-@pytest.mark.parametrize(("rule", "case"), BAD_IDS)
-def test_violations_do_not_depend_on_registration_order(rule: str, case: str) -> None:
-    bad = BAD[rule][case]
-    forward, backward = (
-        sorted(map(BY_NAME[rule].format_violation, run_rule(rule, bad, resources)))
-        for resources in (bad.resources, bad.resources[::-1])
-    )
-    assert forward == backward
-
-
 @pytest.mark.parametrize(("rule", "case"), GOOD_IDS)
 def test_good_case_passes(rule: str, case: str) -> None:
     assert run_rule(rule, GOOD[rule][case]) == []
 
 
-@pytest.mark.parametrize("rule", [rule.name for rule in RULES])
-def test_compliant_instance_passes(rule: str) -> None:
+@pytest.mark.parametrize("rule", BY_NAME)
+def test_compliant_instance_passes_with_and_without_properties(rule: str) -> None:
     assert run_rule(rule, Case(objects.everything())) == []
+    assert run_rule(rule, Case([replace(one, props={}) for one in objects.everything()])) == []
 
 
 def test_compliant_instance_passes_with_any_one_value_unknown() -> None:
@@ -85,15 +75,8 @@ def test_compliant_instance_passes_with_any_one_value_unknown() -> None:
 @pytest.mark.parametrize(("rule", "case"), BAD_IDS)
 def test_bad_case_passes_when_only_metadata_is_known(rule: str, case: str) -> None:
     """Model the first preview of a stack, in which the objects are listed but their specs are unknown."""
-    kept = ("metadata",)
     resources = [
-        Resource(
-            one.urn,
-            one.type,
-            one.name,
-            {key: one.props[key] if key in kept else UNKNOWN for key in one.props},
-            protect=True,
-        )
+        replace(one, props={**one.props, **dict.fromkeys(one.props.keys() - {"metadata"}, UNKNOWN)}, protect=True)
         for one in BAD[rule][case].resources
         if one.is_kubernetes or one.type == objects.SLOT_ASSIGNMENT
     ]
@@ -106,38 +89,18 @@ def test_bad_case_passes_when_only_metadata_is_known(rule: str, case: str) -> No
     assert [detail for detail in details if not re.search(by_metadata.get(rule, "^$"), detail)] == []
 
 
-@pytest.mark.parametrize("rule", [rule.name for rule in RULES])
-def test_resources_without_properties_pass(rule: str) -> None:
-    bare = [Resource(one.urn, one.type, one.name, {}, protect=True) for one in objects.everything()]
-    assert run_rule(rule, Case(bare)) == []
-
-
 OBJECTS = [(rule, case) for rule, case in BAD_IDS if any(one.is_kubernetes for one in all_of(BAD[rule][case]))]
 
 
-@pytest.mark.parametrize(("rule", "case"), OBJECTS)
-def test_unrelated_objects_are_skipped_by_default(rule: str, case: str) -> None:
-    bad = BAD[rule][case]
-    others = [objects.unrelated(one) for one in bad.resources if one.is_kubernetes]
-    before = [objects.unrelated(one) for one in bad.before if one.is_kubernetes]
-    assert run_rule(rule, Case(others, params=bad.params, before=before)) == []
-
-
-@pytest.mark.parametrize("rule", list(dict.fromkeys(rule for rule, _ in OBJECTS if not BY_NAME[rule].valkey_only)))
-def test_scope_all_works_for_every_rule_that_has_a_scope(rule: str) -> None:
+@pytest.mark.parametrize("rule", dict.fromkeys(rule for rule, _ in OBJECTS))
+def test_unrelated_objects_are_checked_only_with_scope_all(rule: str) -> None:
     violations = []
     for bad in BAD[rule].values():
         others = [objects.unrelated(one) for one in bad.resources if one.is_kubernetes]
         before = [objects.unrelated(one) for one in bad.before if one.is_kubernetes]
+        assert run_rule(rule, Case(others, params=bad.params, before=before)) == []
         violations += run_rule(rule, Case(others, params={**bad.params, "scope": "all"}, before=before))
-    assert violations
-
-
-@pytest.mark.parametrize(("rule", "case"), BAD_IDS)
-def test_exempt_resources_are_skipped(rule: str, case: str) -> None:
-    bad = BAD[rule][case]
-    names = [one.name for one in all_of(bad)]
-    assert run_rule(rule, Case(bad.resources, (), {**bad.params, "exempt": names}, bad.config, bad.before)) == []
+    assert bool(violations) != BY_NAME[rule].valkey_only
 
 
 #: For each rule, a violating object that is in scope only through the workload that it serves.
@@ -148,7 +111,7 @@ RELATED = {
     "no-plain-password": objects.config_map("requirepass hunter2\nmaxmemory 1mb\n"),
     "default-user-closed": objects.config_map("user default on nopass ~* +@all\n"),
     "approved-storage-classes": objects.claim(),
-    "protected": Resource(**{**vars(objects.claim()), "protect": False}),
+    "protected": replace(objects.claim(), protect=False),
 }
 
 
@@ -168,41 +131,23 @@ def unlabeled_instance(rule: str, **pods: Any) -> list[Resource]:
 
 
 @pytest.mark.parametrize("rule", RELATED)
-def test_object_related_to_an_unlabeled_workload_is_checked(rule: str) -> None:
-    params = {"classes": ["gold"]} if rule == "approved-storage-classes" else {}
-    for resources in (unlabeled_instance(rule), unlabeled_instance(rule)[::-1]):
-        assert [one.resource.kind for one in run_rule(rule, Case(resources, params=params))] == [RELATED[rule].kind]
+def test_object_is_checked_only_if_it_is_known_to_serve_the_workload(rule: str) -> None:
+    def reported(*resources: Resource) -> list[str]:
+        return [one.resource.kind for one in run_rule(rule, Case(resources, params={"classes": ["gold"]}))]
 
+    kind, (workload, *supporting) = RELATED[rule].kind, unlabeled_instance(rule)
+    assert reported(workload, *supporting) == reported(*supporting, workload) == [kind]
 
-@pytest.mark.parametrize("rule", RELATED)
-def test_object_that_serves_another_workload_is_skipped(rule: str) -> None:
-    """The Valkey workload is in another namespace, or is neither selected by the object nor mounts it."""
-    params = {"classes": ["gold"]} if rule == "approved-storage-classes" else {}
-    workload, *supporting = unlabeled_instance(rule)
-    other_namespace = copy.deepcopy(dict(workload.props))
-    other_namespace["metadata"]["namespace"] = "elsewhere"
-    other = copy.deepcopy(dict(workload.props))
-    other["spec"]["template"]["metadata"]["labels"] = {"app": "other"}
-    other["spec"]["template"]["spec"]["volumes"] = []
-    for props in (other_namespace, other):
-        resources = [Resource(workload.urn, workload.type, workload.name, props, protect=True), *supporting]
-        assert {one.resource.kind for one in run_rule(rule, Case(resources, params=params))} <= {"StatefulSet"}
+    elsewhere = objects.with_value(workload, ("metadata", "namespace"), "elsewhere")
+    relabeled = objects.with_value(workload, ("spec", "template", "metadata", "labels"), {"app": "other"})
+    unrelated = objects.with_value(relabeled, ("spec", "template", "spec", "volumes"), [])
+    assert {*reported(elsewhere, *supporting), *reported(unrelated, *supporting)} <= {"StatefulSet"}
 
-
-@pytest.mark.parametrize("rule", RELATED)
-def test_object_is_skipped_while_its_relation_is_unknown(rule: str) -> None:
-    params = {"classes": ["gold"]} if rule == "approved-storage-classes" else {}
-    resources = unlabeled_instance(rule)
-    number = next(number for number, one in enumerate(resources) if one.kind == RELATED[rule].kind)
-    by_name = RELATED[rule].kind in ("ConfigMap", "PersistentVolumeClaim")
+    by_name = kind in ("ConfigMap", "PersistentVolumeClaim")
     selector = "podSelector" if rule == "network-policy" else "selector"
     for path in (("metadata",), ("metadata", "namespace"), ("metadata", "name") if by_name else ("spec", selector)):
-        with_unknown_relation = [
-            *resources[:number],
-            objects.with_unknown(resources[number], path),
-            *resources[number + 1 :],
-        ]
-        assert run_rule(rule, Case(with_unknown_relation, params=params)) == [], path
+        unknown = (objects.with_unknown(one, path) if one.kind == kind else one for one in supporting)
+        assert reported(workload, *unknown) == [], path
 
 
 def test_password_in_an_env_config_map_is_reported() -> None:
@@ -219,7 +164,7 @@ def test_password_in_an_env_config_map_is_reported() -> None:
 
 
 def test_pvc_named_after_a_volume_claim_template_is_in_scope() -> None:
-    supporting = objects.with_custom_labels(Resource(**{**vars(objects.claim()), "protect": False}))
+    supporting = objects.with_custom_labels(replace(objects.claim(), protect=False))
     workload = objects.with_custom_labels(objects.statefulset())
     assert [one.resource.kind for one in run_rule("protected", Case([workload, supporting]))] == [
         "PersistentVolumeClaim"
@@ -271,6 +216,10 @@ def test_deleted_pvc_of_an_unlabeled_workload_is_reported() -> None:
     assert [one.resource.kind for one in reported] == ["PersistentVolumeClaim"]
 
 
+def script(image: str, text: str) -> dict[str, Any]:
+    return {"image": image, "command": ["sh", "-c", text]}
+
+
 SERVERS = {
     "official image": {"image": "valkey/valkey:9.1.2"},
     "with modules": {"image": "mirror.example:5000/x/valkey-bundle@sha256:" + "1" * 64},
@@ -278,21 +227,14 @@ SERVERS = {
     "versioned image name": {"image": "quay.io/sclorg/valkey-8-c10s"},
     "server command": {"image": "acme/cache:1", "command": ["/usr/bin/valkey-server", "/x.conf"]},
     "under tini": {"image": "acme/cache:1", "command": ["tini", "--"], "args": ["valkey-sentinel", "/x.conf"]},
-    "in a script": {"image": "acme/cache:1", "command": ["sh", "-c", "cp /a /b && exec valkey-server /b --port 1"]},
-    "after a wait loop": {
-        "image": "valkey/valkey:9",
-        "command": ["sh", "-c", "until valkey-cli -h x ping; do :; done; exec valkey-server /b"],
-    },
-    "through the entrypoint script": {
-        "image": "valkey/valkey",
-        "command": ["sh", "-c", "valkey-cli --version; exec docker-entrypoint.sh valkey-server /etc/v.conf"],
-    },
-    "through several wrappers": {
-        "image": "acme/cache:1",
-        "command": ["sh", "-c", "ls; exec tini -- gosu valkey nice -n 5 valkey-server /b"],
-    },
-    "after variable assignments": {"image": "acme/cache:1", "command": ["sh", "-c", "A=1 B=2 valkey-server /b"]},
-    "in a longer script": {"image": "acme/cache:1", "command": ["sh", "-c", "set -e\nvalkey-server /b\n"]},
+    "in a script": script("acme/cache:1", "cp /a /b && exec valkey-server /b --port 1"),
+    "after a wait loop": script("valkey/valkey:9", "until valkey-cli -h x ping; do :; done; exec valkey-server /b"),
+    "through the entrypoint script": script(
+        "valkey/valkey", "valkey-cli --version; exec docker-entrypoint.sh valkey-server /etc/v.conf"
+    ),
+    "through several wrappers": script("acme/cache:1", "ls; exec tini -- gosu valkey nice -n 5 valkey-server /b"),
+    "after variable assignments": script("acme/cache:1", "A=1 B=2 valkey-server /b"),
+    "in a longer script": script("acme/cache:1", "set -e\nvalkey-server /b\n"),
 }
 NON_SERVERS = {
     "exporter": {"image": "example/valkey-exporter:latest"},
@@ -302,23 +244,11 @@ NON_SERVERS = {
     "backup with valkey-cli": {"image": "valkey/valkey:9", "command": ["valkey-cli", "--rdb", "/x"]},
     "host named valkey-server": {"image": "busybox", "command": ["nc", "-z", "valkey-server", "6379"]},
     "valkey-cli under timeout": {"image": "valkey/valkey:9", "command": ["timeout", "60", "valkey-cli", "ping"]},
-    "idle toolbox container": {"image": "valkey/valkey:9", "command": ["sh", "-c", "sleep infinity"]},
-    "wait loop with valkey-cli": {
-        "image": "valkey/valkey:9",
-        "command": ["sh", "-c", "until valkey-cli ping; do sleep 1; done"],
-    },
-    "package installation": {
-        "image": "debian",
-        "command": ["sh", "-c", "env DEBIAN_FRONTEND=noninteractive apt-get install -y valkey-server"],
-    },
-    "package list in a variable": {
-        "image": "alpine",
-        "command": ["sh", "-c", 'P="curl valkey-server git"; apk add $P'],
-    },
-    "wait loop with pgrep": {
-        "image": "alpine",
-        "command": ["sh", "-c", "apk add valkey-server; until pgrep valkey-server; do :; done"],
-    },
+    "idle toolbox container": script("valkey/valkey:9", "sleep infinity"),
+    "wait loop with valkey-cli": script("valkey/valkey:9", "until valkey-cli ping; do sleep 1; done"),
+    "package installation": script("debian", "env DEBIAN_FRONTEND=noninteractive apt-get install -y valkey-server"),
+    "package list in a variable": script("alpine", 'P="curl valkey-server git"; apk add $P'),
+    "wait loop with pgrep": script("alpine", "apk add valkey-server; until pgrep valkey-server; do :; done"),
 }
 
 
@@ -362,17 +292,13 @@ def test_child_of_a_component_is_in_scope_without_labels() -> None:
     assert len(run_rule("protected", Case([bare]))) == 1
 
 
-def test_exempt_shard_does_not_hide_the_other_shards() -> None:
-    shards = [objects.statefulset(f"cache-s{shard}") for shard in range(2)]
-    for exempt, reported in (("cache-s0", "cache-s1"), ("cache-s1", "cache-s0")):
-        violations = run_rule("disruption-budget", Case(shards, params={"exempt": [exempt]}))
-        assert [violation.resource.name for violation in violations] == [reported]
-
-
-def test_exempt_matches_the_pulumi_or_the_kubernetes_name() -> None:
-    workload = replace(objects.statefulset("cache"), name="of-the-program")
-    for name, count in (("cache", 0), ("of-the-*", 0), ("other", 1)):
-        assert len(run_rule("disruption-budget", Case([workload], params={"exempt": [name]}))) == count
+@pytest.mark.parametrize(
+    ("exempt", "reported"), [("other", ["s0"]), ("cache-s0", ["s1"]), ("s1", ["s0"]), ("s0", ["s1"]), ("s*", [])]
+)
+def test_first_shard_that_is_exempt_by_neither_name_is_reported(exempt: str, reported: list[str]) -> None:
+    shards = [replace(objects.statefulset(f"cache-{name}"), name=name) for name in ("s0", "s1")]
+    violations = run_rule("disruption-budget", Case(shards, params={"exempt": [exempt]}))
+    assert [violation.resource.name for violation in violations] == reported
 
 
 @pytest.mark.parametrize("server_first", [True, False])
@@ -383,8 +309,3 @@ def test_sentinel_sidecar_does_not_hide_the_server(server_first: bool) -> None: 
     workload.props["spec"]["template"]["spec"]["containers"] = both
     assert len(run_rule("disruption-budget", Case([workload]))) == 1
     assert len(run_rule("protected", Case([replace(workload, protect=False)]))) == 1
-
-
-def test_violation_is_reported_once_per_instance() -> None:
-    shards = [objects.statefulset(f"cache-s{shard}") for shard in range(16)]
-    assert len(run_rule("disruption-budget", Case(shards))) == 1

@@ -241,7 +241,6 @@ def _plain_password(config: Config) -> None:
 #: Typical mistakes: (config change, rule that reports it in prod, kind of the resource, expected substring).
 MISTAKES: dict[str, tuple[Callable[[Config], None], str, str, str]] = {
     "a floating tag": (_set("image", "valkey/valkey:latest"), "image-pinned", "StatefulSet", "has no digest"),
-    "a tag without a digest": (_set("image", "valkey/valkey:9.1.5"), "image-pinned", "StatefulSet", "has no digest"),
     "an unapproved registry": (
         _set("image", "someone.example/valkey:9.1.5@sha256:" + "1" * 64),
         "approved-registries",
@@ -253,12 +252,6 @@ MISTAKES: dict[str, tuple[Callable[[Config], None], str, str, str]] = {
         "resources-declared",
         "StatefulSet",
         "does not set resources.limits.memory",
-    ),
-    "no requests": (
-        _set("resources.requests", None),
-        "resources-declared",
-        "StatefulSet",
-        "does not set resources.requests.cpu",
     ),
     "maxmemory too high": (
         _set("config", {"maxmemory": "3900mb"}),
@@ -280,13 +273,8 @@ MISTAKES: dict[str, tuple[Callable[[Config], None], str, str, str]] = {
         "PersistentVolumeClaim",
         "StorageClass scratch",
     ),
-    "no storage class": (
-        _set("persistence.storageClassName", None),
-        "approved-storage-classes",
-        "PersistentVolumeClaim",
-        "default StorageClass",
-    ),
     "an open client port": (_set("networking.policy", None), "client-port-restricted", "NetworkPolicy", "(6379)"),
+    "no TLS": (_set("networking.tls", None), "tls", "StatefulSet", "TLS is disabled"),
     "a shared certificate": (_shared_certificate, "tls-secret-not-shared", "StatefulSet", "TLS Secret shared"),
     "no backup": (_set("backup", None), "backup-scheduled", "StatefulSet", "no backup destination"),
     "no backup schedule": (_set("backup.schedule", None), "backup-scheduled", "StatefulSet", "no backup schedule"),
@@ -327,10 +315,6 @@ def test_every_backup_destination_passes_the_prod_profile(place: Config) -> None
     del config["valkey:instances"]["catalog"]
     _set("backup.destination", place)(config)
     assert violations_of("prod", config) == []
-
-
-def test_prod_requires_tls() -> None:
-    assert profile("prod")["tls"]["enforcementLevel"] == "mandatory"
 
 
 def test_open_bus_port_of_a_component_is_reported() -> None:

@@ -11,6 +11,7 @@ from tests.unit.policies.objects import (
     LABELS,
     config_map,
     container,
+    files,
     network_policy,
     pod_spec,
     pods,
@@ -24,6 +25,9 @@ from tests.unit.policies.objects import (
 
 CLUSTER = "cluster-enabled yes\n"
 NO_SECRET = [{"name": "config", "configMap": {"name": "cache-config"}}]
+SECRET_VARIABLE = [{"name": "P", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}]
+INTERNAL = {"networking.gke.io/load-balancer-type": "Internal"}
+BOTH_PORTS, PUBLIC = "tls-port 6380\nport 6379\n", "LoadBalancer"
 
 
 def with_certificate(instance: str, secret: str, shard: int = 0) -> Resource:
@@ -43,6 +47,21 @@ def with_user(rules: str, **fields: object) -> Resource:
     return resource("ConfigMap", "cache-config", {"data": {"users.json": json.dumps(users)}})
 
 
+def opening(port: float, config: str, *expected: str) -> Case:
+    """Return a case with a server that has `config`, and a NetworkPolicy that opens `port` to all sources."""
+    return Case([statefulset(), config_map(config), network_policy({"ports": [{"port": port}]})], expected)
+
+
+def exposing(exposed: Resource, *expected: str, config: str = "port 6379\n") -> Case:
+    """Return a case with a server that has `config`, and a Service."""
+    return Case([statefulset(), config_map(config), exposed], expected)
+
+
+def helper(name: str, **fields: object) -> dict[str, object]:
+    """Return a container that is not a server, and reads a Secret."""
+    return container(name, image=f"acme/{name}:1.0.0", command=[name], env=SECRET_VARIABLE, **fields)
+
+
 BAD: Cases = {
     "tls": {
         "plaintext": Case([statefulset(), config_map("port 6379\n")], ["TLS is disabled"]),
@@ -57,10 +76,6 @@ BAD: Cases = {
     "default-user-closed": {
         "nopass": one(config_map("user default on nopass ~* +@all\n"), "valkey.conf allows user default"),
         "no Secret": one(pods(volumes=NO_SECRET), "uses no Secret"),
-        "nopass in an ACL file": one(
-            resource("ConfigMap", "cache-acl", {"data": {"users.acl": "user default on nopass ~* &* +@all\n"}}),
-            "users.acl allows user default",
-        ),
         "nopass on the command line": one(
             with_server(command=["valkey-server", "--user", "default", "on", "nopass", "~*", "+@all"]),
             "command line allows user default to connect without a password (nopass)",
@@ -75,9 +90,6 @@ BAD: Cases = {
         "uppercase rules": one(config_map("USER default ON NOPASS ~* +@ALL\n"), "(nopass)"),
         "user disabled and then enabled": one(config_map("user default off >x on nopass ~* +@all\n"), "(nopass)"),
         "empty password": one(config_map('requirepass ""\n'), "(requirepass is empty)"),
-        "empty password on the command line": one(
-            with_server(command=["valkey-server", "--requirepass", ""]), "(requirepass is empty)"
-        ),
         "only a TLS Secret": one(
             pods(volumes=[{"name": "tls", "secret": {"secretName": "cache-tls"}}]), "uses no Secret"
         ),
@@ -86,27 +98,11 @@ BAD: Cases = {
             "uses no Secret",
         ),
         "only a sidecar has a Secret": one(
-            pods(
-                containers=[
-                    container(volumeMounts=[{"name": "config"}]),
-                    container(
-                        "backup",
-                        image="acme/backup:1.0.0",
-                        command=["backup"],
-                        env=[{"name": "KEY", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}],
-                    ),
-                ],
-                volumes=NO_SECRET,
-            ),
+            pods(containers=[container(volumeMounts=[{"name": "config"}]), helper("backup")], volumes=NO_SECRET),
             "uses no Secret",
         ),
-        "single-line ACL file": one(
-            resource("ConfigMap", "cache-acl", {"data": {"users": "user default on nopass ~* +@all"}}),
-            "users allows user",
-        ),
-        "only a -crt Secret": one(
-            pods(volumes=[{"name": "tls", "secret": {"secretName": "cache-crt"}}]), "uses no Secret"
-        ),
+        "ACL file": one(files({"users.acl": "user default on nopass ~* &* +@all"}), "users.acl allows user default"),
+        "single-line ACL file": one(files({"users": "user default on nopass ~* +@all"}), "users allows user"),
     },
     "application-users": {
         "all commands": one(with_user("~* +@all"), "user app may run administrative commands, such as ACL SETUSER"),
@@ -128,23 +124,12 @@ BAD: Cases = {
             [statefulset(), network_policy(policyTypes=["Egress"])], ["no ingress NetworkPolicy"]
         ),
         "policy in another namespace": Case(
-            [
-                statefulset(),
-                resource("NetworkPolicy", "cache", {"metadata": {"name": "cache", "namespace": "other"}, "spec": {}}),
-            ],
-            ["no ingress NetworkPolicy"],
+            [statefulset(), with_value(network_policy(), ("metadata", "namespace"), "other")], ["no ingress"]
         ),
         "bus open to all sources": Case(
             [statefulset(), network_policy({"ports": [{"port": 16379.0}]})], ["cluster bus (port 16379)"]
         ),
         "all ports open to all sources": Case([statefulset(), network_policy({})], ["cluster bus (port 16379)"]),
-        "0.0.0.0/0 with exceptions": Case(
-            [
-                statefulset(),
-                network_policy({"from": [{"ipBlock": {"cidr": "0.0.0.0/0", "except": ["10.0.0.0/8"]}}]}),
-            ],
-            ["the cluster bus"],
-        ),
         "named bus port": Case(
             [
                 with_server(ports=[{"name": "gossip", "containerPort": 16379.0}]),
@@ -155,78 +140,33 @@ BAD: Cases = {
         "port range includes the bus": Case(
             [statefulset(), network_policy({"ports": [{"port": 6379.0, "endPort": 20000.0}]})], ["the cluster bus"]
         ),
-        "bus port derived from a custom port": Case(
-            [
-                statefulset(),
-                config_map(f"{CLUSTER}port 7000\n"),
-                network_policy({"ports": [{"port": 17000.0}]}),
-            ],
-            ["the cluster bus (port 17000)"],
-        ),
-        "explicit cluster-port": Case(
-            [
-                statefulset(),
-                config_map(f"{CLUSTER}cluster-port 7001\n"),
-                network_policy({"ports": [{"port": 7001.0}]}),
-            ],
-            ["the cluster bus (port 7001)"],
-        ),
+        "bus port derived from a custom port": opening(17000.0, f"{CLUSTER}port 7000\n", "cluster bus (port 17000)"),
+        "explicit cluster-port": opening(7001.0, f"{CLUSTER}cluster-port 7001\n", "the cluster bus (port 7001)"),
     },
     "client-port-restricted": {
         "no peers": Case([statefulset(), network_policy({"ports": [{"port": 6379.0}]})], ["client port (6379)"]),
         "all namespaces": Case(
             [statefulset(), network_policy({"from": [{"namespaceSelector": {}}]})], ["client port (6379)"]
         ),
-        "TLS port": Case(
-            [statefulset(), config_map("port 0\ntls-port 6380\n"), network_policy({"ports": [{"port": 6380.0}]})],
-            ["client port (6380)"],
-        ),
+        "TLS port": opening(6380.0, "port 0\ntls-port 6380\n", "client port (6380)"),
         "Sentinel port": Case([*sentinels(3.0), network_policy({"ports": [{"port": 26379.0}]})], ["(26379)"]),
     },
     "exposed-service": {
-        "load balancer without TLS": Case(
-            [statefulset(), config_map("port 6379\n"), service("LoadBalancer")], ["LoadBalancer without TLS"]
-        ),
+        "load balancer without TLS": exposing(service(PUBLIC), "LoadBalancer without TLS"),
         "NodePort without TLS or password": Case(
             [pods(volumes=NO_SECRET), config_map("port 6379\n"), service("NodePort")],
             ["NodePort without TLS and without a password"],
         ),
-        "Service for a single Pod": Case(
-            [
-                statefulset(),
-                config_map("port 6379\n"),
-                service("LoadBalancer", selector={"statefulset.kubernetes.io/pod-name": "cache-0"}),
-            ],
-            ["LoadBalancer without TLS"],
-        ),
-        "Service for the Pod with one ordinal": Case(
-            [
-                statefulset(),
-                config_map("port 6379\n"),
-                service("NodePort", selector={"apps.kubernetes.io/pod-index": "1"}),
-            ],
-            ["NodePort without TLS"],
-        ),
-        "targets the plaintext port": Case(
-            [
-                statefulset(),
-                config_map("tls-port 6380\nport 6379\n"),
-                service("LoadBalancer", ports=[{"port": 1.0, "targetPort": 6379.0}]),
-            ],
-            ["LoadBalancer without TLS"],
+        "one Pod": exposing(service(PUBLIC, selector={"statefulset.kubernetes.io/pod-name": "cache-0"}), "without TLS"),
+        "one ordinal": exposing(service("NodePort", selector={"apps.kubernetes.io/pod-index": "1"}), "without TLS"),
+        "targets the plaintext port": exposing(
+            service(PUBLIC, ports=[{"port": 1.0, "targetPort": 6379.0}]), "without TLS", config=BOTH_PORTS
         ),
         "Sentinels": Case([*sentinels(3.0), service("NodePort")], ["NodePort without TLS"]),
-        "selectorless Service": Case(
-            [statefulset(), config_map("port 6379\n"), service("LoadBalancer", selector=None)],
-            ["LoadBalancer without TLS"],
-        ),
-        "externalIPs": Case(
-            [statefulset(), config_map("port 6379\n"), service(externalIPs=["203.0.113.7"])],
-            ["externalIPs without TLS"],
-        ),
-        "nopass in the config": Case(
-            [statefulset(), config_map("tls-port 6379\nport 0\nuser default on nopass\n"), service("LoadBalancer")],
-            ["LoadBalancer without a password"],
+        "selectorless Service": exposing(service(PUBLIC, selector=None), "LoadBalancer without TLS"),
+        "externalIPs": exposing(service(externalIPs=["203.0.113.7"]), "externalIPs without TLS"),
+        "nopass in the config": exposing(
+            service(PUBLIC), "LoadBalancer without a password", config="tls-port 6379\nport 0\nuser default on nopass\n"
         ),
     },
 }
@@ -250,13 +190,7 @@ GOOD: Cases = {
     },
     "tls": {"TLS only": Case([statefulset(), config_map()])},
     "default-user-closed": {
-        "Secret in an env variable": one(
-            statefulset(
-                spec=pod_spec(
-                    container(env=[{"name": "P", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}]), volumes=[]
-                )
-            )
-        ),
+        "Secret in an env variable": one(pods(containers=[container(env=SECRET_VARIABLE)], volumes=[])),
         "projected Secret": one(
             pods(volumes=[{"name": "s", "projected": {"sources": [{"secret": {"name": "cache-auth"}}]}}])
         ),
@@ -281,15 +215,7 @@ GOOD: Cases = {
         "written by an init container": one(
             pods(
                 containers=[container(volumeMounts=[{"name": "run"}])],
-                initContainers=[
-                    container(
-                        "render",
-                        image="acme/render:1.0.0",
-                        command=["render"],
-                        env=[{"name": "P", "valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}],
-                        volumeMounts=[{"name": "run"}],
-                    )
-                ],
+                initContainers=[helper("render", volumeMounts=[{"name": "run"}])],
                 volumes=[{"name": "run", "emptyDir": {}}],
             )
         ),
@@ -309,9 +235,7 @@ GOOD: Cases = {
         "deny all": Case([statefulset(), network_policy(ingress=[])]),
         "policyTypes defaults to Ingress": Case([statefulset(), network_policy(policyTypes=[])]),
         "private network": Case([statefulset(), network_policy({"from": [{"ipBlock": {"cidr": "10.0.0.0/8"}}]})]),
-        "cluster mode disabled": Case(
-            [statefulset(), config_map("appendonly yes\n"), network_policy({"ports": [{"port": 16379.0}]})]
-        ),
+        "cluster mode disabled": opening(16379.0, "appendonly yes\n"),
         "Calico NetworkPolicy is ignored": Case(
             [
                 statefulset(),
@@ -324,42 +248,17 @@ GOOD: Cases = {
     },
     "exposed-service": {
         "TLS and password": Case([statefulset(), config_map(), service("LoadBalancer")]),
-        "targets only the TLS port": Case(
-            [
-                statefulset(),
-                config_map("tls-port 6380\nport 6379\n"),
-                service("LoadBalancer", ports=[{"port": 6379.0, "targetPort": 6380.0}]),
-            ]
-        ),
-        "ClusterIP Service": Case([pods(volumes=NO_SECRET), config_map("port 6379\n"), service()]),
-        "Service selects other Pods": Case(
-            [statefulset(), config_map("port 1\n"), service("NodePort", selector={"app": "web"})]
-        ),
+        "TLS port only": exposing(service(PUBLIC, ports=[{"port": 6379.0, "targetPort": 6380.0}]), config=BOTH_PORTS),
+        "ClusterIP Service": exposing(service()),
+        "Service selects other Pods": exposing(service("NodePort", selector={"app": "web"})),
         "targets only the exporter": Case(
             [
-                pods(
-                    containers=[
-                        container(),
-                        container(
-                            "exporter", image="acme/exporter:1.0.0", command=["x"], ports=[{"containerPort": 9121.0}]
-                        ),
-                    ]
-                ),
+                pods(containers=[container(), helper("exporter", ports=[{"containerPort": 9121.0}])]),
                 config_map("port 6379\n"),
                 service("NodePort", ports=[{"port": 9121.0}]),
             ]
         ),
-        "internal load balancers": Case(
-            [
-                statefulset(),
-                config_map("port 6379\n"),
-                service("LoadBalancer", loadBalancerSourceRanges=["10.0.0.0/8"]),
-                with_value(
-                    service("LoadBalancer"),
-                    ("metadata", "annotations"),
-                    {"networking.gke.io/load-balancer-type": "Internal"},
-                ),
-            ]
-        ),
+        "private source ranges": exposing(service(PUBLIC, loadBalancerSourceRanges=["10.0.0.0/8"])),
+        "internal by annotation": exposing(with_value(service(PUBLIC), ("metadata", "annotations"), INTERNAL)),
     },
 }

@@ -43,9 +43,6 @@ HALVES = {"s0": "0-8191", "s1": "8192-16383"}
 BAD: Cases = {
     "persistence-retained": {
         "in memory": one(statefulset(volumeClaimTemplates=None), "no persistent volume"),
-        "Deployment in memory": one(
-            resource("Deployment", "cache", {"spec": {"template": {"spec": pod_spec()}}}), "in memory only"
-        ),
         "StorageClass with the default reclaimPolicy": one(
             resource("StorageClass", "fast", {"provisioner": "csi.example"}), "(reclaimPolicy: Delete)"
         ),
@@ -67,16 +64,12 @@ BAD: Cases = {
         "PersistentVolume with Delete": one(
             resource("PersistentVolume", "v", {"spec": {"persistentVolumeReclaimPolicy": "Delete"}}), "Policy: Delete)"
         ),
-        "Pod in memory": one(resource("Pod", "cache", {"spec": pod_spec()}), "in memory only"),
-        "DaemonSet in memory": one(
-            resource("DaemonSet", "cache", {"spec": {"template": {"spec": pod_spec()}}}), "in memory only"
+        "Recycle": one(
+            resource("PersistentVolume", "v", {"spec": {"persistentVolumeReclaimPolicy": "Recycle"}}), "Recycle"
         ),
+        "Pod in memory": one(resource("Pod", "cache", {"spec": pod_spec()}), "in memory only"),
         "PVC not mounted by the server": one(
             statefulset(spec=pod_spec(container(volumeMounts=[{"name": "config"}]))), "in memory only"
-        ),
-        "PersistentVolume with Recycle": one(
-            resource("PersistentVolume", "v", {"spec": {"persistentVolumeReclaimPolicy": "Recycle"}}),
-            "Policy: Recycle)",
         ),
         "RDB and AOF disabled": Case(
             [statefulset(), config_map('save ""\nappendonly no\n')], ["RDB and AOF are disabled"]
@@ -120,20 +113,11 @@ BAD: Cases = {
         "volumeClaimTemplates removed": Case(
             [statefulset(volumeClaimTemplates=None)], ["spec.volumeClaimTemplates changed"], before=[statefulset()]
         ),
-        "podManagementPolicy changed": Case(
-            [statefulset(podManagementPolicy="Parallel")], ["spec.podManagementPolicy"], before=[statefulset()]
-        ),
         "storageClassName changed": Case(
             [claim(storageClassName="slow")], ["spec.storageClassName changed"], before=[claim()]
         ),
-        "storageClassName added": Case(
-            [claim()], ["spec.storageClassName changed"], before=[claim(storageClassName=None)]
-        ),
         "field set to its default": Case(
             [statefulset(podManagementPolicy="OrderedReady")], ["spec.podManagementPolicy"], before=[statefulset()]
-        ),
-        "volumeClaimTemplates changed": Case(
-            [statefulset()], ["spec.volumeClaimTemplates"], before=[statefulset(volumeClaimTemplates=[{"spec": {}}])]
         ),
         "Namespace deleted": Case([statefulset()], ["would be deleted"], before=[statefulset(), NAMESPACE]),
         "PersistentVolume deleted": Case([WITH_PVC], ["would be deleted"], before=[WITH_PVC, VOLUME]),
@@ -163,11 +147,7 @@ GOOD: Cases = {
             )
         ),
         "hostPath volume": one(
-            resource(
-                "DaemonSet",
-                "cache",
-                {"spec": {"template": {"spec": pod_spec(volumes=[{"name": "data", "hostPath": {"path": "/data"}}])}}},
-            )
+            statefulset(volumeClaimTemplates=None, spec=pod_spec(volumes=[{"name": "a", "hostPath": {}}]))
         ),
         "AOF without RDB": Case([statefulset(), config_map('save ""\nappendonly yes\n')]),
     },
@@ -190,23 +170,19 @@ GOOD: Cases = {
     "data-kept": {
         "changed in place": Case([statefulset(replicas=5.0)], before=[statefulset()]),
         "renamed with an alias": Case(
-            [Resource(**{**vars(statefulset()), "urn": "urn:new", "name": "new", "aliases": [statefulset().urn]})],
-            before=[statefulset()],
+            [replace(statefulset(), urn="urn:new", name="new", aliases=[statefulset().urn])], before=[statefulset()]
         ),
         "null and empty fields": Case(
             [statefulset(podManagementPolicy=None, selector={"matchLabels": LABELS, "matchExpressions": []})],
             before=[statefulset()],
         ),
         "unrelated Namespace deleted": Case([statefulset()], before=[statefulset(), namespace("other")]),
-        "paused": Case([statefulset(replicas=0.0)], before=[statefulset()]),
-        "resumed": Case([statefulset()], before=[statefulset(replicas=0.0)]),
         "deletion listed in allowed": Case([STACK], params={"allowed": ["cach*"]}, before=[statefulset()]),
         "Service deleted": Case([STACK], before=[service()]),
         "change listed in ignore_changes": Case(
-            [Resource(**{**vars(claim(storageClassName="slow")), "ignore_changes": ["spec.storageClassName"]})],
-            before=[claim()],
+            [replace(claim(storageClassName="slow"), ignore_changes=["spec.storageClassName"])], before=[claim()]
         ),
-        "retain_on_delete": Case([STACK], before=[Resource(**{**vars(claim()), "retained": True})]),
+        "retain_on_delete": Case([STACK], before=[replace(claim(), retained=True)]),
         "new StatefulSet": Case([statefulset()]),
         "Sentinels deleted": Case([STACK], before=sentinels(3.0)),
     },

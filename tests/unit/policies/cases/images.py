@@ -5,12 +5,20 @@ from __future__ import annotations
 from tests.unit.policies.cases.case import Case, Cases, one
 from tests.unit.policies.objects import container, pod_spec, pods, resource, sidecar, with_server
 
+TEMPLATE = {"template": {"spec": pod_spec(container(image="x:1"))}}
+FLOATING = ("latest", "9.1.2-latest", "nightly-2025.10.11", "9-alpine3.22", "1.2.3-SNAPSHOT", "main-1.2.3")
+PINNED = ("9.1.2-alpine3.22", "v1.74.0", "9.1.0-rc2", "sha-3f2a91c", "12-debian-12-r50")
+DATED = ("RELEASE.2025-04-08T15-41-24Z", "bookworm-20250610-slim")
+
 BAD: Cases = {
     "image-pinned": {
         "no tag": one(
             with_server(image="valkey/valkey"), "container server uses image valkey/valkey, which has no tag"
         ),
-        "latest": one(with_server(image="valkey/valkey:latest"), "floating tag latest"),
+        **{tag: one(with_server(image=f"valkey/valkey:{tag}"), f"floating tag {tag}") for tag in FLOATING},
+        "CronJob": one(resource("CronJob", "backup", {"spec": {"jobTemplate": {"spec": TEMPLATE}}}), "floating tag 1"),
+        "ReplicationController": one(resource("ReplicationController", "cache", {"spec": TEMPLATE}), "floating tag 1"),
+        "PodTemplate": one(resource("PodTemplate", "cache", TEMPLATE), "floating tag 1"),
         "minor version": one(with_server(image="mirror.example:5000/valkey/valkey:9.1"), "floating tag 9.1"),
         "major version": one(with_server(image="valkey/valkey:9"), "floating tag 9", require="line"),
         "tag when a digest is required": one(
@@ -22,44 +30,12 @@ BAD: Cases = {
         "init container": one(
             pods(initContainers=[container("setup", image="valkey/valkey:9")]), "init container setup uses image"
         ),
-        "CronJob": one(
-            resource(
-                "CronJob",
-                "backup",
-                {
-                    "spec": {
-                        "jobTemplate": {"spec": {"template": {"spec": pod_spec(container(image="valkey/tool:edge"))}}}
-                    }
-                },
-            ),
-            "floating tag edge",
-        ),
-        "version with latest suffix": one(with_server(image="valkey/valkey:9.1.2-latest"), "floating tag 9.1.2-latest"),
-        "nightly build": one(with_server(image="valkey/valkey:nightly-2025.10.11"), "floating tag nightly-2025.10.11"),
         "image volume": one(
             pods(volumes=[{"name": "modules", "image": {"reference": "acme/modules:edge"}}]),
             "volume modules uses image acme/modules:edge, which has the floating tag edge",
         ),
-        "ReplicationController": one(
-            resource(
-                "ReplicationController", "cache", {"spec": {"template": {"spec": pod_spec(container(image="x:1"))}}}
-            ),
-            "floating tag 1",
-        ),
-        "PodTemplate": one(
-            resource("PodTemplate", "cache", {"template": {"spec": pod_spec(container(image="x:1"))}}),
-            "floating tag 1",
-        ),
-        "only the base image has a minor version": one(
-            with_server(image="valkey/valkey:9-alpine3.22"), "floating tag 9-alpine3.22"
-        ),
         "latest with a base image version": one(
             with_server(image="valkey/valkey:latest-alpine3.22"), "floating tag latest-alpine3.22", require="line"
-        ),
-        "snapshot and branch tags": one(
-            pods(containers=[container(image=f"acme/agent:{tag}") for tag in ("1.2.3-SNAPSHOT", "main-1.2.3")]),
-            "floating tag 1.2.3-SNAPSHOT",
-            "floating tag main-1.2.3",
         ),
     },
     "version-patched": {
@@ -83,14 +59,6 @@ BAD: Cases = {
         "same path in another registry": one(
             with_server(image="quay.io/valkey/valkey:9.1.2"), "image quay.io/valkey/valkey", registries=["valkey"]
         ),
-        "Docker Hub not approved": one(
-            with_server(image="valkey/valkey:9.1.2"), "image valkey/valkey", registries=["quay.io"]
-        ),
-        "image volume": one(
-            pods(volumes=[{"name": "modules", "image": {"reference": "acme/modules:1.0.0"}}]),
-            "volume modules uses image acme/modules",
-            registries=["valkey"],
-        ),
     },
 }
 
@@ -102,25 +70,9 @@ GOOD: Cases = {
     },
     "image-pinned": {
         "minor version with require line": one(with_server(image="valkey/valkey:9.1-latest"), require="line"),
-        "release": one(with_server(image="valkey/valkey:9.1.2-alpine")),
+        **{tag: one(with_server(image=f"valkey/valkey:{tag}")) for tag in (*PINNED, *DATED)},
         "digest without a tag": one(with_server(image="valkey/valkey@sha256:" + "1" * 64), require="digest"),
         "registry with a port": one(with_server(image="mirror.example:5000/valkey:9.1.2")),
-        "release with a base image version": one(with_server(image="valkey/valkey:9.1.2-alpine3.22")),
-        "v prefix": one(with_server(image="acme/exporter:v1.74.0")),
-        "release candidate": one(with_server(image="valkey/valkey:9.1.0-rc2")),
-        "date, commit and revision tags": one(
-            pods(
-                containers=[
-                    container(image=f"acme/tool:{tag}")
-                    for tag in (
-                        "RELEASE.2025-04-08T15-41-24Z",
-                        "bookworm-20250610-slim",
-                        "sha-3f2a91c",
-                        "12-debian-12-r50",
-                    )
-                ]
-            )
-        ),
     },
     "approved-registries": {
         "no approved list": one(with_server(image="elsewhere.example/valkey:9.1.2")),

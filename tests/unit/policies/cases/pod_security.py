@@ -2,8 +2,20 @@
 
 from __future__ import annotations
 
+from policies.model import Resource
 from tests.unit.policies.cases.case import Cases, one
-from tests.unit.policies.objects import container, pod_spec, pods, security, sidecar, statefulset, with_server, without
+from tests.unit.policies.objects import container, pod_spec, pods, security, sidecar, with_server
+
+
+def with_context(**fields: object) -> Resource:
+    """Return the StatefulSet with fields of the server's securityContext overridden. None removes one."""
+    return with_server(securityContext={**security(), **fields})
+
+
+def with_pod_context(**fields: object) -> Resource:
+    """Return the StatefulSet with fields of the Pod's securityContext overridden. None removes one."""
+    return pods(securityContext={**pod_spec()["securityContext"], **fields})
+
 
 BAD: Cases = {
     "pod-security": {
@@ -12,49 +24,23 @@ BAD: Cases = {
             pods(volumes=[{"name": "data", "hostPath": {"path": "/data"}}]),
             "volume data has the disallowed type hostPath",
         ),
-        "privileged": one(with_server(securityContext={**security(), "privileged": True}), "server is privileged"),
-        "escalation": one(
-            with_server(securityContext=without("allowPrivilegeEscalation")), "allowPrivilegeEscalation is not false"
-        ),
-        "capabilities kept": one(with_server(securityContext=without("capabilities")), "capabilities.drop lacks ALL"),
-        "capabilities added": one(
-            with_server(securityContext={**security(), "capabilities": {"drop": ["ALL"], "add": ["SYS_ADMIN"]}}),
-            "adds capabilities",
-        ),
-        "root": one(
-            pods(
-                securityContext={"runAsNonRoot": True, "runAsUser": 0.0, "seccompProfile": {"type": "RuntimeDefault"}}
-            ),
-            "runs as root (runAsUser is 0)",
-        ),
-        "runAsNonRoot missing": one(
-            pods(securityContext={"seccompProfile": {"type": "RuntimeDefault"}}), "may run as root (runAsNonRoot"
-        ),
-        "no seccomp": one(pods(securityContext={"runAsNonRoot": True}), "no seccomp profile"),
-        "writable root": one(
-            with_server(securityContext=without("readOnlyRootFilesystem")), "readOnlyRootFilesystem is not true"
-        ),
+        "privileged": one(with_context(privileged=True), "server is privileged"),
+        "escalation": one(with_context(allowPrivilegeEscalation=None), "allowPrivilegeEscalation is not false"),
+        "capabilities kept": one(with_context(capabilities=None), "capabilities.drop lacks ALL"),
+        "capability added": one(with_context(capabilities={"drop": ["ALL"], "add": ["KILL"]}), "capabilities.add"),
+        "root": one(with_pod_context(runAsUser=0.0), "runs as root (runAsUser is 0)"),
+        "runAsNonRoot missing": one(with_pod_context(runAsNonRoot=None), "may run as root (runAsNonRoot"),
+        "no seccomp": one(with_pod_context(seccompProfile=None), "no seccomp profile"),
+        "writable root": one(with_context(readOnlyRootFilesystem=None), "readOnlyRootFilesystem is not true"),
         "host port": one(with_server(ports=[{"containerPort": 6379.0, "hostPort": 6379.0}]), "(hostPort)"),
-        "host process": one(
-            with_server(securityContext={**security(), "windowsOptions": {"hostProcess": True}}),
-            "(windowsOptions.hostProcess)",
-        ),
+        "host process": one(with_context(windowsOptions={"hostProcess": True}), "(windowsOptions.hostProcess)"),
         "unsafe sysctl": one(
-            pods(
-                securityContext={
-                    **pod_spec()["securityContext"],
-                    "sysctls": [{"name": "kernel.msgmax"}, {"name": "net.ipv4.tcp_syncookies"}],
-                }
-            ),
+            with_pod_context(sysctls=[{"name": "kernel.msgmax"}, {"name": "net.ipv4.tcp_syncookies"}]),
             "unsafe sysctl (kernel.msgmax)",
         ),
-        "no AppArmor": one(
-            with_server(securityContext={**security(), "appArmorProfile": {"type": "Unconfined"}}), "disables AppArmor"
-        ),
-        "another SELinux type": one(
-            with_server(securityContext={**security(), "seLinuxOptions": {"type": "spc_t"}}), "SELinux context"
-        ),
-        "unmasked /proc": one(with_server(securityContext={**security(), "procMount": "Unmasked"}), "(procMount)"),
+        "no AppArmor": one(with_context(appArmorProfile={"type": "Unconfined"}), "disables AppArmor"),
+        "another SELinux type": one(with_context(seLinuxOptions={"type": "spc_t"}), "SELinux context"),
+        "unmasked /proc": one(with_context(procMount="Unmasked"), "(procMount)"),
         "native sidecar": one(
             sidecar(securityContext={**security(), "privileged": True}), "container agent is privileged"
         ),
@@ -68,22 +54,15 @@ BAD: Cases = {
 GOOD: Cases = {
     "pod-security": {
         "container-level securityContext": one(
-            statefulset(
-                spec=pod_spec(
-                    container(
-                        securityContext={
-                            **security(),
-                            "runAsNonRoot": True,
-                            "seccompProfile": {"type": "Localhost"},
-                            "capabilities": {"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]},
-                        }
-                    ),
-                    securityContext=None,
-                )
+            pods(
+                containers=[container(securityContext=security() | pod_spec()["securityContext"])], securityContext=None
             )
         ),
-        "writable root with readOnlyRoot false": one(
-            with_server(securityContext=without("readOnlyRootFilesystem")), readOnlyRoot=False
+        "permitted values": one(
+            with_context(
+                seccompProfile={"type": "Localhost"}, capabilities={"drop": ["ALL"], "add": ["NET_BIND_SERVICE"]}
+            )
         ),
+        "writable root with readOnlyRoot false": one(with_context(readOnlyRootFilesystem=None), readOnlyRoot=False),
     },
 }

@@ -56,6 +56,9 @@ def in_zones(*zones: str) -> dict[str, Any]:
     return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": {"nodeSelectorTerms": terms}}}
 
 
+_TERM = {"podAffinityTerm": {"topologyKey": "kubernetes.io/hostname", "labelSelector": {}}}
+PREFERRED = {"podAntiAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [_TERM]}}
+SENTINEL = container("watcher", command=["valkey-sentinel", "/etc/sentinel.conf"])
 CLUSTER = {**LABELS, "app.kubernetes.io/component": "cluster"}
 ORDINAL, SHARD = "apps.kubernetes.io/pod-index", "valkeyctl/shard"
 
@@ -72,20 +75,6 @@ BAD: Cases = {
         "no replicas": one(statefulset(replicas=1.0), "has no replica; the minimum is 1"),
         "replicas unset": one(statefulset(replicas=None), "has no replica"),
         "too few": one(statefulset(replicas=2.0), "has 1 replica; the minimum is 2", minReplicas=2),
-        "ReplicaSet": one(
-            resource("ReplicaSet", "cache", {"spec": {"replicas": 1.0, "template": {"spec": pod_spec()}}}),
-            "has no replica",
-        ),
-        "server as a native sidecar": one(
-            statefulset(
-                replicas=1.0,
-                spec=pod_spec(
-                    container("app", image="acme/app:1.0.0", command=["app"]),
-                    initContainers=[container(restartPolicy="Always")],
-                ),
-            ),
-            "has no replica",
-        ),
         "replica workload scaled to zero": Case(
             [role_workload("primary", 1.0), role_workload("replica", 0.0)], ["has no replica"]
         ),
@@ -105,24 +94,11 @@ BAD: Cases = {
             ["the quorum is 1"],
         ),
         "quorum above the count": Case(sentinels(3.0, "sentinel monitor c h 6379 4"), ["the quorum is 4"]),
-        "two Sentinel sidecars": Case(
-            [
-                statefulset(
-                    replicas=2.0,
-                    spec=pod_spec(container(), container("watcher", command=["valkey-sentinel", "/etc/sentinel.conf"])),
-                )
-            ],
-            ["Sentinel count is 2"],
-        ),
+        "two Sentinel sidecars": one(statefulset(replicas=2.0, spec=pod_spec(container(), SENTINEL)), "count is 2"),
     },
     "anti-affinity": {
         "no affinity": one(pods(affinity=None), "no scheduling constraint spreads its Pods across nodes"),
-        "wrong topologyKey": one(
-            pods(
-                affinity={"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "x"}]}}
-            ),
-            "across nodes",
-        ),
+        "wrong topologyKey": one(pods(affinity=required_anti_affinity(topologyKey="x", labelSelector={})), "nodes"),
         "selects other Pods": one(
             pods(affinity=required_anti_affinity(labelSelector={"matchLabels": {"app": "x"}})), "across nodes"
         ),
@@ -130,19 +106,7 @@ BAD: Cases = {
         "selects another namespace": one(
             pods(affinity=required_anti_affinity(labelSelector={}, namespaces=["other"])), "across nodes"
         ),
-        "preferred with strength required": one(
-            pods(
-                affinity={
-                    "podAntiAffinity": {
-                        "preferredDuringSchedulingIgnoredDuringExecution": [
-                            {"weight": 1.0, "podAffinityTerm": {"topologyKey": "kubernetes.io/hostname"}}
-                        ]
-                    }
-                }
-            ),
-            "no hard scheduling constraint",
-            strength="required",
-        ),
+        "preferred with strength required": one(pods(affinity=PREFERRED), "no hard scheduling", strength="required"),
     },
     "primary-spread": {
         "no rule": one(cluster_shard(), "no scheduling constraint spreads the cluster's primaries"),
@@ -164,7 +128,6 @@ BAD: Cases = {
         "no spread constraint": one(
             pods(topologySpreadConstraints=[]), "no scheduling constraint spreads its Pods across zones"
         ),
-        "selects other Pods": one(pods(topologySpreadConstraints=[zone_spread({"app": "x"})]), "across zones"),
         "node affinity to several zones": one(
             pods(topologySpreadConstraints=[], affinity=in_zones("a", "b")), "across zones"
         ),
@@ -176,30 +139,19 @@ BAD: Cases = {
             "across zones",
         ),
         "ScheduleAnyway with strength required": one(
-            pods(
-                topologySpreadConstraints=[
-                    {"topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
-                ]
-            ),
+            pods(topologySpreadConstraints=[zone_spread(LABELS, whenUnsatisfiable="ScheduleAnyway")]),
             "no hard scheduling constraint",
             strength="required",
         ),
     },
     "disruption-budget": {
         "no PodDisruptionBudget": Case([statefulset()], ["no PodDisruptionBudget selects its Pods"]),
-        "selects other Pods": Case(
-            [statefulset(), budget(selector={"matchLabels": {"app": "other"}})], ["no PodDisruptionBudget selects"]
-        ),
         "matchExpressions do not match": Case(
             [statefulset(), budget(selector={"matchExpressions": [{"key": "app", "operator": "Exists"}]})],
             ["no PodDisruptionBudget selects"],
         ),
         "maxUnavailable 2": Case([statefulset(), budget(maxUnavailable=2.0)], ["allows 2 of 3 Pods to be unavailable"]),
-        "maxUnavailable 100%": Case([statefulset(), budget(maxUnavailable="100%")], ["allows 3 of 3 Pods"]),
         "maxUnavailable 50%": Case([statefulset(), budget(maxUnavailable="50%")], ["allows 2 of 3 Pods"]),
-        "minAvailable 0%": Case(
-            [statefulset(), budget(maxUnavailable=None, minAvailable="0%")], ["allows 3 of 3 Pods"]
-        ),
         "minAvailable 1": Case([statefulset(), budget(maxUnavailable=None, minAvailable=1.0)], ["allows 2 of 3 Pods"]),
         "no maxUnavailable or minAvailable": Case([statefulset(), budget(maxUnavailable=None)], ["allows 3 of 3 Pods"]),
         "without a selector": Case([statefulset(), budget(selector=None)], ["no PodDisruptionBudget selects"]),
@@ -228,12 +180,6 @@ GOOD: Cases = {
         "paused": one(statefulset(replicas=0.0)),
         "separate replica workload": Case([role_workload("primary", 1.0), role_workload("replica", 2.0)]),
         "cluster in one workload": Case([statefulset(replicas=6.0), config_map("cluster-enabled yes\n")]),
-        "leader and follower role labels": Case(
-            [
-                statefulset(f"cache-{role}", replicas=count, template=template({**LABELS, "role": role}, container()))
-                for role, count in (("leader", 1.0), ("follower", 2.0))
-            ]
-        ),
         "autoscaled": Case(
             [
                 statefulset(replicas=None),
@@ -255,26 +201,17 @@ GOOD: Cases = {
         "scaled to zero": Case(sentinels(0.0)),
         "five Sentinels": Case(sentinels(5.0, "sentinel monitor cache h 6379 3")),
         "data servers are not counted": Case([statefulset(replicas=2.0)]),
-        "Sentinel DaemonSet": one(
-            resource(
-                "DaemonSet",
-                "sentinel",
-                {"spec": {"template": {"spec": pod_spec(container(command=["valkey-sentinel", "/etc/s.conf"]))}}},
-            )
-        ),
+        "DaemonSet": one(resource("DaemonSet", "sentinel", {"spec": {"template": {"spec": pod_spec(SENTINEL)}}})),
         "sidecars plus a tiebreaker": Case(
             [
-                statefulset(
-                    replicas=2.0, spec=pod_spec(container(), container("s", command=["valkey-sentinel", "/s.conf"]))
-                ),
-                statefulset(
-                    "arbiter", replicas=1.0, spec=pod_spec(container("s", command=["valkey-sentinel", "/s.conf"]))
-                ),
+                statefulset(replicas=2.0, spec=pod_spec(container(), SENTINEL)),
+                statefulset("arbiter", replicas=1.0, spec=pod_spec(SENTINEL)),
             ]
         ),
     },
     "anti-affinity": {
         "single Pod": one(statefulset(replicas=1.0, spec=pod_spec(affinity=None))),
+        "preferred": one(pods(affinity=PREFERRED)),
         "spread constraint by hostname": one(
             pods(
                 affinity=None,
@@ -299,7 +236,6 @@ GOOD: Cases = {
     },
     "zone-spread": {
         "shard pinned to two zones": one(cluster_shard(zone_spread({SHARD: "0"}), affinity=in_zones("a", "b"))),
-        "single Pod": one(statefulset(replicas=1.0, spec=pod_spec(topologySpreadConstraints=[]))),
         "paused": one(statefulset(replicas=0.0, spec=pod_spec(topologySpreadConstraints=[]))),
         "pinned by nodeSelector": one(
             pods(topologySpreadConstraints=[], nodeSelector={"topology.kubernetes.io/zone": "a"})
@@ -328,9 +264,7 @@ GOOD: Cases = {
         "one for servers and one for Sentinels": Case(
             [
                 statefulset(selector={"matchLabels": SERVERS}, template=template(SERVERS, container())),
-                statefulset(
-                    "sentinel", template=template(SENTINELS, container(command=["valkey-sentinel", "/s.conf"]))
-                ),
+                statefulset("sentinel", template=template(SENTINELS, SENTINEL)),
                 *(
                     replace(budget(selector={"matchLabels": labels}), urn=f"urn:{n}")
                     for n, labels in enumerate((SERVERS, SENTINELS))

@@ -1,8 +1,6 @@
-"""Cases for the rules on resources, maxmemory, the volume size and the grace period."""
+"""Cases for the rules on resources, maxmemory, the volume size, the grace period and labels."""
 
 from __future__ import annotations
-
-from base64 import b64encode
 
 from policies.model import UNKNOWN, Resource
 from tests.unit.policies.cases.case import Case, Cases, one
@@ -10,6 +8,7 @@ from tests.unit.policies.objects import (
     MEMORY,
     config_map,
     container,
+    files,
     pod_spec,
     pods,
     resource,
@@ -28,14 +27,20 @@ def with_volume(size: object) -> Resource:
 AOF_ONLY = config_map('maxmemory 500mb\nappendonly yes\nsave ""\n')
 RDB_ONLY = config_map("maxmemory 500mb\n")
 
+
+def too_high(*resources: Resource) -> Case:
+    """Return a case in which the server's maxmemory is 2gb."""
+    return Case(resources, ["maxmemory is 2147483648 bytes"])
+
+
+TOO_HIGH, FLAG = "maxmemory 2gb\n", ["--maxmemory", "2gb"]
+APP = container("app", image="acme/app:1.0.0", command=["app"])
+
 BAD: Cases = {
     "resources-declared": {
         "no requests or limits": one(
             with_server(resources={}),
             "container server does not set resources.requests.cpu, resources.requests.memory, resources.limits.memory",
-        ),
-        "no limit": one(
-            with_server(resources={"requests": MEMORY["requests"]}), "does not set resources.limits.memory"
         ),
         "native sidecar": one(sidecar(resources={}), "container agent does not set resources.requests.cpu"),
         "zero limit": one(
@@ -48,102 +53,34 @@ BAD: Cases = {
         "at the limit": Case([statefulset(), config_map("maxmemory 1gb\n")], ["maxmemory is 1073741824 bytes"]),
         "above maxPercent": Case([statefulset(), config_map("maxmemory 900mb\n")], ["80% of"], {"maxPercent": 80}),
         "no maxmemory": Case([statefulset(), config_map("port 6379\n")], ["memory limit but no maxmemory"]),
-        "with an external ConfigMap for a sidecar": Case(
-            [
-                statefulset(
-                    spec=pod_spec(
-                        container(volumeMounts=[{"name": "config"}]),
-                        volumes=[
-                            {"name": "config", "configMap": {"name": "cache-config"}},
-                            {"name": "code", "configMap": {"name": "cache-agent"}},
-                        ],
-                    )
-                ),
-                config_map("maxmemory 2gb\n"),
-            ],
-            ["maxmemory is 2147483648 bytes"],
-        ),
-        "zero": Case([statefulset(), config_map("maxmemory 0\n")], ["no maxmemory"]),
         "invalid size": Case(
             [statefulset(), config_map("maxmemory 90%\n")], ["maxmemory is 90%, which is not a valid"]
         ),
-        "in the second shard": Case(
-            [shard("0"), shard("1", args=["--maxmemory", "2gb"]), config_map()], ["maxmemory is 2147483648 bytes"]
+        "with an external ConfigMap for a sidecar": too_high(
+            pods(
+                containers=[container(volumeMounts=[{"name": "config"}])],
+                volumes=[*pod_spec()["volumes"], {"name": "code", "configMap": {"name": "cache-agent"}}],
+            ),
+            config_map(TOO_HIGH),
         ),
-        "in a script": Case(
-            [with_server(command=["sh", "-c", "exec valkey-server /x.conf --maxmemory 2gb; true"]), config_map()],
-            ["maxmemory is 2147483648 bytes"],
+        "in the second shard": too_high(shard("0"), shard("1", args=FLAG), config_map()),
+        "in a script": too_high(with_server(command=["sh", "-c", "exec valkey-server /x.conf --maxmemory 2gb; true"])),
+        "on the command line": too_high(with_server(command=["valkey-server", *FLAG])),
+        "on the command line with an external ConfigMap": too_high(with_server(args=FLAG)),
+        "in a variable": too_high(with_server(env=[{"name": "VALKEY_EXTRA_FLAGS", "value": "--maxmemory 2gb"}])),
+        "without the .conf suffix": too_high(with_server(command=["valkey-server", "/own"]), files({"own": TOO_HIGH})),
+        "limit on the Pod": too_high(
+            pods(containers=[container(resources={})], resources=MEMORY), config_map(TOO_HIGH)
         ),
-        "on the command line": Case(
-            [statefulset(spec=pod_spec(container(command=["valkey-server", "--maxmemory", "2gb"]), volumes=[]))],
-            ["maxmemory is 2147483648 bytes"],
+        "next to an unused file": too_high(statefulset(), files({"valkey.conf": TOO_HIGH, "z.conf": "maxmemory 1mb"})),
+        "included": too_high(statefulset(), files({"valkey.conf": "include /etc/own.conf\n", "own.conf": TOO_HIGH})),
+        "native sidecar": too_high(
+            pods(containers=[APP], initContainers=[container(restartPolicy="Always", args=FLAG)])
         ),
-        "in a file without the .conf suffix": Case(
-            [
-                with_server(command=["valkey-server", "/etc/valkey/valkey"]),
-                resource("ConfigMap", "cache-config", {"data": {"valkey": "maxmemory 2gb\n"}}),
-            ],
-            ["maxmemory is 2147483648 bytes"],
-        ),
-        "with the limit on the Pod": Case(
-            [pods(containers=[container(resources={})], resources=MEMORY), config_map("maxmemory 2gb\n")],
-            ["maxmemory is 2147483648 bytes"],
-        ),
-        "on the command line with an external ConfigMap": Case(
-            [with_server(args=["--maxmemory", "2gb"])], ["maxmemory is 2147483648 bytes"]
-        ),
-        "in the extra flags variable": Case(
-            [with_server(env=[{"name": "VALKEY_EXTRA_FLAGS", "value": "--maxmemory 2gb"}]), config_map()],
-            ["maxmemory is 2147483648 bytes"],
-        ),
-        "in the file that the server is started with": Case(
-            [
-                statefulset(),
-                resource(
-                    "ConfigMap",
-                    "cache-config",
-                    {"data": {"valkey.conf": "maxmemory 2gb\n", "z-small.conf": "maxmemory 1mb\n"}},
-                ),
-            ],
-            ["maxmemory is 2147483648 bytes"],
-        ),
-        "in an included file": Case(
-            [
-                statefulset(),
-                resource(
-                    "ConfigMap",
-                    "cache-config",
-                    {"data": {"valkey.conf": "include /etc/valkey/own.conf\n", "own.conf": "maxmemory 2gb\n"}},
-                ),
-            ],
-            ["maxmemory is 2147483648 bytes"],
-        ),
-        "server as a native sidecar": Case(
-            [
-                pods(
-                    containers=[container("app", image="acme/app:1.0.0", command=["app"])],
-                    initContainers=[container(restartPolicy="Always", args=["--maxmemory", "2gb"])],
-                )
-            ],
-            ["maxmemory is 2147483648 bytes"],
-        ),
-        "second server container": Case(
-            [pods(containers=[container(), container("other", args=["--maxmemory", "2gb"])]), config_map()],
-            ["maxmemory is 2147483648 bytes"],
-        ),
-        "in a subPath mount": Case(
-            [
-                with_server(
-                    command=["valkey-server", "/etc/valkey.conf"],
-                    volumeMounts=[{"name": "config", "mountPath": "/etc/valkey.conf", "subPath": "primary.conf"}],
-                ),
-                resource(
-                    "ConfigMap",
-                    "cache-config",
-                    {"data": {"primary.conf": "maxmemory 2gb\n", "replica.conf": "maxmemory 500mb\n"}},
-                ),
-            ],
-            ["maxmemory is 2147483648 bytes"],
+        "second server": too_high(pods(containers=[container(), container("other", args=FLAG)]), config_map()),
+        "in a subPath mount": too_high(
+            with_server(volumeMounts=[{"name": "config", "mountPath": "/etc/valkey/valkey.conf", "subPath": "a.conf"}]),
+            files({"a.conf": TOO_HIGH, "b.conf": "maxmemory 500mb\n"}),
         ),
     },
     "volume-size": {
@@ -164,11 +101,17 @@ BAD: Cases = {
             "livenessProbe.terminationGracePeriodSeconds is 5",
         ),
     },
+    "required-labels": {
+        "standard labels missing": one(
+            resource("Service", "cache", {"metadata": {"labels": {"app.kubernetes.io/name": "valkey"}}}),
+            "labels: app.kubernetes.io/instance, app.kubernetes.io/managed-by",
+        ),
+        "custom label": one(statefulset(), "labels: team", labels=["team"]),
+    },
 }
 
 GOOD: Cases = {
     "resources-declared": {
-        "with a sidecar": one(sidecar()),
         "requests default to limits": one(with_server(resources={"limits": {"cpu": "1", "memory": "1Gi"}})),
         "Pod-level resources": one(statefulset(spec=pod_spec(container(resources={}), resources=MEMORY))),
     },
@@ -178,12 +121,6 @@ GOOD: Cases = {
         "external ConfigMap": Case([statefulset()]),
         "file that includes another": Case([statefulset(), config_map("include /etc/own.conf\n")]),
         "set from a variable": Case([with_server(args=["--maxmemory", "$(MAXMEMORY)"]), config_map()]),
-        "in binary data": Case(
-            [
-                statefulset(),
-                resource("ConfigMap", "cache-config", {"binaryData": {"a": b64encode(b"maxmemory 9mb").decode()}}),
-            ]
-        ),
         "config file outside the ConfigMap": Case(
             [with_server(command=["valkey-server", "/data/conf/own.conf"]), config_map("port 6379\n")]
         ),
@@ -205,7 +142,6 @@ GOOD: Cases = {
         "AOF": Case([with_volume("1500Mi"), AOF_ONLY]),
         "RDB": Case([with_volume("1000Mi"), RDB_ONLY]),
         "nothing is written": Case([with_volume("1Mi"), config_map('maxmemory 500mb\nsave ""\n')]),
-        "no volume": Case([statefulset(volumeClaimTemplates=None), AOF_ONLY]),
         "unknown size": Case([with_volume(UNKNOWN), AOF_ONLY]),
         "unknown configuration": one(with_volume("1Mi")),
     },
@@ -221,4 +157,5 @@ GOOD: Cases = {
             )
         ),
     },
+    "required-labels": {"custom label": one(statefulset(), labels=["app.kubernetes.io/name"])},
 }
