@@ -101,6 +101,7 @@ BAD: Cases = {
     },
     "data-kept": {
         "StatefulSet deleted": Case([STACK], ["would be deleted"], before=[statefulset()]),
+        "two shards deleted": Case([STACK], ["would be deleted"] * 2, before=[statefulset("s0"), statefulset("s1")]),
         "PVC deleted": Case([STACK], ["would be deleted"], before=[claim()]),
         "serviceName changed": Case(
             [statefulset(serviceName="other")],
