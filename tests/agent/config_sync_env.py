@@ -7,8 +7,7 @@ import io
 import json
 import subprocess
 import threading
-import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import SimpleNamespace
@@ -18,7 +17,7 @@ import valkey
 
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret, secret_object
-from tests.unit.agent.fakes import fake_local
+from tests.unit.agent.fakes import eventually, fake_local
 from tests.unit.kube.fake_api import FakeApi
 from valkey_components import ClusterArgs
 from valkey_components.config.render import config_data
@@ -45,15 +44,6 @@ CONFIG_MAPS = f"/api/v1/namespaces/{NAMESPACE}/configmaps"
 SECRET = f"/api/v1/namespaces/{NAMESPACE}/secrets/sessions-auth"
 SYSTEM_SECRET = f"/api/v1/namespaces/{NAMESPACE}/secrets/sessions-system"
 ROTATION = RotationTimeouts(grace_s=2.0, switch_s=20.0, deadline_s=60.0)
-WAIT_TIMEOUT_S = 30.0
-
-
-def eventually(condition: Callable[[], object], message: Callable[[], object] = lambda: "") -> None:
-    """Wait up to `WAIT_TIMEOUT_S` seconds until `condition` returns true. `message` provides the failure message."""
-    deadline = time.monotonic() + WAIT_TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline, message()
-        time.sleep(0.02)
 
 
 @dataclass
@@ -225,7 +215,6 @@ class SyncEnv:
         self.write_secret(self.password)
         self.write_system_secret(SYSTEM_PASSWORDS)
         for pod in self.pods:
-            self.fake.put(f"/api/v1/namespaces/{NAMESPACE}/pods/{pod.environment.pod}", {"metadata": {}})
             for name, text in self.data.items():
                 (pod.folder / "config" / name).write_text(text)
             (pod.folder / "password").write_bytes(self.password)

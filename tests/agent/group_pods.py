@@ -405,17 +405,3 @@ def seconds_until(condition: Any, pods: Pods, timeout_s: float = 60.0) -> float:
     started = time.monotonic()
     eventually(condition, pods, timeout_s)
     return time.monotonic() - started
-
-
-__all__ = [
-    "FIRST",
-    "INSTANCE",
-    "OWNER",
-    "SECOND",
-    "THIRD",
-    "GroupPods",
-    "eventually",
-    "group_pods",
-    "run_prestop",
-    "seconds_until",
-]

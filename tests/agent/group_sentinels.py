@@ -13,8 +13,8 @@ from types import SimpleNamespace
 
 from valkey import Valkey
 
-from tests.agent.group_pods import INSTANCE, OWNER, GroupPods, eventually
-from tests.agent.pods import DIE_WITH_PARENT, NAMESPACE
+from tests.agent.group_pods import INSTANCE, OWNER, GroupPods
+from tests.agent.pods import DIE_WITH_PARENT, NAMESPACE, eventually
 from tests.dataplane.sentinels import TMPFS
 from tests.dataplane.servers import PORT, binary, new_address
 from tests.desired_states import group_state

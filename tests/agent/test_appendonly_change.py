@@ -6,7 +6,8 @@ import time
 
 import pytest
 
-from tests.agent.group_pods import FIRST, INSTANCE, OWNER, eventually, group_pods
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, group_pods
+from tests.agent.pods import eventually
 from tests.desired_states import group_state
 from valkeyctl.agent.main import CONFIG_SYNC_DELAY_S
 

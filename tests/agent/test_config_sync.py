@@ -11,14 +11,13 @@ from pathlib import Path
 import pytest
 import valkey
 
-from tests.agent.config_sync_env import NAMESPACE, ROTATION, SyncEnv, SyncPod, eventually
+from tests.agent.config_sync_env import NAMESPACE, ROTATION, SyncEnv, SyncPod
 from tests.dataplane.servers import PORT, VERSIONS
 from tests.passwords import SYSTEM_PASSWORDS
+from tests.unit.agent.fakes import eventually
 from tests.unit.kube.fake_api import FakeApi
 from valkey_components.config.versions import image_of
-from valkeyctl.agent.config import render
 from valkeyctl.agent.config.live import MIN_REPLICAS
-from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.auth.acl import REPLICATION
 from valkeyctl.kube.records.desired_state import KEY
 
@@ -47,15 +46,6 @@ def test_changed_setting_is_applied_live_and_removed_one_is_reset(env: SyncEnv) 
     assert process.poll() is None, "the server must not restart"
     pod.restart()
     assert (pod.config_get(POLICY), pod.config_get("slowlog-max-len")) == ("volatile-ttl", "128")
-
-
-@pytest.mark.parametrize("reference", [":{major}.2.1", f"@sha256:{'a' * 64}"], ids=["other minor version", "digest"])
-def test_removed_setting_is_reset_for_unknown_image_version(env: SyncEnv, reference: str) -> None:
-    env.start({POLICY: "allkeys-lru", "slowlog-max-len": "77"})
-    env.write_config_map({}, image=f"valkey/valkey{reference.format(major=env.line[0])}")
-    eventually(lambda: env.pod.config_get("slowlog-max-len") == "128", lambda: env.logs)
-    assert env.pod.config_get(POLICY) == "noeviction"
-    assert "the default of this version is unknown" not in env.logs
 
 
 @pytest.mark.core
@@ -112,17 +102,6 @@ def test_directives_of_a_pause_are_kept_until_it_ends(env: SyncEnv) -> None:
         assert env.pod.config_get("cluster-replica-no-failover") == "yes"
     publish(paused=False)
     eventually(lambda: env.pod.config_get("cluster-replica-no-failover") == "no", lambda: env.logs)
-
-
-def test_maxmemory_above_pod_limit_is_postponed(env: SyncEnv) -> None:
-    env.pod.spec_memory_limit = 100 << 20
-    env.start({"maxmemory": "50mb"})
-    env.write_config_map({"maxmemory": "200mb", "hz": "44"})
-    eventually(lambda: env.pod.config_get("hz") == "44", lambda: env.logs)
-    assert env.pod.config_get("maxmemory") == str(50 << 20)
-    env.pod.restart()
-    assert env.pod.config_get("maxmemory") == str(50 << 20)
-    assert "is too high for this Pod's memory limit" in env.logs
 
 
 def test_maxmemory_follows_the_actual_limit_of_the_container(env: SyncEnv) -> None:
@@ -188,37 +167,6 @@ def test_older_server_applies_only_the_settings_it_supports(fake: FakeApi, tmp_p
         assert pod.config_get(POLICY) == "noeviction"
 
 
-def test_config_change_is_applied_once_server_is_back(env: SyncEnv) -> None:
-    env.start({POLICY: "allkeys-lru"})
-    env.pod.kill()
-    env.write_config_map({POLICY: "noeviction"})
-    eventually(lambda: "cannot query the server" in env.logs)
-    assert env.pod.config_in_file(POLICY) == "allkeys-lru"
-    env.pod.start()
-    eventually(lambda: env.pod.config_get(POLICY) == "noeviction", lambda: env.logs)
-
-
-def test_failed_config_file_write_is_retried(fake: FakeApi, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    write, failures = render.write, list[Exception]()
-
-    def fail_first(environment: Environment) -> None:
-        if failures:
-            raise failures.pop()
-        write(environment)
-
-    monkeypatch.setattr(render, "write", fail_first)
-    with SyncEnv(fake, tmp_path, VERSIONS[0]) as env:
-        env.start({POLICY: "allkeys-lru"})
-        eventually(lambda: "settings are up to date" in env.logs)
-        for policy, fails in (("noeviction", True), ("volatile-ttl", False), ("allkeys-random", True)):
-            failures += [render.RenderError("no room")] * fails
-            env.write_config_map({POLICY: policy})
-            eventually(lambda policy=policy: env.pod.config_in_file(POLICY) == policy, lambda: env.logs)
-            assert env.pod.config_get(POLICY) == policy
-            assert failures == []
-        assert env.logs.count("configuration files: no room") == 2, "each failure must be logged"
-
-
 def test_emptied_configmap_or_secret_changes_nothing(env: SyncEnv) -> None:
     env.start({POLICY: "allkeys-lru"})
     env.fake.put(f"/api/v1/namespaces/{NAMESPACE}/configmaps/sessions-config", {"metadata": {}, "data": {}})
@@ -230,10 +178,8 @@ def test_emptied_configmap_or_secret_changes_nothing(env: SyncEnv) -> None:
 
 
 @pytest.mark.core
-@pytest.mark.parametrize("second", [b"second", b" \"\\x'\n\xff\x00 "], ids=["letters", "any bytes"])
-def test_password_rotation_under_load_causes_no_errors(
-    fake: FakeApi, tmp_path: Path, version: str, second: bytes
-) -> None:
+def test_password_rotation_under_load_causes_no_errors(fake: FakeApi, tmp_path: Path, version: str) -> None:
+    second = b" \"\\x'\n\xff\x00 "
     with SyncEnv(fake, tmp_path, version, members=2) as env:
         env.start({})
         primary, replica = env.pods

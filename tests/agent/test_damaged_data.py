@@ -16,55 +16,29 @@ from tests.core import each_version
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import record_data_loss_consent
 
-GARBAGE = b"this is no log\n"
 RDB = {"save": "3600 1"}
 
 
-@pytest.mark.parametrize(
-    ("corrupted", "stopped"),
-    [(PRIMARY, (PRIMARY, REPLICA)), (REPLICA, (REPLICA,))],
-    ids=["primary, with replica restarted", "replica"],
-)
 @each_version
-def test_node_with_corrupt_aof_sets_it_aside_and_resyncs(
-    version: str, corrupted: Member, stopped: tuple[Member, ...]
-) -> None:
+def test_primary_with_corrupt_aof_sets_it_aside_and_resyncs_from_its_restarted_replica(version: str) -> None:
     with Pods(replace(SPEC, formed=False), version, AOF) as pods:
         cluster.form(pods)
         keys = cluster.fill(pods, 0)
         time.sleep(1.2)  # a full sync triggers an AOF rewrite
-        eventually(lambda: all(aof_rewrite_done(pods, member) for member in stopped), pods)
-        for member in stopped:
+        eventually(lambda: aof_rewrite_done(pods, PRIMARY) and aof_rewrite_done(pods, REPLICA), pods)
+        for member in (PRIMARY, REPLICA):
             pods.pods[member].stop()
-        corrupt_aof(pods, corrupted)
-        for member in stopped:
+        damaged = append_zeros(pods.pods[PRIMARY])
+        for member in (PRIMARY, REPLICA):
             pods.pods[member].start()
         eventually(lambda: cluster.ready(pods), pods)
-        serving = next(member for member in (PRIMARY, REPLICA) if member != corrupted)
-        assert cluster.is_primary(pods, serving)
-        assert cluster.has_keys(pods, serving, keys)
-        (aside,) = (pods.pods[corrupted].folder / "data").glob("set-aside-*")
-        assert any(part.read_bytes() == GARBAGE for part in aside.glob("appendonlydir/*.incr.aof"))
+        assert cluster.is_primary(pods, REPLICA)
+        assert cluster.has_keys(pods, REPLICA, keys)
+        assert damaged in set_aside(pods.pods[PRIMARY])
 
 
 @pytest.mark.core
-def test_corrupt_aof_stays_in_place_when_it_is_the_only_copy(version: str) -> None:
-    """The data must stay in place, so that repairing the file or adding memory brings it back."""
-    with Pods(replace(SPEC, formed=False), version, AOF) as pods:
-        cluster.form(pods)
-        keys = cluster.fill(pods, 0)
-        pods.pods[REPLICA].stop()
-        pods.pods[PRIMARY].stop()
-        append_zeros(pods.pods[PRIMARY])
-        pods.pods[PRIMARY].start()
-        eventually(lambda: is_held_for_repair(pods.pods[PRIMARY]), pods)
-        assert not set_aside(pods.pods[PRIMARY])
-        assert pods.pods[PRIMARY].repair("truncate").returncode == 0
-        eventually(lambda: cluster.has_keys(pods, PRIMARY, keys), pods)
-
-
-@pytest.mark.core
-@pytest.mark.parametrize(("topology", "settings"), [(LEASE, AOF), (SENTINEL, RDB), (MANUAL, AOF)])
+@pytest.mark.parametrize(("topology", "settings"), [(LEASE, AOF), (SENTINEL, RDB)])
 def test_group_replica_sets_damaged_files_aside_and_resyncs(
     version: str, topology: str, settings: dict[str, str]
 ) -> None:
@@ -91,7 +65,7 @@ def test_replica_replaces_a_primary_with_damaged_files_after_a_full_restart(vers
         assert damaged in set_aside(pods.pods[FIRST])
 
 
-@pytest.mark.parametrize("topology", [LEASE, SENTINEL])
+@pytest.mark.parametrize("topology", [pytest.param(LEASE, marks=pytest.mark.core), SENTINEL])
 def test_only_copy_of_a_group_is_kept_until_it_is_repaired(version: str, topology: str) -> None:
     """The replicas come back empty, so they must not replace the primary."""
     with formed_group(version, topology, replicas=2, **AOF) as (pods, keys):
@@ -148,9 +122,3 @@ def stop_and_damage(pods: GroupPods, member: Member) -> bytes:
     rdb = pods.pods[member].folder / "data" / "dump.rdb"
     rdb.write_bytes(rdb.read_bytes()[:-100])
     return rdb.read_bytes()
-
-
-def corrupt_aof(pods: Pods, member: Member) -> None:
-    """Overwrite a member's incremental AOF files, so that loading fails."""
-    for part in (pods.pods[member].folder / "data").glob("appendonlydir/*.incr.aof"):
-        part.write_bytes(GARBAGE)

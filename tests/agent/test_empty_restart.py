@@ -10,7 +10,7 @@ import pytest
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE
 from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
-from tests.agent.topologies import LEASE, SENTINEL, formed_group
+from tests.agent.topologies import SENTINEL, formed_group
 from tests.dataplane import cluster_helpers
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import ensure_job_status
@@ -29,9 +29,8 @@ def warning(api: Api, instance: str) -> str:
     return status.empty_restart_warning
 
 
-@pytest.mark.parametrize(("topology", "settings"), [(LEASE, {}), (SENTINEL, {"appendonly": "yes"})])
-def test_group_reports_only_the_loss_of_every_copy(topology: str, settings: dict[str, str]) -> None:
-    with formed_group("9.1", topology, replicas=1, **settings) as (pods, keys):
+def test_group_reports_only_the_loss_of_every_copy() -> None:
+    with formed_group("9.1", SENTINEL, replicas=1, appendonly="yes") as (pods, keys):
         ensure_job_status(pods.api, NAMESPACE, INSTANCE)
         write_last_backup(pods.api, NAMESPACE, INSTANCE, LastBackup(BACKUP, timestamp(), len(keys)))
         for member in pods.spec.members:

@@ -17,6 +17,8 @@ def test_full_sync_discards_writes_made_on_replica(version: str) -> None:
         group.follow(SECOND, FIRST)
         group.await_link(SECOND, to=FIRST)
         group.write(FIRST, "kept", 3)
+        with ServerConnection(group.servers[FIRST].address, PORT, 5.0) as to_primary:
+            assert force_full_sync(to_primary)
         group.execute(SECOND, "CONFIG", "SET", "replica-read-only", "no")
         group.execute(SECOND, "SET", "stray", "1")
         group.execute(SECOND, "CONFIG", "SET", "replica-read-only", "yes")
@@ -25,13 +27,3 @@ def test_full_sync_discards_writes_made_on_replica(version: str) -> None:
         group.await_link(SECOND, to=FIRST)
         assert group.execute(SECOND, "GET", "stray") is None
         assert group.execute(SECOND, "GET", "kept:0") == "0"
-
-
-def test_full_sync_request_keeps_data_of_primary() -> None:
-    with ReplicationGroup(spec_of(0), "9.1") as group:
-        group.start(FIRST, replicaof=None)
-        group.write(FIRST, "kept", 3)
-        connection = ServerConnection(group.servers[FIRST].address, PORT, 5.0)
-        assert force_full_sync(connection)
-        connection.close()
-        assert group.execute(FIRST, "GET", "kept:0") == "0"

@@ -1,12 +1,10 @@
-"""A restart of all Pods of a cluster, as after a pause or power loss, with a lost volume or changed addresses."""
+"""Restarts of a cluster's Pods with a lost volume or changed addresses: no replica syncs from a wrong node."""
 
 from __future__ import annotations
 
 import shutil
 import time
 from dataclasses import replace
-
-import pytest
 
 from tests.agent import cluster
 from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
@@ -16,8 +14,12 @@ from valkeyctl.dataplane.model import Member
 
 SPEC = dataplane.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True, persistent=True)
 AOF = {"appendonly": "yes", "appendfsync": "always"}
-PRIMARY, REPLICA, OTHER = Member(0, 0), Member(0, 1), Member(1, 0)
+PRIMARY, REPLICA, OTHER, OTHER_REPLICA = Member(0, 0), Member(0, 1), Member(1, 0), Member(2, 1)
 START_DELAY_S = 20.0
+DOWNTIME_S = 3.0
+"""The minimum downtime of a Kubernetes node."""
+SYNC_S = 5.0
+"""Longer than a replica needs to sync from whichever server is at its primary's address."""
 
 
 def aof_rewrite_done(pods: Pods, member: Member) -> bool:
@@ -34,9 +36,8 @@ def wipe_volumes(pods: Pods, member: Member, *volumes: str) -> None:
         folder.mkdir()
 
 
-@pytest.mark.parametrize("lost", [True, False], ids=["primary lost its volume", "primary starts late at new address"])
-def test_replica_syncs_only_from_its_primary_after_full_restart(version: str, *, lost: bool) -> None:
-    """A sync from an empty server or another shard's node at the primary's address would erase the replica's data."""
+def test_replica_syncs_only_from_its_primary_after_full_restart(version: str) -> None:
+    """The primary starts late, and a sync from the node that has its address would erase the replica's data."""
     with Pods(replace(SPEC, formed=False), version, AOF) as pods:
         cluster.form(pods)
         keys = {shard: cluster.fill(pods, shard) for shard in range(3)}
@@ -44,20 +45,67 @@ def test_replica_syncs_only_from_its_primary_after_full_restart(version: str, *,
         eventually(lambda: all(aof_rewrite_done(pods, member) for member in SPEC.members), pods)
         for pod in pods.pods.values():
             pod.stop()
-        if lost:
-            wipe_volumes(pods, PRIMARY, "data")
-        else:
-            pods.pods[OTHER].address, pods.pods[PRIMARY].address = pods.pods[PRIMARY].address, new_address()
-            for member in (OTHER, PRIMARY):
-                pods.pods[member].configure(pods.pods[member].settings)
+        pods.pods[OTHER].address, pods.pods[PRIMARY].address = pods.pods[PRIMARY].address, new_address()
         for member, pod in pods.pods.items():
+            pod.configure(pod.settings)
             wipe_volumes(pods, member, "run", "run-kept")
-            if lost or member != PRIMARY:
+            if member != PRIMARY:
                 pod.start()
-        if not lost:
-            time.sleep(START_DELAY_S)
-            pods.pods[PRIMARY].start()
-        dataplane.run(pods, SPEC, deadline_s=60)
-        for shard in range(3):
-            (primary,) = [member for member in SPEC.shard_members(shard) if cluster.is_primary(pods, member)]
-            assert cluster.has_keys(pods, primary, keys[shard]), pods.logs()
+        time.sleep(START_DELAY_S)
+        pods.pods[PRIMARY].start()
+        assert_recovers(pods, keys)
+
+
+def test_running_replica_does_not_sync_from_node_at_reused_address(version: str) -> None:
+    """After a Kubernetes node restarts, another Pod has the primary's address, and the primary has lost its volume."""
+    with Pods(replace(SPEC, formed=False), version, AOF) as pods:
+        cluster.form(pods)
+        keys = {shard: cluster.fill(pods, shard) for shard in range(3)}
+        for member in (PRIMARY, OTHER, OTHER_REPLICA):  # The loss of a second primary prevents an election.
+            pods.pods[member].stop()
+        time.sleep(DOWNTIME_S)
+        pods.pods[OTHER_REPLICA].address, pods.pods[PRIMARY].address = pods.pods[PRIMARY].address, new_address()
+        for member in (PRIMARY, OTHER, OTHER_REPLICA):
+            pods.pods[member].configure(pods.pods[member].settings)
+            wipe_volumes(pods, member, "run", "run-kept")
+        pods.pods[OTHER_REPLICA].start()
+        eventually(lambda: "master_link_status:up" in str(pods.execute(OTHER_REPLICA, "INFO", "replication")), pods)
+        time.sleep(SYNC_S)
+        with pods.client(REPLICA) as client:
+            assert sorted(client.keys()) == sorted(keys[0]), pods.logs()
+
+        wipe_volumes(pods, PRIMARY, "data")
+        for member in (PRIMARY, OTHER):
+            pods.pods[member].start()
+        assert_recovers(pods, keys)
+
+
+def test_replica_resumes_with_partial_resync_after_short_outage(version: str) -> None:
+    """The replica must catch up with a partial resync, not a full one."""
+    with Pods(replace(SPEC, formed=False), version) as pods:
+        cluster.form(pods)
+        cluster.fill(pods, 0)
+        for member in SPEC.members:
+            pods.execute(member, "CONFIG", "SET", "cluster-node-timeout", 60_000)
+        syncs_before = full_syncs(pods)
+        pods.pods[PRIMARY].freeze_server()
+        pods.execute(REPLICA, "CLIENT", "KILL", "TYPE", "MASTER")
+        eventually(lambda: "blocking replication" in pods.pods[REPLICA].log(), pods)
+        time.sleep(DOWNTIME_S)
+        pods.pods[PRIMARY].thaw_server()
+        eventually(lambda: cluster.ready(pods), pods)
+        assert full_syncs(pods) == syncs_before, pods.logs()
+
+
+def full_syncs(pods: Pods) -> object:
+    """Return the number of full resyncs that the primary has served."""
+    with pods.client(PRIMARY) as client:
+        return client.info("stats")["sync_full"]
+
+
+def assert_recovers(pods: Pods, keys: dict[int, dict[str, str]]) -> None:
+    """Reconcile the cluster, and assert that each shard has one primary with its `keys`."""
+    dataplane.run(pods, SPEC, deadline_s=60)
+    for shard in range(3):
+        (primary,) = [member for member in SPEC.shard_members(shard) if cluster.is_primary(pods, member)]
+        assert cluster.has_keys(pods, primary, keys[shard]), pods.logs()

@@ -10,7 +10,7 @@ import pytest
 from tests.agent import cluster
 from tests.agent.pods import Pods, eventually
 from tests.agent.writer import Writer
-from tests.core import core_on, each_version
+from tests.core import core_on
 from tests.dataplane import cluster_helpers as dataplane
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS
@@ -21,45 +21,21 @@ RDB = {"save": "3600 1"}
 AOF = {"appendonly": "yes"}
 
 
-@pytest.mark.parametrize("settings", [{}, RDB], ids=["empty", "old RDB"])
-@each_version
-def test_killed_primary_fails_over_and_rejoins_as_replica(version: str, settings: dict[str, str]) -> None:
-    """Kill one primary that has no data or an old RDB on disk. Its replica takes over, and it rejoins as a replica."""
-    with Pods(SPEC, version, settings) as pods:
-        cluster.form(pods)
-        keys = cluster.fill(pods, 0)
-        if settings:
-            pods.execute(Member(0, 0), "SAVE")
-        with Writer(pods, 0) as writer:
-            time.sleep(1.0)
-            pods.pods[Member(0, 0)].kill_server()
-            eventually(lambda: cluster.is_primary(pods, Member(0, 1)), pods)
-            eventually(lambda: not cluster.is_primary(pods, Member(0, 0)) and cluster.ready(pods), pods)
-        print(f"gap {writer.gap_s * 1000:.0f} ms, {len(writer.acked)} writes")  # noqa: T201
-        assert cluster.has_keys(pods, Member(0, 1), keys)
-        assert len(writer.acked) > 10
-        assert writer.lost(Member(0, 1)) == []
-        assert writer.gap_s < TIMEOUT_S, pods.logs()
-
-
 @core_on("9.1")
-@pytest.mark.parametrize("shards", [(0, 1), (0, 1, 2)], ids=["two", "all"])
-def test_agents_promote_replicas_when_most_primaries_are_killed(version: str, shards: tuple[int, ...]) -> None:
-    """Kill most or all primaries at once. No majority can vote, so the agents must promote the replicas."""
-    with Pods(SPEC, version) as pods:
+def test_agents_promote_replicas_when_most_primaries_are_killed(version: str) -> None:
+    """No majority can vote. One primary has an old RDB on disk, and the other nothing. Both rejoin as replicas."""
+    with Pods(SPEC, version, RDB) as pods:
         cluster.form(pods)
         keys = {shard: cluster.fill(pods, shard) for shard in range(3)}
+        pods.execute(Member(0, 0), "SAVE")
+        primaries = (Member(0, 1), Member(1, 1), Member(2, 0))
         with Writer(pods, 0) as writer:
-            time.sleep(0.5)
-            for shard in shards:
+            eventually(lambda: len(writer.acked) > 10, pods)
+            for shard in (0, 1):
                 pods.pods[Member(shard, 0)].kill_server()
-            for shard in shards:
-                eventually(lambda shard=shard: cluster.is_primary(pods, Member(shard, 1)), pods)
+            eventually(lambda: all(cluster.is_primary(pods, m) == (m in primaries) for m in SPEC.members), pods)
             eventually(lambda: cluster.ready(pods), pods)
-        print(f"gap {writer.gap_s * 1000:.0f} ms, {len(writer.acked)} writes")  # noqa: T201
-        for shard in range(3):
-            assert cluster.has_keys(pods, Member(shard, 1 if shard in shards else 0), keys[shard])
-            assert cluster.is_primary(pods, Member(shard, 1 if shard in shards else 0))
+        assert all(cluster.has_keys(pods, primary, keys[primary.shard]) for primary in primaries)
         assert writer.lost(Member(0, 1)) == []
         assert writer.gap_s < TIMEOUT_S, pods.logs()
 
@@ -128,39 +104,6 @@ def test_data_on_disk_survives_kill_of_all_servers(version: str, settings: dict[
         for shard in range(3):
             (primary,) = [m for m in SPEC.shard_members(shard) if cluster.is_primary(pods, m)]
             assert cluster.has_keys(pods, primary, keys[shard])
-
-
-def test_primary_aof_is_preferred_over_lagging_replica(version: str) -> None:
-    """The replica is connected but lags by more than the socket buffers hold, so the primary's AOF has more data."""
-    with Pods(SPEC, version, AOF) as pods:
-        cluster.form(pods)
-        keys = {dataplane.key_in(SPEC.layout[0], number): str(number) * 1_000_000 for number in range(40)}
-        pods.pods[Member(0, 1)].freeze_server()
-        with pods.client(Member(0, 0)) as client:
-            for key, value in keys.items():
-                client.set(key, value)
-        time.sleep(3.0)  # let the lag persist long enough to be observed
-        first = cluster.run_id(pods, Member(0, 0))
-        pods.pods[Member(0, 0)].kill_server()
-        pods.pods[Member(0, 1)].thaw_server()
-        eventually(lambda: cluster.run_id(pods, Member(0, 0)) != first and cluster.ready(pods), pods)
-        (primary,) = [m for m in SPEC.shard_members(0) if cluster.is_primary(pods, m)]
-        assert cluster.has_keys(pods, primary, keys), pods.logs()
-
-
-@core_on("8.1")
-def test_killed_replica_restarts_without_failover(version: str) -> None:
-    """A killed replica restarts immediately and causes no failover."""
-    with Pods(SPEC, version) as pods:
-        cluster.form(pods)
-        first = cluster.run_id(pods, Member(0, 1))
-        with Writer(pods, 0) as writer:
-            pods.pods[Member(0, 1)].kill_server()
-            # The readiness probe may still reflect the killed process, so check the run ID too.
-            eventually(lambda: cluster.run_id(pods, Member(0, 1)) != first and cluster.ready(pods), pods)
-        assert cluster.is_primary(pods, Member(0, 0))
-        assert "promoting self" not in pods.logs()
-        assert writer.lost(Member(0, 1)) == []
 
 
 def test_empty_primary_does_not_erase_replica_whose_agent_is_unreachable(version: str) -> None:

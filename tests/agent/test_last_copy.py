@@ -8,8 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.agent import cluster
-from tests.agent.group_pods import FIRST, PODS, SECOND, THIRD, GroupPods, group_pods
-from tests.agent.group_sentinels import sentinel_group
+from tests.agent.group_pods import FIRST, PODS, SECOND, THIRD, group_pods
 from tests.agent.pods import Pods, eventually
 from tests.agent.test_lease_failover import LEASE_STATE, form
 from tests.agent.test_prestop import run_prestop_hook
@@ -39,30 +38,12 @@ def unready_until_promoted(pods: Pods, member: Member) -> set[str]:
     return {reason for at, _, reason in results if not any(abs(at - ready_at) < UNREADY_S for ready_at in ready_times)}
 
 
-def kill_all_but_third(pods: GroupPods) -> None:
-    """Stop one replica, as a drain does, and then the primary before a new replica has synced."""
-    pods.kill_pod(SECOND)
-    pods.kill_pod(FIRST)
-
-
-def test_last_copy_stays_ready_in_cluster() -> None:
-    with Pods(cluster.SPEC, NEWEST) as pods:
-        cluster.form(pods)
-        pods.pods[Member(0, 0)].stop()
-        assert unready_until_promoted(pods, Member(0, 1)) == set()
-
-
 @pytest.mark.core
 def test_last_copy_stays_ready_with_lease_failover() -> None:
     with group_pods(NEWEST, LEASE_STATE) as pods:
         form(pods)
-        kill_all_but_third(pods)
-        assert unready_until_promoted(pods, THIRD) == set()
-
-
-def test_last_copy_stays_ready_with_sentinel_failover() -> None:
-    with sentinel_group(NEWEST) as (pods, _):
-        kill_all_but_third(pods)
+        pods.kill_pod(SECOND)  # As a drain does. The primary follows before a new replica has synced.
+        pods.kill_pod(FIRST)
         assert unready_until_promoted(pods, THIRD) == set()
 
 

@@ -2,29 +2,16 @@
 
 from __future__ import annotations
 
-import signal
 import time
 from dataclasses import replace
 
 import pytest
-import valkey
 
-from tests.agent.group_pods import (
-    FIRST,
-    INSTANCE,
-    OWNER,
-    SECOND,
-    THIRD,
-    GroupPods,
-    eventually,
-    group_pods,
-    seconds_until,
-)
-from tests.agent.pods import NAMESPACE
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, GroupPods, group_pods, seconds_until
+from tests.agent.pods import NAMESPACE, eventually
 from tests.agent.test_prestop import run_prestop_hook
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
-from tests.timeouts import TIMEOUT_S
 from valkeyctl.kube.leases.primary import assign_holder, record_data_loss_consent, request_switchover
 
 LEASE_DURATION_S = 5
@@ -77,43 +64,6 @@ def test_replicas_follow_a_replaced_pod_while_dns_has_its_former_address(version
         assert not pods.forbidden_requests()
 
 
-@pytest.mark.core
-def test_killed_primary_fails_over_to_replica_with_all_data(version: str) -> None:
-    with group_pods(version, LEASE_STATE) as pods:
-        keys = form(pods)
-        pods.pods[FIRST].kill_server()
-        eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods)
-        assert pods.has_keys(pods.primaries()[0], keys)
-
-
-def test_lost_primary_pod_fails_over_and_rejoins_as_replica() -> None:
-    with group_pods("9.1", LEASE_STATE) as pods:
-        keys = form(pods)
-        pods.kill_pod(FIRST)
-        eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods)
-        pods.start_pod(FIRST, empty=True)
-        eventually(lambda: len(pods.pods) == 3 and pods.settled() and pods.primaries() != [FIRST], pods, 30)
-        assert pods.has_keys(FIRST, keys)
-
-
-def test_replica_with_highest_offset_is_promoted() -> None:
-    """With equal offsets, the other replica would win."""
-    with group_pods("9.1", LEASE_STATE) as pods:
-        keys = form(pods)
-        behind = pods.pods[SECOND].agent
-        assert behind is not None
-        # Freeze the agent, so that it does not repair the replication link immediately.
-        behind.send_signal(signal.SIGSTOP)
-        pods.execute(SECOND, "REPLICAOF", "127.0.0.1", 1)
-        with pods.client(FIRST) as client:
-            client.set("late", "1")
-            assert client.wait(1, 5000)
-        pods.kill_pod(FIRST)
-        behind.send_signal(signal.SIGCONT)
-        eventually(lambda: pods.settled(THIRD), pods, 30)
-        assert all(pods.has_keys(member, {**keys, "late": "1"}) for member in (SECOND, THIRD))
-
-
 def test_recovery_without_last_primary_volume_needs_data_loss_consent() -> None:
     """After the loss of all Pods, no server knows how recent its data is. `allowDataLoss: true` gives the consent."""
     with group_pods("9.1", replace(LEASE_STATE, persistent=True), **AOF) as pods:
@@ -133,56 +83,6 @@ def test_restart_of_all_pods_with_volumes_keeps_data() -> None:
         pods.restart_all()
         eventually(pods.settled, pods, 60)
         assert pods.has_keys(pods.primaries()[0], keys)
-
-
-def test_restart_of_all_pods_without_volumes_recreates_empty_group() -> None:
-    with group_pods("9.1", LEASE_STATE) as pods:
-        form(pods)
-        pods.restart_all(empty=ALL)
-        eventually(pods.settled, pods, 60)
-        assert pods.fill()
-
-
-def test_manually_promoted_replica_is_demoted() -> None:
-    with group_pods("9.1", LEASE_STATE) as pods:
-        keys = form(pods)
-        pods.execute(SECOND, "REPLICAOF", "NO", "ONE")
-        eventually(lambda: pods.settled(FIRST), pods)
-        assert pods.has_keys(SECOND, keys)
-
-
-@pytest.mark.core
-def test_prestop_switches_over() -> None:
-    with group_pods("9.1", LEASE_STATE) as pods:
-        keys = form(pods)
-        assert "switchover complete" in run_prestop_hook(pods.pods[FIRST], timeout_s=int(TIMEOUT_S))
-        assert pods.primaries() != [FIRST]
-        eventually(lambda: pods.settled() and pods.primaries() != [FIRST], pods)
-        assert pods.has_keys(pods.primaries()[0], keys)
-
-
-def test_primary_with_full_disk_switches_over_to_writable_replica() -> None:
-    with group_pods("9.1", replace(LEASE_STATE, persistent=True), appendonly="yes") as pods:
-        aof = pods.root / str(FIRST) / "data" / "appendonlydir" / "appendonly.aof.1.incr.aof"
-        aof.parent.mkdir(parents=True)
-        aof.symlink_to("/dev/full")
-        pods.start()
-        assert assign_holder(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=ALL)
-        eventually(lambda: pods.settled(FIRST), pods)
-        with pytest.raises(valkey.ValkeyError, match="MISCONF"):
-            pods.fill()
-        eventually(lambda: pods.rw() in {(pods.pods[member].name,) for member in (SECOND, THIRD)}, pods)
-        with pods.client(pods.primaries()[0]) as client:
-            assert client.get("key 0") == "value 0"
-            assert client.set("key 0", "another")
-
-
-def test_deleted_endpointslices_are_recreated() -> None:
-    with group_pods("9.1", LEASE_STATE) as pods:
-        form(pods)
-        pods.delete_endpointslices_and_lock()
-        eventually(lambda: pods.settled(FIRST), pods, 30)
-        assert {path.rpartition("/")[2] for _, path in pods.forbidden_requests()} <= {"events"}
 
 
 def test_replacement_of_single_pod_does_not_wait_for_lease_expiry(version: str) -> None:

@@ -16,8 +16,8 @@ from unittest.mock import Mock
 import pytest
 
 from tests.agent.following import new_instance, source_input, source_server
-from tests.agent.group_pods import FIRST, INSTANCE, SECOND, GroupPods, eventually, run_prestop
-from tests.agent.pods import NAMESPACE, Pod
+from tests.agent.group_pods import FIRST, INSTANCE, SECOND, GroupPods, run_prestop
+from tests.agent.pods import NAMESPACE, Pod, eventually
 from tests.agent.topologies import LEASE, LEASE_DURATION_S, MANUAL, SENTINEL, formed_group
 from tests.core import core_on
 from tests.dataplane.servers import PORT

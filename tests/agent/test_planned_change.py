@@ -12,9 +12,9 @@ import pytest
 from valkey import Valkey
 
 from tests.agent import cluster
-from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, GroupPods, eventually, group_pods, run_prestop
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, GroupPods, group_pods, run_prestop
 from tests.agent.group_sentinels import NAME, SENTINEL_PORT, Sentinels, sentinel_group
-from tests.agent.pods import NAMESPACE, PASSWORD, Pods
+from tests.agent.pods import NAMESPACE, PASSWORD, Pods, eventually
 from tests.agent.test_lease_failover import form
 from tests.agent.test_metrics import promotions
 from tests.agent.test_prestop import run_prestop_hook

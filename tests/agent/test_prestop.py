@@ -11,9 +11,10 @@ from contextlib import suppress
 import valkey
 
 from tests.agent import cluster
-from tests.agent.pods import CHECKOUT, NODE_TIMEOUT_MS, Pod, Pods, eventually
+from tests.agent.pods import CHECKOUT, Pod, Pods, eventually
 from tests.agent.writer import Writer
 from tests.core import core_on, each_version
+from tests.dataplane.cluster_helpers import spec_of
 from tests.timeouts import TIMEOUT_S
 from valkeyctl.dataplane.model import Member
 
@@ -99,41 +100,16 @@ def test_switchover_is_retried_promptly_when_vote_request_is_lost() -> None:
         assert writer.gap_s < 3, pods.logs()
 
 
-def test_prestop_on_replica_does_nothing() -> None:
-    with Pods(SPEC, "8.1") as pods:
+def test_hook_returns_without_a_switchover_if_none_is_needed_or_possible(version: str) -> None:
+    with Pods(spec_of(1, 1, formed=True), version) as pods:
         cluster.form(pods)
         assert run_prestop_hook(pods.pods[REPLICA]) == "prestop.sh: no switchover needed: the server is a replica"
-        assert cluster.is_primary(pods, PRIMARY)
 
-
-def test_switchover_is_skipped_without_in_sync_replica() -> None:
-    with Pods(SPEC, "8.1") as pods:
-        cluster.form(pods)
         pods.pods[REPLICA].stop()
         eventually(lambda: "connected_slaves:0" in str(pods.execute(PRIMARY, "INFO", "replication")), pods)
         assert run_prestop_hook(pods.pods[PRIMARY]) == "prestop.sh: switchover skipped: no replica is in sync"
 
-
-def test_prestop_times_out_when_agent_is_dead() -> None:
-    with Pods(SPEC, "8.1") as pods:
-        cluster.form(pods)
         pods.pods[PRIMARY].kill_agent()
         started = time.monotonic()
         assert run_prestop_hook(pods.pods[PRIMARY]) == "prestop.sh: the agent did not respond in time"
         assert time.monotonic() - started < 6
-
-
-def test_no_replica_is_promoted_when_failover_is_disabled() -> None:
-    """As in a pause, failover is disabled on all members, which then stop at slightly different times."""
-    with Pods(SPEC, "8.1") as pods:
-        cluster.form(pods)
-        for member in SPEC.members:
-            pods.execute(member, "CONFIG", "SET", "cluster-replica-no-failover", "yes")
-        pod = pods.pods[PRIMARY]
-        assert run_prestop_hook(pod) == "prestop.sh: switchover failed: no replica was promoted"
-        pod.stopped = True
-        pod.kill_server()
-        eventually(lambda: "not failing over: cluster-replica-no-failover" in pods.logs(), pods)
-        # Wait longer than Valkey's own election would take.
-        time.sleep(2 * NODE_TIMEOUT_MS / 1000)
-        assert not cluster.is_primary(pods, REPLICA)

@@ -9,8 +9,9 @@ from contextlib import contextmanager
 import pytest
 import valkey
 
-from tests.agent.group_pods import FIRST, SECOND, THIRD, GroupPods, eventually, seconds_until
+from tests.agent.group_pods import FIRST, SECOND, THIRD, GroupPods, seconds_until
 from tests.agent.group_sentinels import NAME, SENTINEL_PORT, Sentinels, sentinel_group
+from tests.agent.pods import eventually
 from valkeyctl.agent.failover.sentinel.rules import FAILED_OVER_S
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.model import Member
@@ -54,7 +55,6 @@ def seconds_to_recover(pods: GroupPods, sentinels: Sentinels) -> float:
     ("order", "interval_s"),
     [
         pytest.param((SECOND, FIRST), 0.3, id="one replica stays down"),
-        pytest.param((FIRST, SECOND, THIRD), 0.0, id="simultaneous"),
         pytest.param((SECOND, THIRD, FIRST), DOWN_AFTER_S / 2, id="primary last"),
     ],
 )

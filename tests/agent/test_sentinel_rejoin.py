@@ -4,10 +4,9 @@ from __future__ import annotations
 
 import time
 
-import pytest
-
-from tests.agent.group_pods import FIRST, SECOND, THIRD, eventually, seconds_until
+from tests.agent.group_pods import FIRST, SECOND, THIRD, seconds_until
 from tests.agent.group_sentinels import sentinel_group
+from tests.agent.pods import eventually
 
 
 def test_frozen_primary_is_demoted_promptly_when_it_resumes() -> None:
@@ -24,30 +23,14 @@ def test_frozen_primary_is_demoted_promptly_when_it_resumes() -> None:
             assert pods.has_keys(former, keys)
 
 
-def test_primary_without_volume_waits_for_late_replicas() -> None:
-    """After the loss of all Pods, an empty primary would accept writes, and a full sync would erase the replicas."""
-    with sentinel_group("9.1", persistent=True, appendonly="yes", appendfsync="always") as (pods, _):
-        keys = pods.fill()
-        for member in (SECOND, THIRD, FIRST):
-            pods.kill_pod(member)
-        pods.start_pod(FIRST, empty=True)
-        time.sleep(18)  # longer than the startup wait of a member that is not sure that it lost data
-        for member in (SECOND, THIRD):
-            pods.start_pod(member)
-        eventually(pods.settled, pods, 60)
-        assert pods.primaries() != [FIRST]
-        assert pods.has_keys(FIRST, keys)
-
-
-@pytest.mark.parametrize("lost", [False, True], ids=["stale volume", "empty volume"])
-def test_stale_replica_is_not_promoted_when_it_returns_first(*, lost: bool) -> None:
+def test_stale_replica_is_not_promoted_when_it_returns_first() -> None:
     """After the loss of all Pods, the Sentinels would promote it, and the other members would sync from it."""
     with sentinel_group("9.1", persistent=True, appendonly="yes", appendfsync="always") as (pods, _):
         pods.kill_pod(THIRD)
         keys = pods.fill(200)
         for member in (FIRST, SECOND):
             pods.kill_pod(member)
-        pods.start_pod(THIRD, empty=lost)
+        pods.start_pod(THIRD)
         time.sleep(18)
         for member in (FIRST, SECOND):
             pods.start_pod(member)

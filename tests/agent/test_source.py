@@ -11,8 +11,8 @@ import pytest
 import valkey
 
 from tests.agent.following import SOURCE_PASSWORD, FollowingPods, new_instance, source_input, source_server
-from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD, eventually
-from tests.agent.pods import NAMESPACE
+from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD
+from tests.agent.pods import NAMESPACE, eventually
 from tests.certificates import Authority
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT, Server

@@ -12,8 +12,8 @@ import pytest
 import valkey
 
 from tests.agent.following import FollowingPods, LoadBalancer, new_instance
-from tests.agent.group_pods import FIRST, INSTANCE, SECOND, eventually
-from tests.agent.pods import NAMESPACE, PASSWORD
+from tests.agent.group_pods import FIRST, INSTANCE, SECOND
+from tests.agent.pods import NAMESPACE, PASSWORD, eventually
 from tests.agent.test_source import KilledError
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT

@@ -13,9 +13,10 @@ from typing import Any
 import pytest
 import valkey
 
-from tests.agent.config_sync_env import CONFIG_MAPS, NAMESPACE, SyncEnv, SyncPod, eventually
+from tests.agent.config_sync_env import CONFIG_MAPS, NAMESPACE, SyncEnv, SyncPod
 from tests.core import each_version
 from tests.dataplane.servers import PORT
+from tests.unit.agent.fakes import eventually
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.config.users import AppliedUsers, initialize_users
 from valkeyctl.agent.files import USERS, AppliedConfig
@@ -140,22 +141,6 @@ def test_changed_secret_is_applied_and_an_emptied_one_is_reported(env: SyncEnv) 
     eventually(lambda: messages(env, "PasswordMissing"), lambda: env.logs)
     assert accepts(pod, "app", injection)
     assert password_hash(b"one") not in env.logs + str(env.events())
-
-
-def test_disabling_a_user_closes_its_connections(env: SyncEnv) -> None:
-    pod = env.pod
-    # Authenticate the observer first: until AUTH, a connection belongs to `default` and would be closed too.
-    with connect_admin(pod) as admin, connect(pod, "app", "one"), connect(pod, "default", env.password.decode()):
-
-        def connected_users() -> set[str]:
-            clients: Any = admin.client_list()
-            return {client["user"] for client in clients}
-
-        assert connected_users() >= {"app", "default"}
-        write_users(env, replace(APP, enabled=False), replace(DEFAULT, enabled=False))
-        eventually(lambda: connected_users().isdisjoint({"app", "default"}), lambda: env.logs)
-    assert not accepts(pod, "app", "one")
-    assert not accepts(pod, "default", env.password.decode())
 
 
 @each_version

@@ -7,9 +7,9 @@ from contextlib import contextmanager
 from dataclasses import replace
 from typing import Any
 
-from tests.agent.group_pods import FIRST, INSTANCE, OWNER, GroupPods, eventually, group_pods
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, GroupPods, group_pods
 from tests.agent.group_sentinels import sentinel_group
-from tests.agent.pods import NAMESPACE
+from tests.agent.pods import NAMESPACE, eventually
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from valkeyctl.kube.leases.primary import assign_holder

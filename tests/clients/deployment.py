@@ -11,8 +11,8 @@ from typing import Any
 
 import valkey
 
-from tests.agent.config_sync_env import eventually
 from tests.dataplane.servers import PORT, binary, new_address
+from tests.unit.agent.fakes import eventually
 from valkeyctl.agent.config.render import zone_settings
 from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.auth import acl

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.agent.config_sync_env import eventually
 from tests.clients.deployment import Deployment
 from tests.clients.libraries import LIBRARIES, Library
 from tests.clients.workload import START_TIMEOUT_S, Workload, now_ms, stalled_after
+from tests.unit.agent.fakes import eventually
 
 #: Long enough for commands and several reconnects to fail.
 LOCKOUT_S = 5

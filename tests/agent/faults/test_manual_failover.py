@@ -8,8 +8,9 @@ from dataclasses import replace
 import pytest
 import valkey
 
-from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, GroupPods, eventually, group_pods, run_prestop
-from tests.agent.pods import NAMESPACE
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, group_pods, run_prestop
+from tests.agent.pods import NAMESPACE, eventually
+from tests.agent.topologies import MANUAL, formed_group
 from tests.core import core_on
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
@@ -20,35 +21,13 @@ from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.kube.labels import ROLE_LABEL
 
 ALL = (FIRST, SECOND, THIRD)
-TWO_REPLICAS = group_state(OWNER, INSTANCE, "replica", 2, port=PORT)
 SINGLE_MEMBER = group_state(OWNER, INSTANCE, "replica", 0, port=PORT)
 AOF = {"appendonly": "yes", "appendfsync": "always"}
 
 
-def promote(pods: GroupPods) -> None:
-    """Run `up` while s0-0 is down. It promotes another member, then times out waiting for s0-0."""
-    with pytest.raises(DeadlineExceededError, match="s0-0"):
-        pods.up(deadline_s=MEMBER_TIMEOUT_S + 4)
-
-
-def test_members_start_as_replicas_until_up_elects_primary(version: str) -> None:
-    with group_pods(version, TWO_REPLICAS) as pods:
-        pods.start()
-        assert pods.primaries() == []
-        pods.up()
-        eventually(lambda: pods.settled(FIRST), pods, 90)
-        keys = pods.fill()
-        assert all(pods.has_keys(member, keys) for member in ALL)
-        eventually(lambda: [pods.label(m) for m in ALL] == ["primary", "replica", "replica"], pods)
-
-
 @pytest.mark.core
 def test_group_recovers_with_all_data_after_primary_is_killed(version: str) -> None:
-    with group_pods(version, TWO_REPLICAS) as pods:
-        pods.start()
-        pods.up()
-        eventually(lambda: pods.settled(FIRST), pods, 90)
-        keys = pods.fill()
+    with formed_group(version, MANUAL) as (pods, keys):
         pods.pods[FIRST].kill_server()
         eventually(lambda: pods.settled() and pods.has_keys(pods.primaries()[0], keys), pods, 90)
         assert all(pods.has_keys(member, keys) for member in ALL)
@@ -58,67 +37,31 @@ def test_group_recovers_with_all_data_after_primary_is_killed(version: str) -> N
 
 def test_prestop_skips_switchover_during_client_pause(version: str) -> None:
     """Otherwise a replica that stops slightly later would be promoted, and accept writes that no other disk has."""
-    with group_pods(version, TWO_REPLICAS) as pods:
-        pods.start()
-        pods.up()
-        eventually(lambda: pods.settled(FIRST), pods, 90)
+    with formed_group(version, MANUAL) as (pods, _):
         for member in ALL:
             pods.execute(member, "CLIENT", "PAUSE", 60_000, "WRITE")
         assert "switchover skipped: CLIENT PAUSE" in run_prestop(pods, FIRST)
         assert pods.primaries() == [FIRST]
 
 
-@pytest.mark.parametrize("persistent", [True, False])
-def test_group_recovers_from_restart_of_all_pods(version: str, *, persistent: bool) -> None:
-    desired = group_state(OWNER, INSTANCE, "replica", 2, port=PORT, persistent=persistent)
-    with group_pods(version, desired, **(AOF if persistent else {})) as pods:
-        pods.start()
-        pods.up()
-        keys = pods.fill()
-        pods.restart_all(empty=() if persistent else ALL)
-        eventually(pods.settled, pods, 90)
-        if persistent:
-            assert all(pods.has_keys(member, keys) for member in ALL)
-
-
-@pytest.mark.parametrize("disk", ["empty", "older"])
-def test_former_primary_rejoins_as_replica(version: str, disk: str) -> None:
-    desired = group_state(OWNER, INSTANCE, "replica", 2, port=PORT, persistent=True)
-    with group_pods(version, desired, **AOF) as pods:
-        pods.start()
-        pods.up()
-        pods.fill()
-        pods.kill_pod(FIRST)
-        promote(pods)
-        assert pods.primaries() in ([SECOND], [THIRD])
-        with pods.client(pods.primaries()[0]) as client:
-            client.set("since", "then")
-        pods.start_pod(FIRST, empty=disk == "empty")
-        eventually(pods.settled, pods, 90)
-        assert pods.primaries() != [FIRST]
-        assert all(pods.has_keys(member, {"since": "then", "key 1": "value 1"}) for member in ALL)
-
-
 def test_agents_do_not_promote_while_primary_is_unreachable() -> None:
     """The unreachable primary may still accept writes, and only `automaticFailover` can fence it."""
-    with group_pods("9.1", TWO_REPLICAS) as pods:
-        pods.start()
-        pods.up()
-        keys = pods.fill()
+    with formed_group("9.1", MANUAL) as (pods, keys):
         pods.kill_pod(FIRST)
         eventually(lambda: "reconciling: " in pods.logs(), pods, 30)
         time.sleep(MEMBER_TIMEOUT_S + 3)
         assert pods.primaries() == []
-        promote(pods)
-        assert pods.has_keys(pods.primaries()[0], keys)
+        # `up` promotes another member, and then times out waiting for s0-0.
+        with pytest.raises(DeadlineExceededError, match="s0-0"):
+            pods.up(deadline_s=MEMBER_TIMEOUT_S + 4)
+        (successor,) = pods.primaries()
+        pods.start_pod(FIRST, empty=True)
+        eventually(lambda: pods.settled(successor) and pods.has_keys(FIRST, keys), pods, 90)
 
 
 def test_manual_promotion_is_kept_when_lost_primary_returns() -> None:
     """The old primary resumes, still in the primary role, while an agent is reconciling."""
-    with group_pods("9.1", TWO_REPLICAS) as pods:
-        pods.start()
-        pods.up()
-        eventually(lambda: pods.settled(FIRST), pods, 90)
+    with formed_group("9.1", MANUAL) as (pods, _):
         pods.pods[FIRST].freeze_server()
         eventually(lambda: "reconciling: " in pods.logs(), pods, 90)
         pods.execute(SECOND, "REPLICAOF", "NO", "ONE")
@@ -130,20 +73,8 @@ def test_manual_promotion_is_kept_when_lost_primary_returns() -> None:
         assert all(pods.has_keys(member, {"since": "then"}) for member in ALL)
 
 
-def test_manually_promoted_replica_is_demoted(version: str) -> None:
-    with group_pods(version, TWO_REPLICAS) as pods:
-        pods.start()
-        pods.up()
-        keys = pods.fill()
-        pods.execute(SECOND, "REPLICAOF", "NO", "ONE")
-        eventually(lambda: pods.settled(FIRST), pods, 90)
-        assert all(pods.has_keys(member, keys) for member in ALL)
-
-
 def test_removed_role_label_and_endpoints_are_restored(version: str) -> None:
-    with group_pods(version, TWO_REPLICAS) as pods:
-        pods.start()
-        pods.up()
+    with formed_group(version, MANUAL) as (pods, _):
         eventually(lambda: all(pods.label(member) for member in ALL), pods)
         path = f"/api/v1/namespaces/{NAMESPACE}/pods/{pods.pods[FIRST].name}"
         pods.api.merge(path, {"metadata": {"labels": {ROLE_LABEL: None}}})
@@ -155,11 +86,7 @@ def test_removed_role_label_and_endpoints_are_restored(version: str) -> None:
 
 @core_on("8.1")
 def test_prestop_switches_over(version: str) -> None:
-    with group_pods(version, TWO_REPLICAS) as pods:
-        pods.start()
-        pods.up()
-        eventually(lambda: pods.settled(FIRST), pods, 90)
-        keys = pods.fill()
+    with formed_group(version, MANUAL) as (pods, keys):
         with pods.open_connection(FIRST) as client:
             assert "switchover complete" in run_prestop(pods, FIRST), pods.logs()
             assert pods.rw() == (pods.pods[pods.primaries()[0]].name,)
@@ -194,3 +121,10 @@ def test_full_disk_fails_readiness_and_sets_condition(version: str) -> None:
         spec = replace(pods.data_spec, persistent=True)
         health = report(spec, observe(spec, pods.directory(), pods.dialer))
         assert health.condition("PersistenceHealthy").reason == "WriteFailed"
+
+
+def test_group_recovers_from_restart_of_all_pods(version: str) -> None:
+    with formed_group(version, MANUAL, **AOF) as (pods, keys):
+        pods.restart_all()
+        eventually(pods.settled, pods, 90)
+        assert all(pods.has_keys(member, keys) for member in ALL)

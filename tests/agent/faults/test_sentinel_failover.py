@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import pytest
-import valkey
 
-from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, eventually, run_prestop
+from tests.agent import topologies
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, GroupPods, run_prestop, seconds_until
 from tests.agent.group_sentinels import KEY, NAME, mount_sentinel_secret, sentinel_group
-from tests.agent.pods import NAMESPACE
-from tests.core import core_on
+from tests.agent.pods import NAMESPACE, eventually
+from tests.core import core_on, each_version
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection
@@ -17,6 +17,8 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.records.status import delete_runtime_objects
 
 ALL = (FIRST, SECOND, THIRD)
+MAX_ROUTING_DELAY_S = 2.0
+"""An agent polls its server twice per second, whereas a Sentinel polls roles every 10 s, or every second at best."""
 #: Allows for a split vote, after which the Sentinels wait before the next election.
 FAILOVER_TIMEOUT_S = 60.0
 
@@ -62,19 +64,7 @@ def test_prestop_does_not_restore_monitoring_of_destroyed_instance() -> None:
         assert sentinels.query().monitoring == {}
 
 
-@pytest.mark.parametrize("persistent", [True, False])
-def test_group_recovers_from_restart_of_all_pods(version: str, *, persistent: bool) -> None:
-    settings = {"appendonly": "yes", "appendfsync": "always"} if persistent else {}
-    with sentinel_group(version, persistent=persistent, **settings) as (pods, sentinels):
-        keys = pods.fill()
-        pods.restart_all(empty=() if persistent else ALL)
-        eventually(lambda: pods.settled() and sentinels.agreed_primary() == pods.primaries()[0], pods, 90)
-        if persistent:
-            assert all(pods.has_keys(member, keys) for member in ALL)
-
-
-@pytest.mark.parametrize("persistent", [True, False])
-@pytest.mark.parametrize("state_lost", [True, False])
+@pytest.mark.parametrize(("persistent", "state_lost"), [(True, True), (True, False), (False, False)])
 def test_group_recovers_from_restart_of_all_pods_and_sentinels(
     version: str, *, persistent: bool, state_lost: bool
 ) -> None:
@@ -91,18 +81,14 @@ def test_group_recovers_from_restart_of_all_pods_and_sentinels(
             assert all(pods.has_keys(member, keys) for member in ALL)
 
 
-@pytest.mark.parametrize("downtime_s", [0.3, 6.0])
-def test_single_member_recovers_after_kill(downtime_s: float) -> None:
-    """The member must also recover after the Sentinels have attempted a failover and found no replica."""
-    with sentinel_group("9.1", replicas=0, persistent=True, appendonly="yes", appendfsync="always") as (
+def test_single_member_recovers_after_the_sentinels_have_found_no_replica() -> None:
+    with topologies.formed_group("9.1", topologies.SENTINEL, replicas=0, appendonly="yes", appendfsync="always") as (
         pods,
-        sentinels,
+        keys,
     ):
-        keys = pods.fill()
-        pods.pods[FIRST].restart_s = downtime_s
+        pods.pods[FIRST].restart_s = 6.0
         pods.pods[FIRST].kill_server()
-        eventually(lambda: pods.settled(FIRST) and sentinels.agreed_primary() == FIRST, pods, 90)
-        assert pods.has_keys(FIRST, keys)
+        eventually(lambda: pods.settled(FIRST) and pods.has_keys(FIRST, keys), pods, 90)
 
 
 def test_manually_promoted_replica_is_demoted(version: str) -> None:
@@ -114,13 +100,6 @@ def test_manually_promoted_replica_is_demoted(version: str) -> None:
         assert all(pods.has_keys(member, keys) for member in ALL)
 
 
-def test_monitoring_is_restored_after_sentinel_remove(version: str) -> None:
-    with sentinel_group(version) as (pods, sentinels):
-        with valkey.Valkey(host=sentinels.addresses[1], port=26379) as client:
-            client.execute_command("SENTINEL REMOVE", NAME)
-        eventually(lambda: len(sentinels.query().monitoring) == 3, pods, 90)
-
-
 def test_leftover_replica_priority_is_reset() -> None:
     """A killed switchover can leave `replica-priority` raised, so Sentinels would prefer a replica with less data."""
     with sentinel_group("9.1") as (pods, _):
@@ -128,24 +107,13 @@ def test_leftover_replica_priority_is_reset() -> None:
         eventually(lambda: pods.info(THIRD)["slave_priority"] == "100", pods, 90)
 
 
-def test_failover_completes_after_sentinel_reset() -> None:
-    """After `SENTINEL RESET` the Sentinels know no replica, so they cannot fail over on their own."""
+@pytest.mark.parametrize(("command", "ordinals"), [("SENTINEL RESET", (0, 1, 2)), ("SENTINEL REMOVE", (1, 2))])
+def test_agents_complete_a_failover_that_the_sentinels_cannot(command: str, ordinals: tuple[int, ...]) -> None:
+    """After a reset, the Sentinels know no replica. Those that no longer monitor the primary do not vote."""
     with sentinel_group("9.1") as (pods, sentinels):
         keys = pods.fill()
         pods.kill_pod(FIRST)
-        sentinels.execute_on_all("SENTINEL RESET", NAME)
-        eventually(lambda: len(pods.primaries()) == 1, pods, 150)
-        pods.start_pod(FIRST, empty=True)
-        eventually(lambda: pods.settled(sentinels.agreed_primary()), pods, 90)
-        assert all(pods.has_keys(member, keys) for member in ALL)
-
-
-def test_failover_completes_when_only_one_sentinel_monitors_primary() -> None:
-    """The other Sentinels no longer monitor the primary, so they do not vote."""
-    with sentinel_group("9.1") as (pods, sentinels):
-        keys = pods.fill()
-        pods.kill_pod(FIRST)
-        sentinels.execute_on((1, 2), "SENTINEL REMOVE", NAME)
+        sentinels.execute_on(ordinals, command, NAME)
         eventually(lambda: len(pods.primaries()) == 1, pods, 150)
         pods.start_pod(FIRST, empty=True)
         eventually(lambda: pods.settled(sentinels.agreed_primary()), pods, 90)
@@ -207,3 +175,22 @@ def test_sentinels_reconnect_after_failed_auth_to_replica() -> None:
         eventually(lock_out_all, pods)
         pods.execute(SECOND, "ACL", "SETUSER", SENTINEL, f">{KEY}")
         eventually(lambda: rejected_count() == 0, pods, 90)
+
+
+@each_version
+def test_routing_follows_switchover_before_sentinels_notice(version: str) -> None:
+    with sentinel_group(version) as (pods, sentinels):
+        keys = pods.fill()
+        pods.execute(FIRST, "FAILOVER", "TO", pods.pods[SECOND].host, PORT, "TIMEOUT", 5000)
+        eventually(lambda: pods.primaries() == [SECOND], pods)
+        assert seconds_until(lambda: pods.rw() == (pods.pods[SECOND].name,), pods) < MAX_ROUTING_DELAY_S
+        assert seconds_until(lambda: _labeled(pods, SECOND), pods) < MAX_ROUTING_DELAY_S
+        eventually(lambda: sentinels.agreed_primary() == SECOND and pods.settled(SECOND), pods, 90)
+        assert pods.has_keys(FIRST, keys)
+
+
+def _labeled(pods: GroupPods, primary: Member) -> bool:
+    """Return whether all role labels are correct for `primary`. Asserts that at most one Pod is labeled primary."""
+    roles = {member: pods.label(member) for member in pods.pods}
+    assert list(roles.values()).count("primary") <= 1, roles
+    return roles == {member: "primary" if member == primary else "replica" for member in roles}

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import base64
 import io
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from tests.dataplane.servers import BUS_PORT, PORT, Fleet, Server
@@ -16,7 +15,6 @@ from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.reconcile.health import HealthResult, check_cluster
 from valkeyctl.agent.reconcile.leader import ClusterReconcilePolicy, Leader
 from valkeyctl.agent.reconcile.lock import ReconcileLock, ReconcileResult
@@ -69,12 +67,6 @@ class StubMonitor:
         time.sleep(min(timeout_s, 0.1))
         return self.state
 
-    def refresh(self, timeout_s: float) -> ServerState:  # noqa: ARG002 - the monitor's signature
-        return self.state
-
-    def request_poll(self) -> None:
-        pass
-
 
 @dataclass
 class StubPeers:
@@ -83,14 +75,8 @@ class StubPeers:
     unresponsive: frozenset[Member] = frozenset()
     known: dict[Member, str] = field(default_factory=dict[Member, str])
 
-    def addresses(self) -> Mapping[Member, str]:
-        return self.known
-
     def update_addresses(self, addresses: Mapping[Member, str]) -> None:
         self.known |= addresses
-
-    def query(self, members: Iterable[Member], timeout_s: float) -> Mapping[Member, MemberStatus]:  # noqa: ARG002
-        return {}
 
 
 class Agent:
@@ -118,7 +104,6 @@ class Agent:
             api=lambda: api,
         )
         self.worker, self._policy = Worker(self.stopping), ClusterReconcilePolicy(self.environment)
-        self.created_at = time.monotonic()
         leader = Leader(self.local, self.peers, self._policy)
         self._thread = threading.Thread(target=leader.run, args=(self.worker,), daemon=True)
 
@@ -193,17 +178,3 @@ class LeaderEnv:
     def close(self) -> None:
         for agent in self.agents:
             agent.stop()
-
-
-def secret(fake: FakeApi) -> None:
-    """Create the password Secret. The agents in these tests do not read it."""
-    encoded = base64.b64encode(PASSWORD.encode()).decode()
-    fake.put("/api/v1/namespaces/valkey/secrets/sessions-auth", {"data": {"password": encoded}})
-
-
-def eventually(condition: Callable[[], object], timeout_s: float = 20.0) -> None:
-    """Poll until `condition` returns a true value. Fails after `timeout_s` seconds."""
-    deadline = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline, "timed out"
-        time.sleep(0.05)

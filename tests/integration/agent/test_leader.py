@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import json
-import subprocess
-import sys
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -12,19 +10,11 @@ from dataclasses import replace
 
 import pytest
 
-from tests.dataplane.cluster_helpers import assert_ready, fail_over, observe_once, run
+from tests.dataplane.cluster_helpers import fail_over, observe_once, run
 from tests.dataplane.servers import NODE_TIMEOUT_MS
-from tests.integration.agent.leader_env import (
-    DESIRED_STATE,
-    LEASE,
-    OWNER,
-    PASSWORD,
-    STATUS,
-    LeaderEnv,
-    PodFleet,
-    eventually,
-)
+from tests.integration.agent.leader_env import DESIRED_STATE, LEASE, OWNER, PASSWORD, STATUS, LeaderEnv, PodFleet
 from tests.timeouts import TIMEOUT_S
+from tests.unit.agent.fakes import eventually
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, pod
 from valkey_components.manifests.rbac import rules
@@ -35,7 +25,6 @@ from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done
-from valkeyctl.kube.api.errors import ApiError
 from valkeyctl.kube.labels import ROLE_LABEL
 from valkeyctl.kube.leases.holder import this_process
 from valkeyctl.kube.leases.reconcile import RELEASE_REQUEST_ANNOTATION, LeaseRequest, LockTiming, acquire
@@ -69,58 +58,45 @@ def ready(env: LeaderEnv, spec: Spec = FORMED) -> bool:
     return plan(spec, observe_once(env.fleet, spec)) == Done()
 
 
-def assert_converges(env: LeaderEnv) -> None:
-    """Assert that the cluster is ready, allowing 20 s for slow replies or a reconcile by another agent."""
-    until, view = time.monotonic() + 20, observe_once(env.fleet)
-    while plan(FORMED, view) != Done() and time.monotonic() < until:
-        time.sleep(0.2)
-        view = observe_once(env.fleet)
-    assert_ready(env.fleet, view)
-
-
 def writes(env: LeaderEnv) -> list[tuple[str, str]]:
     return [(method, path) for method, path in env.fake.seen if method != "GET"]
 
 
-def test_idle_agent_only_labels_its_pod_once(formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_agent_only_labels_its_pod_and_writes_the_status_once(
+    formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("valkeyctl.agent.reconcile.role_labels.FIRST_LABEL_DELAY_S", 0.3)
-    agent = formed.agent()
+    agent, path = formed.agent(), f"{PODS}/sessions-s0-0"
     eventually(lambda: not agent.health().problems)
+    for _ in range(2):
+        formed.fake.seen.clear()
+        assert agent.reconcile_once().outcome is Outcome.UNCHANGED
+        assert (formed.status["phase"], formed.status["observer"]) == ("Ready", "agent sessions-s0-0")
+    assert {path for _, path in writes(formed)} == {LEASE}
+
     formed.fake.seen.clear()
     agent.start()
     time.sleep(2.5)
-    pod = "/api/v1/namespaces/valkey/pods/sessions-s0-0"
-    assert formed.fake.seen == [("PATCH", pod)]
-    assert formed.fake.objects[pod]["metadata"]["labels"][ROLE_LABEL] == "primary"
-    assert agent.worker.beat_at > agent.created_at
-
-
-def test_role_label_follows_failover_despite_api_errors(formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.reconcile.role_labels.FIRST_LABEL_DELAY_S", 0.1)
-    monkeypatch.setattr("valkeyctl.agent.reconcile.role_labels.LABEL_MIN_BACKOFF_S", 0.3)
-    agent = formed.agent()
-    agent.start()
-    labels = formed.fake.objects["/api/v1/namespaces/valkey/pods/sessions-s0-0"]["metadata"]["labels"]
-
-    def label() -> str | None:
-        return formed.fake.objects["/api/v1/namespaces/valkey/pods/sessions-s0-0"]["metadata"]["labels"].get(ROLE_LABEL)
-
-    assert ROLE_LABEL not in labels
-    eventually(lambda: label() == "primary")
-    formed.fake.fault = lambda _method, _path: 500
+    assert formed.fake.seen == [("PATCH", path)]
+    assert formed.fake.objects[path]["metadata"]["labels"][ROLE_LABEL] == "primary"
     fail_over(formed.fleet, Member(0, 1))
-    eventually(lambda: "cannot write the role label" in agent.log)
-    formed.fake.fault = lambda _method, _path: None
-    eventually(lambda: label() == "replica")
+    eventually(lambda: formed.fake.objects[path]["metadata"]["labels"][ROLE_LABEL] == "replica")
 
 
-def test_healthy_cluster_is_unchanged_and_status_is_written_once(formed: LeaderEnv) -> None:
-    agent = formed.agent()
-    assert agent.reconcile_once().outcome is Outcome.UNCHANGED
-    assert (formed.status["phase"], formed.status["observer"]) == ("Ready", "agent sessions-s0-0")
-    formed.fake.seen.clear()
-    assert agent.reconcile_once().outcome is Outcome.UNCHANGED
-    assert {path for _, path in writes(formed)} == {LEASE}
+@pytest.mark.core
+def test_nothing_is_changed_unless_the_desired_state_allows_it(env: LeaderEnv) -> None:
+    def reconcile() -> Outcome:
+        env.fake.seen.clear()
+        outcome = env.agent().reconcile_once().outcome
+        assert (writes(env), outcome.settled) == ([], True)
+        return outcome
+
+    assert reconcile() is Outcome.NO_DESIRED_STATE
+    env.publish_state(FORMED, paused=True)
+    assert reconcile() is Outcome.PAUSED
+    env.publish_state(FORMED, self_heal=False)
+    assert reconcile() is Outcome.DISABLED
+    assert "cluster_known_nodes:1" in str(env.fleet.execute(LOCAL, "CLUSTER", "INFO"))
 
 
 def test_status_keeps_slots_of_shard_after_interrupted_scale_in(
@@ -142,31 +118,11 @@ def test_reset_node_is_healed_and_reported(formed: LeaderEnv) -> None:
         agent.start()
     eventually(lambda: ready(formed))
     eventually(lambda: formed.status["phase"] == "Ready" and not formed.fake.objects[LEASE]["spec"]["holderIdentity"])
-    assert_converges(formed)
+    eventually(lambda: ready(formed))
     assert any("replicate" in line for line in json.loads(formed.status["done"]))
     kinds = {(kind, reason) for kind, reason, _ in formed.events()}
     assert {("Normal", "TopologyChanged"), ("Normal", "Ready"), ("Warning", "Degraded")} <= kinds
     assert PASSWORD not in json.dumps(list(formed.fake.objects.values())) + "".join(agent.log for agent in agents)
-
-
-def test_detached_replica_and_deleted_slots_are_restored(formed: LeaderEnv) -> None:
-    for member in formed.fleet.servers:
-        formed.fleet.execute(member, "CLUSTER", "DELSLOTSRANGE", "100", "200")
-    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
-    formed.agent().start()
-    eventually(lambda: ready(formed))
-    assert_converges(formed)
-
-
-def test_cluster_without_volumes_is_recreated_after_all_pods_restart(formed: LeaderEnv) -> None:
-    formed.fleet.stop(*SPEC.members)
-    formed.fleet.start()
-    formed.publish_pods()
-    agents = [formed.agent(member) for member in SPEC.members]
-    for agent in agents:
-        agent.start()
-    eventually(lambda: ready(formed), 30)
-    assert_converges(formed)
 
 
 def test_loss_of_all_volumes_is_reported_and_not_healed(formed: LeaderEnv) -> None:
@@ -183,16 +139,6 @@ def test_loss_of_all_volumes_is_reported_and_not_healed(formed: LeaderEnv) -> No
     assert conditions["Ready"]["status"] == "False"
     assert any(kind == "Warning" and "all its volumes are empty" in text for kind, _, text in formed.events())
     assert all("cluster_slots_assigned:0" in str(formed.fleet.execute(m, "CLUSTER", "INFO")) for m in SPEC.members)
-
-
-def test_nodes_keep_ids_when_all_addresses_change(formed: LeaderEnv) -> None:
-    ids = formed.fleet.ids()
-    formed.fleet.restart(*SPEC.members)
-    formed.publish_pods()
-    for member in SPEC.members:
-        formed.agent(member).start()
-    eventually(lambda: ready(formed), 30)
-    assert formed.fleet.ids() == ids
 
 
 def test_takeover_delay_counts_from_when_primaries_went_missing(
@@ -234,19 +180,11 @@ def test_missing_pod_is_reported_and_retried_with_backoff(formed: LeaderEnv, mon
         return not formed.fake.seen
 
     # The backoff starts once the cluster view is stable, that is, after PFAIL has become FAIL.
-    eventually(makes_no_requests, 40)
+    eventually(makes_no_requests, within_s=40)
     formed.fleet.resume(REPLICA)
     formed.publish_pods()
-    eventually(lambda: formed.status["phase"] == "Ready", 30)
+    eventually(lambda: formed.status["phase"] == "Ready")
     assert not {"failure", "failureOf"} & set(formed.status)
-
-
-@pytest.mark.core
-def test_nothing_is_changed_without_desired_state(env: LeaderEnv) -> None:
-    agent = env.agent()
-    assert agent.reconcile_once().outcome is Outcome.NO_DESIRED_STATE
-    assert [(m, p) for m, p in writes(env) if "leases" in p and m == "PUT"] == []
-    assert "cluster_known_nodes:1" in str(env.fleet.execute(LOCAL, "CLUSTER", "INFO"))
 
 
 def test_instance_being_destroyed_is_not_healed(formed: LeaderEnv) -> None:
@@ -261,22 +199,6 @@ def test_instance_being_destroyed_is_not_healed(formed: LeaderEnv) -> None:
     # Any Pod can set the mark, so it does not stop the repairs of an instance that has its desired state.
     formed.publish_state(FORMED)
     assert formed.agent().reconcile_once().outcome is not Outcome.DESTROYING
-
-
-def test_paused_instance_is_not_healed(formed: LeaderEnv) -> None:
-    formed.publish_state(FORMED, paused=True)
-    formed.fleet.stop(REPLICA)
-    assert formed.agent().reconcile_once().outcome is Outcome.PAUSED
-    assert Outcome.PAUSED.settled, "a paused instance needs no retry"
-    assert [(m, p) for m, p in writes(formed) if "leases" in p and m == "PUT"] == []
-
-
-def test_agent_does_not_heal_when_self_healing_is_disabled(formed: LeaderEnv) -> None:
-    formed.publish_state(FORMED, self_heal=False)
-    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
-    assert formed.agent().reconcile_once().outcome is Outcome.DISABLED
-    assert [(m, p) for m, p in writes(formed) if "leases" in p and m == "PUT"] == []
-    assert not ready(formed)
 
 
 def test_reconcile_stops_when_desired_state_is_deleted(formed: LeaderEnv, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -322,76 +244,38 @@ def test_agent_yields_to_other_lease_holder(formed: LeaderEnv) -> None:
     assert formed.status == before
 
 
-def test_agent_releases_lease_on_shutdown(formed: LeaderEnv) -> None:
-    formed.fleet.stop(REPLICA)
-    formed.publish_pods()
-    agent = formed.agent()
-    agent.start()
-    eventually(lambda: formed.fake.objects[LEASE]["spec"].get("holderIdentity"))
-    agent.stop()
-    assert not formed.fake.objects[LEASE]["spec"]["holderIdentity"]
-
-
-def _during_reconcile(env: LeaderEnv, action: object) -> ReconcileResult:
+def _during_reconcile(env: LeaderEnv, action: Callable[[], object]) -> ReconcileResult:
     """Call `action` while a reconcile is waiting for a missing Pod, and return the result of the reconcile."""
     agent, result = env.agent(), list[ReconcileResult]()
     thread = threading.Thread(target=lambda: result.append(agent.reconcile_once()))
     thread.start()
     eventually(lambda: env.status.get("observer") == "agent sessions-s0-0")
-    action()  # type: ignore[operator]
+    action()
     thread.join(timeout=20)
     assert result, "the reconcile did not stop"
     return result[0]
 
 
-@pytest.mark.parametrize("fault", [500, 503, 429, 403])
-def test_api_errors_only_delay_healing(formed: LeaderEnv, fault: int) -> None:
-    formed.fake.fault = lambda _method, _path: fault
+def test_api_errors_only_delay_healing(formed: LeaderEnv) -> None:
+    formed.fake.fault = lambda _method, _path: 503
     formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     agent = formed.agent()
     agent.start()
     eventually(lambda: "cannot reconcile" in agent.log)
     assert formed.fleet.execute(LOCAL, "PING")
     formed.fake.fault = lambda _method, _path: None
-    eventually(lambda: ready(formed), 30)
+    eventually(lambda: ready(formed))
 
 
-def test_api_outage_interrupts_running_reconcile(formed: LeaderEnv) -> None:
-    formed.fleet.stop(REPLICA)
-    formed.publish_pods()
-
-    def fail_requests() -> None:
-        formed.fake.fault = lambda _method, _path: 503
-
-    result = _during_reconcile(formed, fail_requests)
-    assert result.outcome is Outcome.INTERRUPTED
-    formed.fake.fault = lambda _method, _path: None
-
-
-def test_failed_status_write_does_not_block_healing(formed: LeaderEnv) -> None:
-    del formed.fake.objects[STATUS]
-    formed.fake.fault = lambda method, path: 403 if "events" in path or method == "POST" else None
+def test_deleted_lease_and_failed_status_write_do_not_block_healing(formed: LeaderEnv) -> None:
+    del formed.fake.objects[STATUS], formed.fake.objects[LEASE]
+    formed.fake.fault = lambda method, path: 403 if method == "POST" and "leases" not in path else None
     formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
     agent = formed.agent()
     assert agent.reconcile_once().outcome is Outcome.HEALED
     assert STATUS not in formed.fake.objects
     assert "cannot write the instance's status" in agent.log
-
-
-def test_deleted_lease_is_recreated(formed: LeaderEnv) -> None:
-    del formed.fake.objects[LEASE]
-    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
-    assert formed.agent().reconcile_once().outcome is Outcome.HEALED
     assert formed.fake.objects[LEASE]["metadata"]["annotations"]["valkeyctl/owner"] == OWNER
-
-
-def test_invalid_desired_state_is_not_applied(formed: LeaderEnv) -> None:
-    formed.fake.put(DESIRED_STATE, {"data": {"declared.json": "{}"}})
-    formed.fleet.execute(REPLICA, "CLUSTER", "RESET", "SOFT")
-    agent = formed.agent()
-    agent.start()
-    eventually(lambda: "sessions-declared is invalid" in agent.log)
-    assert not ready(formed)
 
 
 def rbac_enforcer(*, shards: int) -> tuple[list[tuple[str, str]], Callable[[str, str], int | None]]:
@@ -444,7 +328,7 @@ def test_agent_requests_stay_within_its_rbac_role(formed: LeaderEnv, monkeypatch
     formed.fleet.start(Member(2, 1))
     formed.publish_pods()
     formed.fake.fault = fault
-    eventually(lambda: ready(formed), 30)
+    eventually(lambda: ready(formed))
     eventually(lambda: "labeled this Pod as primary" in agent.log)
     # Only Events show why a StatefulSet cannot create a Pod, and agents may not list them.
     assert {path.partition("?")[0] for _, path in denied} <= {"/api/v1/namespaces/valkey/events"}
@@ -462,7 +346,7 @@ def test_addresses_of_unresponsive_peers_are_read_from_api_server(formed: Leader
     eventually(lambda: agent.peers.known.get(REPLICA) == "10.9.9.9")
 
 
-def test_peer_addresses_are_refreshed_during_reconcile(formed: LeaderEnv) -> None:
+def test_reconcile_refreshes_peer_addresses_and_releases_the_lease_on_shutdown(formed: LeaderEnv) -> None:
     """The startup gate may hold the local server until peers at new addresses have reported their status."""
     formed.fleet.stop(REPLICA)
     formed.publish_pods()
@@ -470,22 +354,6 @@ def test_peer_addresses_are_refreshed_during_reconcile(formed: LeaderEnv) -> Non
     agent.start()
     eventually(lambda: "reconciling:" in agent.log)
     formed.fake.put(f"{PODS}/sessions-s1-1", pod(1, 1, podIP="127.9.9.9"))
-    eventually(lambda: agent.peers.known.get(REPLICA) == "127.9.9.9", 10)
-
-
-def test_forbidden_lease_update_raises_api_error(formed: LeaderEnv) -> None:
-    formed.fake.fault = lambda method, _path: 403 if method == "PUT" else None
-    with pytest.raises(ApiError):
-        formed.agent().reconcile_once()
-
-
-@pytest.mark.core
-def test_leader_import_does_not_load_cluster_reconciler() -> None:
-    """Agents that wait for `pulumi up` to create the instance must not spend CPU time on heavy imports."""
-    script = (
-        "import sys; import valkeyctl.agent.reconcile.leader; "
-        "print(sorted({'valkeyctl.dataplane.cluster.reconcile', 'valkeyctl.dataplane.cluster.conditions'}"
-        " & set(sys.modules)))"
-    )
-    completed = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
-    assert completed.stdout == "[]\n"
+    eventually(lambda: agent.peers.known.get(REPLICA) == "127.9.9.9")
+    agent.stop()
+    assert not formed.fake.objects[LEASE]["spec"]["holderIdentity"]

@@ -12,9 +12,11 @@ from types import SimpleNamespace
 from typing import Any
 
 from tests.passwords import mount_secret
+from tests.timeouts import TIMEOUT_S
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
+from valkeyctl.agent.server.client import Command, Reply
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
@@ -115,6 +117,24 @@ class FakeMonitor:
         return self.state
 
 
+class FakeConnection:
+    """A connection that records each command in `received`, and replies with `reply(command)`."""
+
+    def __init__(self, reply: Callable[[Command], Reply] = lambda _: b"OK") -> None:
+        self._reply = reply
+        self.received: list[Command] = []
+
+    def execute(self, *commands: Command) -> list[Reply]:
+        self.received += commands
+        return [self._reply(command) for command in commands]
+
+    def __enter__(self) -> FakeConnection:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+
 def fake_local(**attributes: object) -> Any:
     """Return a stand-in for `LocalMember` that has a silent log, a `FakeMonitor` and the given attributes."""
     return SimpleNamespace(**{"log": Log(to=io.StringIO()), "monitor": FakeMonitor(), **attributes})
@@ -181,9 +201,11 @@ class Running:
         assert self._failure is None, self._failure
 
 
-def eventually(condition: Callable[[], object], within_s: float = 10.0) -> None:
-    """Poll until `condition` returns a true value. Fails after `within_s` seconds."""
+def eventually(
+    condition: Callable[[], object], message: Callable[[], object] = lambda: "timed out", *, within_s: float = TIMEOUT_S
+) -> None:
+    """Poll until `condition` returns a true value. Fails with `message` after `within_s` seconds."""
     deadline = time.monotonic() + within_s
     while not condition():
-        assert time.monotonic() < deadline, "timed out waiting for the condition"
-        time.sleep(0.01)
+        assert time.monotonic() < deadline, message()
+        time.sleep(0.02)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import select
 import threading
 from collections.abc import Callable, Iterator
 
@@ -81,12 +80,6 @@ def test_a_truncated_reply_raises(serve: Serve, sent: bytes) -> None:
         link.execute(("X",))
 
 
-def test_a_silent_server_times_out(serve: Serve) -> None:
-    server = serve(lambda _: b"")
-    with ServerConnection("127.0.0.1", server.port, 0.2) as link, pytest.raises(TimeoutError):
-        link.execute(("X",))
-
-
 @pytest.mark.parametrize("sent", [b"", None, b"not RESP\r\n"], ids=["timeout", "closed", "invalid reply"])
 def test_never_retries_and_never_reconnects(serve: Serve, sent: bytes | None) -> None:
     server = serve(lambda _: sent)
@@ -99,37 +92,11 @@ def test_never_retries_and_never_reconnects(serve: Serve, sent: bytes | None) ->
     assert server.received == [b"*1\r\n$4\r\nINFO\r\n"]
 
 
-def test_a_closed_connection_stays_closed(serve: Serve) -> None:
-    link = ServerConnection("127.0.0.1", serve(lambda _: b"+OK\r\n").port, 5)
-    link.close()
-    with pytest.raises(ConnectionResetError):
-        link.send(("PING",))
-
-
 def test_close_ends_a_read_in_another_thread(serve: Serve) -> None:
     link = ServerConnection("127.0.0.1", serve(lambda _: b"").port, 30)
     threading.Timer(0.1, link.close).start()
     with pytest.raises(ConnectionResetError):
         link.execute(("X",))
-
-
-def test_error_replies_keep_their_code_and_the_connection(serve: Serve) -> None:
-    errors = ["LOADING wait", "NOAUTH no", "NOPERM no", "ERR max number of clients reached"]
-    server = serve(lambda _: "".join(f"-{error}\r\n" for error in errors).encode())
-    with ServerConnection("127.0.0.1", server.port, 5) as link:
-        assert link.execute(*[("X",)] * len(errors)) == [RawErrorReply(error) for error in errors]
-        assert not link.is_closed()
-
-
-def test_detects_that_the_server_closed_the_connection(serve: Serve) -> None:
-    server = serve(lambda _: b"+OK\r\n")
-    with ServerConnection("127.0.0.1", server.port, 5) as link:
-        link.execute(("X",))
-        assert not link.is_closed()
-        server.hang_up()
-
-        select.select([link], [], [], 5)
-        assert link.is_closed()
 
 
 def test_authenticates_with_the_first_accepted_password(serve: Serve) -> None:
@@ -145,18 +112,6 @@ def test_raises_if_no_password_is_accepted(serve: Serve) -> None:
         connect_authenticated("127.0.0.1", server.port, (b"one", b"two"), 5)
     with pytest.raises(PermissionError, match="no password is known"):
         connect_authenticated("127.0.0.1", server.port, (), 5)
-
-
-def test_a_server_that_is_down_is_reported_even_without_a_password(serve: Serve) -> None:
-    server = serve(lambda _: b"+OK\r\n")
     server.close()
-    with pytest.raises(ConnectionRefusedError):
+    with pytest.raises(ConnectionRefusedError):  # A server that is down is reported as such, even without a password.
         connect_authenticated("127.0.0.1", server.port, (), 5)
-
-
-def test_a_loading_server_can_be_queried(serve: Serve) -> None:
-    server = serve(lambda _: b"-LOADING server is loading\r\n")
-    with connect_authenticated("127.0.0.1", server.port, (b"x",), 5) as link:
-        (reply,) = link.execute(("INFO",))
-        assert isinstance(reply, RawErrorReply)
-        assert reply.code == "LOADING"

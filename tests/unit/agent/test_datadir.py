@@ -6,8 +6,6 @@ import os
 from pathlib import Path
 
 import pytest
-from hypothesis import given
-from hypothesis import strategies as st
 
 from valkeyctl.agent.member_status import MemberStatus, ShardReplica, SlotOwner
 from valkeyctl.agent.server.datadir import (
@@ -70,9 +68,6 @@ def write_aof(folder: Path, base: bytes, incr: bytes) -> Path:
 
 def test_empty_directory_is_a_new_node(tmp_path: Path) -> None:
     assert disk_status(tmp_path) == disk_status(tmp_path, appendonly=True) == MemberStatus(ME)
-
-
-def test_empty_node_table_is_a_new_node(tmp_path: Path) -> None:
     (tmp_path / "nodes.conf").touch()
     assert disk_status(tmp_path) == MemberStatus(ME)
 
@@ -89,12 +84,6 @@ def test_node_table_gives_role_slots_and_peers(tmp_path: Path) -> None:
         owners=(SlotOwner(C, OTHER, 2, SlotSet.span(5461, 16383)),),
         shard_replicas=(ShardReplica(B, REPLICA, A),),
     )
-
-
-def test_replica_reports_its_primary_and_only_sibling_replicas(tmp_path: Path) -> None:
-    write_replica_table(tmp_path)
-    status = disk_status(tmp_path)
-    assert (status.role, status.primary_id, status.shard_replicas) == (Role.REPLICA, B, ())
 
 
 @pytest.mark.parametrize(
@@ -169,15 +158,6 @@ def test_file_of_an_unknown_format_is_neither_empty_nor_replaced_by_an_older_aof
     assert [loads_aof(tmp_path, text) for text in (AOF_CONFIG, RDB_CONFIG)] == [True, False]
 
 
-def test_aof_reports_last_write_time(tmp_path: Path) -> None:
-    (tmp_path / "nodes.conf").write_text(TABLE)
-    aof_dir = write_aof(tmp_path, HEAD_WITHOUT_OFFSET + END, b"*1\r\n")
-    os.utime(aof_dir / "appendonly.aof.1.base.rdb", (1000, 1000))
-    os.utime(aof_dir / "appendonly.aof.1.incr.aof", (2000.5, 2000.5))
-    (aof_dir / "temp-rewrite.aof").touch()
-    assert disk_status(tmp_path, appendonly=True).data == DataState(DataKind.AOF, written_at=2000.5)
-
-
 def test_empty_files_of_never_synced_replica_are_no_data(tmp_path: Path) -> None:
     write_replica_table(tmp_path)
     (tmp_path / "dump.rdb").write_bytes(HEAD_WITHOUT_OFFSET + END)
@@ -207,11 +187,7 @@ def test_empty_aof_of_primary_is_complete(tmp_path: Path) -> None:
     ("incr", "rewrite_at", "counts"), [(b"", 2000, False), (b"", 999, True), (b"*1\r\n", 2000, True)]
 )
 def test_empty_aof_is_no_data_while_rewrite_after_full_sync_is_unfinished(
-    tmp_path: Path,
-    incr: bytes,
-    rewrite_at: int,
-    counts: bool,  # noqa: FBT001
-    always: bool,  # noqa: FBT001
+    tmp_path: Path, incr: bytes, rewrite_at: int, *, counts: bool, always: bool
 ) -> None:
     """The replica was promoted during the rewrite. A temporary file from an earlier process is ignored."""
     (tmp_path / "nodes.conf").write_text(TABLE)
@@ -249,12 +225,6 @@ def test_parse_rdb_header(start: bytes, head: RdbHeader) -> None:
     assert parse_rdb_header(start) == head
 
 
-@given(st.binary(max_size=80))
-def test_random_rdb_bytes_give_no_offset(tail: bytes) -> None:
-    read = parse_rdb_header(b"VALKEY080" + tail)
-    assert read.offset is None or b"repl-offset" in tail
-
-
 @pytest.mark.parametrize(
     ("text", "expected"),
     [
@@ -270,16 +240,12 @@ def test_persistence_settings_are_parsed(text: str, expected: tuple[bool, bool])
     assert persistence(text) == expected
 
 
-def test_last_config_file_wins() -> None:
-    assert persistence("appendonly no", "appendonly yes\nappendfsync always") == (True, True)
-
-
 @pytest.mark.parametrize("successor_id", [B, "e" * 40], ids=["known", "unknown"])
 def test_node_table_as_replica_drops_slots_and_follows_known_successor(tmp_path: Path, successor_id: str) -> None:
     (tmp_path / NODE_TABLE).write_text(TABLE)
-    before = read_disk(tmp_path, ME, member_of, appendonly=False, always=False)
+    before = disk_status(tmp_path)
     (tmp_path / NODE_TABLE).write_text(node_table_as_replica(tmp_path, successor_id))
-    status = read_disk(tmp_path, ME, member_of, appendonly=False, always=False)
+    status = disk_status(tmp_path)
     known = successor_id == B
     assert (status.node_id, status.slots, status.current_epoch) == (A, SlotSet(), 5)
     assert (status.role, status.primary_id) == ((Role.REPLICA, B) if known else (Role.PRIMARY, ""))

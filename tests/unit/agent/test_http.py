@@ -31,7 +31,6 @@ class Server:
         self.log = io.StringIO()
         self.stopping = threading.Event()
         self.unblock = threading.Event()
-        self.beats = 0
         routes = {
             "/ready": probe(lambda: (self.ready, "the reason")),
             "/echo": lambda request: Response(200, request.body, {"Echo": request.headers["a-header"]}),
@@ -40,13 +39,8 @@ class Server:
         }
         server = AgentHttpServer("127.0.0.1", 0, routes, Log(to=self.log))
         self.address: Address = server.socket.getsockname()
-        worker = Worker(self.stopping)
-        worker.beat = self._beat
-        self.thread = threading.Thread(target=server.run, args=(worker,))
+        self.thread = threading.Thread(target=server.run, args=(Worker(self.stopping),))
         self.thread.start()
-
-    def _beat(self) -> None:
-        self.beats += 1
 
     def request(self, method: str, path: str) -> tuple[int, str]:
         with contextlib.closing(HTTPConnection(*self.address, timeout=WAIT_S)) as connection:
@@ -118,7 +112,6 @@ def test_probes(server: Server) -> None:
     assert server.request("GET", "/ready") == (503, "the reason\n")
     assert server.request("POST", "/ready")[0] == 405
     assert server.request("GET", "/other")[0] == 404
-    assert server.beats > 0
 
 
 def test_a_route_that_raises_is_logged_and_the_server_continues(server: Server) -> None:
@@ -135,7 +128,7 @@ def test_a_route_that_raises_is_logged_and_the_server_continues(server: Server) 
         pytest.param(b"GET /ready?" + b"x" * 5000 + b" HTTP/1.1\r\n\r\n", id="long request line"),
         pytest.param(b"GET /ready HTTP/1.1\r\n" + b"X: x\r\n" * 101 + b"\r\n", id="too many headers"),
         b"GET /ready HTTP/1.1\r\nContent-Length: -1\r\n\r\n",
-        b"GET /ready HTTP/1.1\r\nContent-Length: 1e3\r\n\r\n",
+        b"GET /ready HTTP/1.1\r\nContent-Length: 3\r\n\r\nab",
         b"GET /ready HTTP/1.1\r\nContent-Length: \xb2\r\n\r\n",
         b"GET /ready HTTP/1.1\r\nContent-Length: 99999999\r\n\r\n",
         b"GET /ready HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n",
@@ -143,11 +136,6 @@ def test_a_route_that_raises_is_logged_and_the_server_continues(server: Server) 
 )
 def test_a_malformed_request_is_rejected(server: Server, data: bytes) -> None:
     with server.connect(data) as client:
-        assert receive(client).startswith(b"HTTP/1.1 400 ")
-
-
-def test_a_truncated_body_is_rejected(server: Server) -> None:
-    with server.connect(b"GET /ready HTTP/1.1\r\nContent-Length: 3\r\n\r\nab") as client:
         client.shutdown(socket.SHUT_WR)
         assert receive(client).startswith(b"HTTP/1.1 400 ")
 

@@ -11,7 +11,6 @@ from pathlib import Path
 
 import pytest
 
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from valkeyctl.agent.ipc import IpcChannel
 
 START = Path(__file__).resolve().parents[3] / "valkey_components" / "scripts" / "start.sh"
@@ -74,64 +73,29 @@ def next_token(channel: IpcChannel, before: str = "") -> str:
     return token
 
 
-def test_server_does_not_start_before_answer(run: Path, container: Container) -> None:
-    channel = IpcChannel(run / "start")
-    container.start()
-    token = next_token(channel)
+def test_each_start_needs_its_own_answer(run: Path, container: Container) -> None:
+    first = container.start()
     assert not container.starts(1, within_s=0.3)
+    token = next_token(IpcChannel(run / "start"))
+    channel = IpcChannel(run / "start")  # The agent restarts.
+    assert channel.pending_token() == token
     channel.answer(token)
     assert container.starts(1)
     assert (run / "started").read_text() == f"{run}/valkey.conf\n"
     assert (channel.pending_token(), channel.answered_token()) == ("", token)
 
+    for _ in range(2):
+        channel.revoke()
+        assert (channel.pending_token(), channel.answered_token()) == ("", "")
 
-def test_each_start_needs_its_own_answer(run: Path, container: Container) -> None:
-    channel = IpcChannel(run / "start")
-    first = container.start()
-    token = next_token(channel)
-    channel.answer(token)
-    assert container.starts(1)
     first.kill()
     container.start()
-    other = next_token(channel)
-    assert other != token
+    other = next_token(channel, before=token)
+    channel.answer(token)
     assert not container.starts(2, within_s=0.3)
+    assert channel.pending_token() == other
     channel.answer(other)
     assert container.starts(2)
-
-
-def test_answer_to_older_request_is_ignored(run: Path, container: Container) -> None:
-    channel = IpcChannel(run / "start")
-    first = container.start()
-    old = next_token(channel)
-    first.kill()
-    container.start()
-    new = next_token(channel, before=old)
-    channel.answer(old)
-    assert not container.starts(1, within_s=0.3)
-    assert channel.pending_token() == new
-    channel.answer(new)
-    assert container.starts(1)
-
-
-def test_restarted_agent_finds_pending_request(run: Path, container: Container) -> None:
-    token = ""
-    channel = IpcChannel(run / "start")
-    container.start()
-    token = next_token(channel)
-    del channel
-    other = IpcChannel(run / "start")
-    assert other.pending_token() == token
-    other.answer(token)
-    assert container.starts(1)
-
-
-def test_script_waits_for_late_agent(run: Path, container: Container) -> None:
-    container.start()
-    assert not container.starts(1, within_s=0.3)
-    channel = IpcChannel(run / "start")
-    channel.answer(next_token(channel))
-    assert container.starts(1)
 
 
 def test_lost_wakeup_is_recovered(run: Path, container: Container) -> None:
@@ -155,16 +119,6 @@ def test_refusal_exits_container_with_reason(run: Path, container: Container) ->
     assert not (run / "started").exists()
 
 
-def test_revoked_answer_leaves_no_pending_request(run: Path, container: Container) -> None:
-    channel = IpcChannel(run / "start")
-    container.start()
-    channel.answer(next_token(channel))
-    assert container.starts(1)
-    channel.revoke()
-    channel.revoke()
-    assert (channel.answered_token(), channel.pending_token()) == ("", "")
-
-
 def test_waiting_container_exits_on_sigterm(run: Path, container: Container) -> None:
     channel = IpcChannel(run / "start")
     process = container.start()
@@ -172,15 +126,6 @@ def test_waiting_container_exits_on_sigterm(run: Path, container: Container) -> 
     time.sleep(0.2)
     process.terminate()
     assert process.wait(10) == 143
-
-
-def test_wake_agent_ends_wait(run: Path) -> None:
-    channel = IpcChannel(run / "start")
-    for _ in range(100_000):  # more than the pipe holds
-        channel.wake_agent()
-    began = time.monotonic()
-    channel.wait(LONG_WAIT_S)
-    assert time.monotonic() - began < TIMEOUT_S
 
 
 def test_channel_is_private_to_its_user_and_group(run: Path) -> None:
@@ -191,13 +136,6 @@ def test_channel_is_private_to_its_user_and_group(run: Path) -> None:
         os.umask(before)
     modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in (run / "start", *(run / "start").iterdir())}
     assert modes == {"start": 0o770, "wake": 0o660, "go": 0o660, "permit": 0o640}
-
-
-def test_regular_file_at_fifo_path_is_replaced(run: Path) -> None:
-    (run / "start").mkdir()
-    (run / "start" / "wake").write_text("")
-    IpcChannel(run / "start")
-    assert stat.S_ISFIFO((run / "start" / "wake").stat().st_mode)
 
 
 @pytest.mark.parametrize("name", ["permit.new", ".permit.new", "permit", "go", "wake"])

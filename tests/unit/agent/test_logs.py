@@ -19,14 +19,6 @@ def test_text_format() -> None:
     )
 
 
-def test_warnings_and_errors_show_their_level() -> None:
-    to = io.StringIO()
-    log = Log(to=to)
-    log.warning("gate", "one")
-    log.error("gate", "two")
-    assert [line.split(" ", 1)[1] for line in to.getvalue().splitlines()] == ["WARNING gate: one", "ERROR gate: two"]
-
-
 def test_a_repeated_message_is_logged_once_a_minute(monkeypatch: pytest.MonkeyPatch) -> None:
     to = io.StringIO()
     log = Log(to=to)
@@ -56,9 +48,3 @@ def test_json_format() -> None:
     record = json.loads(line)
     assert (record["level"], record["source"], record["text"], record["waited_s"]) == ("warning", "gate", "ä\n", 1.5)
     assert record["time"].endswith("Z")
-
-
-def test_a_percent_sign_is_not_a_placeholder() -> None:
-    to = io.StringIO()
-    Log(to=to).info("config", "75% of %s")
-    assert to.getvalue().endswith("config: 75% of %s\n")

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import json
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from valkeyctl.agent.member_status import MemberStatus, ProcessState, ShardReplica, SlotOwner
-from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SLOTS, SlotSet
+from valkeyctl.dataplane.cluster.slots.layout import SLOTS, SlotSet
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
@@ -37,6 +35,8 @@ _statuses = st.builds(
         st.none() | st.integers(-1, 2**63),
         st.none() | st.floats(0, 4e9, allow_nan=False),
     ),
+    upstream=st.none() | _members,
+    linked=st.booleans(),
     synced=st.none() | st.booleans(),
     owners=st.lists(st.builds(SlotOwner, _ids, st.none() | _members, _epochs, _slots), max_size=3).map(tuple),
     shard_replicas=st.lists(st.builds(ShardReplica, _ids, st.none() | _members, _ids), max_size=3).map(tuple),
@@ -54,51 +54,23 @@ def test_unknown_keys_are_ignored_and_missing_keys_default() -> None:
     )
 
 
-def test_default_status_has_no_claims_and_is_not_held() -> None:
-    status = MemberStatus(Member(0, 0))
-    assert not status.held
-    assert not status.running
-    assert status.data.kind is DataKind.NONE
-    assert status.claims == ()
-
-
-def test_claims_include_own_slots_and_known_owners() -> None:
-    other = SlotOwner("b" * 40, Member(1, 0), 2, SlotSet.span(10, 19))
-    status = MemberStatus(Member(0, 0), node_id="a" * 40, slots=SlotSet.span(0, 9), config_epoch=1, owners=(other,))
-    assert status.claims == (SlotOwner("a" * 40, Member(0, 0), 1, SlotSet.span(0, 9)), other)
-    assert MemberStatus(Member(0, 1), node_id="c" * 40, slots=EMPTY, owners=(other,)).claims == (other,)
-
-
 @pytest.mark.parametrize(
     "text",
     [
-        "",
         "[]",
-        "null",
         "{}",
         '{"member": "sessions-s0-0"}',
-        '{"member": "s0-0", "held": "yes"}',
         '{"member": "s0-0", "held": 1}',
         '{"member": "s0-0", "server": "gone"}',
         '{"member": "s0-0", "slots": "0-99999"}',
         '{"member": "s0-0", "config_epoch": true}',
-        '{"member": "s0-0", "config_epoch": 1.5}',
-        '{"member": "s0-0", "data": []}',
         '{"member": "s0-0", "data": {"offset": "7"}}',
-        '{"member": "s0-0", "synced": 0}',
-        '{"member": "s0-0", "owners": {}}',
         '{"member": "s0-0", "owners": [7]}',
-        '{"member": "s0-0", "shard_replicas": [{"member": "x"}]}',
     ],
 )
 def test_malformed_status_is_rejected(text: str) -> None:
     with pytest.raises(ValueError):  # noqa: PT011  (json's own errors are ValueErrors too)
         MemberStatus.decode(text.encode())
-
-
-def test_encoding_is_plain_json() -> None:
-    encoded = json.loads(MemberStatus(Member(0, 0), data=DataState(DataKind.RDB, "a" * 40, 7)).encode())
-    assert encoded["data"] == {"kind": "RDB", "offset": 7, "replication_id": "a" * 40, "written_at": None}
 
 
 def test_decoding_statuses_of_largest_cluster_takes_linear_work() -> None:

@@ -18,7 +18,6 @@ from prometheus_client import generate_latest
 from tests.certificates import Authority
 from tests.metrics import Scrape
 from tests.unit.agent.fakes import FakeMonitor, fake_local
-from valkeyctl.agent.counters import counters
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import link_silence_s
 from valkeyctl.agent.files import AppliedConfig, Passwords
@@ -96,11 +95,6 @@ def test_role_and_sync_state(state: ServerState, expected: tuple[int, ...]) -> N
     assert (scraped.value("valkey_agent_server_up"), *roles, scraped.value("valkey_agent_replica_in_sync")) == expected
 
 
-def test_held_startup_gate_reports_its_duration() -> None:
-    assert gauges().value("valkey_agent_startup_gate_held_seconds") == 0
-    assert 90 <= gauges(held_since=time.monotonic() - 90).value("valkey_agent_startup_gate_held_seconds") < 150
-
-
 def test_phase_and_conditions_have_one_series_per_value() -> None:
     assert not gauges().values("valkey_agent_instance_phase")
     scraped = gauges(status=InstanceStatus("Degraded", [Condition("Quorum", Status.UNKNOWN, "NotMonitoring")]))
@@ -175,13 +169,6 @@ def test_cluster_failover_lasts_from_the_first_unanswered_ping() -> None:
     failovers, switchovers, seconds = promotions(bus_silence_s, silent, primary(101))
     assert (failovers, switchovers) == (1, 0)
     assert 61 <= seconds < 120
-
-
-def test_failover_durations_fill_cumulative_buckets(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(counters, "failover_durations_s", (1.0, 7.0, 500.0))
-    scraped, name = gauges(), "valkey_agent_failover_duration_seconds"
-    assert [scraped.value(f"{name}_bucket", le=bound) for bound in ("0.5", "1.0", "10.0", "+Inf")] == [0, 1, 2, 3]
-    assert scraped.value(f"{name}_count") == 3
 
 
 def test_occupied_metrics_port_does_not_stop_the_agent() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import socket
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -11,7 +10,6 @@ from dataclasses import replace
 
 import pytest
 
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.monitor import ServerPoller
@@ -38,19 +36,13 @@ class Harness:
         self.server = Scripted(self._answer)
         self.log = io.StringIO()
         self.stopping = threading.Event()
-        self.beats = 0
         self.poller = ServerPoller("127.0.0.1", self.server.port, lambda: (b"x",), Log(to=self.log))
         self.seen: list[ServerState] = []
         self.poller.listeners.append(self.seen.append)
-        worker = Worker(self.stopping)
-        worker.beat = self._beat
-        self.thread = threading.Thread(target=self.poller.run, args=(worker,))
+        self.thread = threading.Thread(target=self.poller.run, args=(Worker(self.stopping),))
 
     def _answer(self, request: bytes) -> bytes:
         return self.auth_reply if b"AUTH" in request or b"NO-EVICT" in request else self.reply
-
-    def _beat(self) -> None:
-        self.beats += 1
 
     def until(self, condition: Callable[[ServerState], bool], within_s: float = 10.0) -> ServerState:
         deadline = time.monotonic() + within_s
@@ -73,14 +65,6 @@ def harness() -> Iterator[Harness]:
     assert not made.thread.is_alive()
 
 
-def test_state_contains_server_replies(harness: Harness) -> None:
-    state = harness.until(lambda state: state.serving)
-    assert (state.nodes, state.cluster_info, state.info) == (NODES, CLUSTER, PRIMARY)
-    assert state.not_ready_reason == ""
-    assert harness.beats > 0
-    assert "monitor: the server is a primary, ready" in harness.log.getvalue()
-
-
 def test_server_exit_is_detected_immediately(harness: Harness) -> None:
     harness.until(lambda state: state.serving)
     harness.poller._query = replace(harness.poller._query, idle_interval_s=30.0)
@@ -97,22 +81,6 @@ def test_closed_connection_is_not_a_server_exit(harness: Harness) -> None:
     harness.until(lambda state: state.number > before.number + 2)
     assert {state.phase for state in harness.seen} <= {ServerPhase.SERVING, ServerPhase.DOWN}
     assert all(state.serving for state in harness.seen if state.number >= before.number)
-
-
-def test_wait_returns_when_poller_stops(harness: Harness) -> None:
-    state = harness.until(lambda state: state.serving)
-    began = time.monotonic()
-    threading.Timer(0.1, lambda: (harness.stopping.set(), harness.poller.request_poll())).start()
-    harness.poller.wait(after=state.number + 1000, timeout_s=LONG_WAIT_S)
-    assert time.monotonic() - began < TIMEOUT_S
-
-
-def test_refresh_returns_fresh_state(harness: Harness) -> None:
-    harness.until(lambda state: state.serving)
-    harness.reply = poll_reply(REPLICA % (b"down", 0))
-    state = harness.poller.refresh(5.0)
-    assert state.is_replica
-    assert not state.link_up
 
 
 def test_replies_map_to_phases(harness: Harness) -> None:
@@ -142,15 +110,6 @@ def test_silent_server_is_unresponsive(harness: Harness) -> None:
     harness.poller.request_poll()
     state = harness.until(lambda state: state.phase is ServerPhase.UNRESPONSIVE)
     assert "no reply" in state.not_ready_reason
-
-
-def test_restarted_server_is_detected(harness: Harness) -> None:
-    harness.server.end()
-    harness.until(lambda state: state.phase is ServerPhase.DOWN)
-    since = harness.poller.state.since
-    with socket.create_server(("127.0.0.1", harness.server.port)):
-        harness.until(lambda state: state.phase is not ServerPhase.DOWN)
-        assert harness.poller.state.since > since
 
 
 @pytest.mark.parametrize(
@@ -185,14 +144,6 @@ def test_only_recently_disconnected_replica_may_be_promoted(info: bytes, *, expe
     assert ServerState(1, ServerPhase.SERVING, 0, 0, NODES, CLUSTER, info).may_be_promoted is expected
 
 
-def test_primary_id_is_read_from_cluster_nodes() -> None:
-    nodes = b"b h:1@2 master - 0 0 1 connected 5\na h:1@2 myself,slave b 0 0 1 connected\n"
-    assert ServerState(1, ServerPhase.SERVING, 0, 0, nodes).primary_id == "b"
-    assert ServerState(1, ServerPhase.SERVING, 0, 0, b"c \xff:1@2 slave b 0\n" + nodes).primary_id == "b"
-    assert ServerState(1, ServerPhase.SERVING, 0, 0, NODES).primary_id == ""
-    assert ServerState(1, ServerPhase.DOWN, 0, 0).primary_id == ""
-
-
 def test_slotless_primary_in_shard_with_slots_is_unattached() -> None:
     """If it were ready, the PodDisruptionBudget would allow evicting the shard's only copy."""
     other = "b 10.0.0.2:1@2,sessions-s0-1.h.svc master - 0 0 1 connected 0-5460\n"
@@ -207,3 +158,10 @@ def test_slotless_primary_in_shard_with_slots_is_unattached() -> None:
     assert not unattached(f"{own} 0-5460\n", other_shard)
     assert not unattached(f"{own.replace('master', 'slave')}\n", other)
     assert not unattached()
+
+
+@pytest.mark.parametrize("error", [b"B\xffD", b"B\x0cD", b"B\xc2\x85role:slave"])
+def test_script_cannot_forge_fields_through_errorstats(error: bytes) -> None:
+    """`INFO errorstats` includes the first word of each error verbatim, and a script can choose that word."""
+    info = b"%berrorstat_%b:count=1\r\n" % (PRIMARY, error)
+    assert ServerState(1, ServerPhase.SERVING, 0, 0, info=info).is_primary

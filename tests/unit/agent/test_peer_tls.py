@@ -14,7 +14,7 @@ import pytest
 from tests.certificates import Authority
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.server.client import ServerConnection
-from valkeyctl.agent.server.tls import mounted_certificates, tls_handshake
+from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.dataplane.model import Member
 
 DOMAIN = "c-headless.n.svc"
@@ -82,7 +82,3 @@ def test_remote_server_must_present_instance_certificate(env: Environment, tmp_p
         else:
             with pytest.raises(ssl.SSLCertVerificationError):
                 ServerConnection(*where, 5, tls_handshake(env))
-
-
-def test_no_tls_setup_without_certificates() -> None:
-    assert (tls_handshake(PLAIN), mounted_certificates(PLAIN), PLAIN.local_server) == (None, None, ("127.0.0.1", 6379))

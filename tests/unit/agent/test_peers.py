@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import io
-import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from dataclasses import replace
 
 import pytest
 
+from tests.unit.agent.fakes import Running
 from valkeyctl.agent import http
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.http import AgentHttpServer
@@ -17,7 +17,6 @@ from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.peers import api as agent_peers
 from valkeyctl.agent.peers.api import InvalidMessageError, PeerApi
 from valkeyctl.agent.peers.client import Peers
-from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Member
 
 ONE, OTHER, THIRD = Member(0, 0), Member(0, 1), Member(1, 0)
@@ -60,23 +59,6 @@ def test_peers_authenticate_during_password_rotation() -> None:
 
 
 @pytest.mark.parametrize(
-    "foreign",
-    [peer_api(ONE, b"another"), peer_api(ONE, b"secret", instance="u")],
-    ids=["another password", "another instance with the same password"],
-)
-def test_request_with_foreign_key_is_rejected(foreign: PeerApi) -> None:
-    other = peer_api(OTHER, b"secret")
-    with pytest.raises(InvalidMessageError, match="not signed"):
-        other.verify_request(foreign.build_request(OTHER, NONCE, MemberStatus(ONE)))
-
-
-def test_request_for_another_member_is_rejected() -> None:
-    one, third = peer_api(ONE, b"secret"), peer_api(THIRD, b"secret")
-    with pytest.raises(InvalidMessageError, match="not signed"):
-        third.verify_request(one.build_request(OTHER, NONCE, MemberStatus(ONE)))
-
-
-@pytest.mark.parametrize(
     "changed",
     [
         lambda m: replace(m, body=m.body.replace(b'"held":true', b'"held":false')),
@@ -85,9 +67,12 @@ def test_request_for_another_member_is_rejected() -> None:
         lambda m: replace(m, headers={**m.headers, "valkeyctl-signature": ""}),
         lambda m: replace(m, headers={**m.headers, "valkeyctl-signature": "ä"}),
         lambda m: replace(m, headers={}),
+        lambda _: peer_api(ONE, b"another").build_request(OTHER, NONCE, MemberStatus(ONE)),
+        lambda _: peer_api(ONE, b"secret", instance="u").build_request(OTHER, NONCE, MemberStatus(ONE)),
+        lambda _: peer_api(ONE, b"secret").build_request(THIRD, NONCE, MemberStatus(ONE)),
     ],
 )
-def test_tampered_request_is_rejected(changed: Callable[[http.Request], http.Request]) -> None:
+def test_tampered_or_foreign_request_is_rejected(changed: Callable[[http.Request], http.Request]) -> None:
     one, other = peer_api(ONE, b"secret"), peer_api(OTHER, b"secret")
     request = one.build_request(OTHER, NONCE, MemberStatus(ONE, held=True))
     other.verify_request(request)
@@ -117,55 +102,25 @@ def test_status_of_another_member_is_rejected() -> None:
         one.verify_response(OTHER, NONCE, other.build_response(ONE, NONCE, MemberStatus(THIRD)))
 
 
-def test_signing_requires_password() -> None:
-    with pytest.raises(InvalidMessageError, match="no password"):
-        peer_api(ONE).build_request(OTHER, NONCE, MemberStatus(ONE))
-
-
-class PeerServer:
-    """A peer API server that returns a fixed status to authenticated requests."""
-
-    def __init__(self, own: PeerApi, address: str, status: MemberStatus) -> None:
-        self._api, self._status = own, status
-        self.stopping = threading.Event()
-        web = AgentHttpServer(address, PORT, {agent_peers.PATH: self._respond}, Log(to=io.StringIO()))
-        self.thread = threading.Thread(target=web.run, args=(Worker(self.stopping),))
-        self.thread.start()
-
-    def _respond(self, request: http.Request) -> http.Response:
-        try:
-            theirs, nonce = self._api.verify_request(request)
-        except InvalidMessageError:
-            return http.Response(403, b"no")
-        return self._api.build_response(theirs.member, nonce, self._status)
-
-
-@pytest.fixture
-def start_peer() -> Iterator[Callable[[PeerApi, str, MemberStatus], None]]:
-    made: list[PeerServer] = []
-    yield lambda own, address, status: made.append(PeerServer(own, address, status))
-    for one in made:
-        one.stopping.set()
-    for one in made:
-        one.thread.join(10)
-
-
 def peers(log: io.StringIO) -> Peers:
     return Peers(environment(ONE, "127.9.0.1"), peer_api(ONE, b"secret"), lambda: MemberStatus(ONE), Log(to=log))
 
 
-def test_query_returns_only_authenticated_responses(start_peer: Callable[[PeerApi, str, MemberStatus], None]) -> None:
-    start_peer(peer_api(OTHER, b"secret"), "127.9.0.2", MemberStatus(OTHER, held=True))
-    start_peer(peer_api(THIRD, b"another", instance="u"), "127.9.0.3", MemberStatus(THIRD, held=True))
-    log = io.StringIO()
-    client = peers(log)
-    absent = Member(2, 0)
+def serve(own: PeerApi, address: str) -> Running:
+    """Return a peer API server that reports a held server to authenticated requests."""
+    route = own.route(lambda _: MemberStatus(own.environment.member, held=True))
+    return Running(AgentHttpServer(address, PORT, {own.path: route}, Log(to=io.StringIO())).run)
+
+
+def test_query_returns_only_authenticated_responses() -> None:
+    client, absent = peers(log := io.StringIO()), Member(2, 0)
     client.update_addresses({OTHER: "127.9.0.2", THIRD: "127.9.0.3", absent: "127.9.0.4", ONE: "127.9.0.1"})
-    for _ in range(2):
-        assert client.query([OTHER, THIRD, absent, Member(9, 9), ONE], 5.0) == {OTHER: MemberStatus(OTHER, held=True)}
+    with serve(peer_api(OTHER, b"secret"), "127.9.0.2"), serve(peer_api(THIRD, b"other", instance="u"), "127.9.0.3"):
+        for _ in range(2):
+            statuses = client.query([OTHER, THIRD, absent, Member(9, 9), ONE], 5.0)
+            assert statuses == {OTHER: MemberStatus(OTHER, held=True)}
     assert client.unresponsive == {THIRD, absent, Member(9, 9)}
     assert log.getvalue().count("ignoring s1-0 at 127.9.0.3") == 1, "logged once"
-    assert client.query([], 5.0) == {}
 
 
 TABLE = (

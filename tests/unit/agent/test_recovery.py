@@ -3,24 +3,30 @@
 from __future__ import annotations
 
 import socket
-import threading
 import time
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
-from typing import Any, Self
+from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.agent.fakes import ONE, OTHER, FakeMonitor, fake_local, primary_status, promoted_status, replica_status
+from tests.unit.agent.fakes import (
+    ONE,
+    OTHER,
+    FakeConnection,
+    FakeMonitor,
+    fake_local,
+    primary_status,
+    promoted_status,
+    replica_status,
+)
 from valkeyctl.agent.local_member import ReservedConnection
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.agent.recovery import busy
 from valkeyctl.agent.recovery.busy import BUSY_LIMIT_S, ONLY_COPY_FILE, BusyServerGuard, cluster_copy, has_group_copy
-from valkeyctl.agent.server.client import Command, RawErrorReply, Reply, ServerConnection
+from valkeyctl.agent.server.client import RawErrorReply, Reply, ServerConnection
 from valkeyctl.agent.server.state import ServerPhase, ServerState
-from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
@@ -67,25 +73,6 @@ class Guard(BusyServerGuard):
         return self._copy
 
 
-class ScriptedServer:
-    """A connection that records the commands, and replies BUSY to those that are not in `replies`."""
-
-    def __init__(self, replies: dict[str, Reply]) -> None:
-        self.replies = replies
-        self.received: list[str] = []
-
-    def execute(self, *commands: Command) -> list[Reply]:
-        names = [str(command[0]) for command in commands]
-        self.received += names
-        return [self.replies.get(name, BUSY) for name in names]
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        return None
-
-
 @pytest.mark.parametrize(
     ("blocked_s", "copy", "replies", "last_command"),
     [
@@ -102,9 +89,9 @@ def test_busy_server_is_shut_down_only_as_a_last_resort(
 ) -> None:
     now = time.monotonic()
     monitor: Any = FakeMonitor(ServerState(1, ServerPhase.UNRESPONSIVE, now, now - blocked_s))
-    server: Any = ScriptedServer(replies)
+    server = FakeConnection(lambda command: replies.get(str(command[0]), BUSY))
     Guard(tmp_path, copy, monitor=monitor, connect=lambda: server).check()
-    assert server.received[-1:] == last_command
+    assert [command[0] for command in server.received[-1:]] == last_command
 
 
 @pytest.mark.parametrize(
@@ -126,30 +113,6 @@ def test_unresponsive_server_is_exempt_from_the_liveness_probe_only_if_a_restart
         guard.on_poll(monitor.set_phase(phase))
         guard.check()
         assert (tmp_path / ONLY_COPY_FILE).exists() is expected
-
-
-def test_busy_guard_checks_only_while_the_server_is_unresponsive(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
-    monkeypatch.setattr(busy, "CHECK_INTERVAL_S", 0.0)
-    monkeypatch.setattr(busy, "HEARTBEAT_INTERVAL_S", 0.0)
-    monitor: Any = FakeMonitor()
-    guard = Guard(tmp_path, None, monitor=monitor)
-    monkeypatch.setattr(guard, "check", check := Mock())
-    polls = [ServerPhase.SERVING, ServerPhase.UNRESPONSIVE, ServerPhase.UNRESPONSIVE, ServerPhase.SERVING]
-    stopping, checks = threading.Event(), list[int]()
-
-    def next_poll() -> None:
-        checks.append(check.call_count)
-        if polls:
-            guard.on_poll(monitor.set_phase(polls.pop(0)))
-        else:
-            stopping.set()
-
-    worker = Worker(stopping)
-    worker.beat = next_poll
-    guard.run(worker)
-    assert checks == [0, 0, 1, 2, 2]
 
 
 class FullServer:

@@ -87,24 +87,12 @@ def test_primary_status(member: Harness) -> None:
     assert [(one.node_id, one.member, one.primary_id) for one in status.shard_replicas] == [(OTHER_ID, OTHER, ONE_ID)]
 
 
-def test_replica_status(member: Harness) -> None:
-    status = member.poll_serving("slave")
-    assert (status.role, status.primary_id, status.slots) == (Role.REPLICA, OTHER_ID, SlotSet())
-    assert status.data == DataState(DataKind.IN_MEMORY, "abc", 60)
-    assert status.synced is True
-    assert {owner.member for owner in status.owners} == {OTHER, Member(1, 0)}
-
-
-def test_disconnected_replica_stays_synced_until_marked_out_of_sync(member: Harness) -> None:
+def test_disconnected_replica_stays_synced_until_marked_out_of_sync_or_a_full_sync_begins(member: Harness) -> None:
     member.poll_serving("slave")
     assert member.poll_serving("slave", up=False).synced is True
     member.reporter.mark_out_of_sync()
     assert member.poll_serving("slave", up=False).synced is False
     assert member.poll_serving("slave").synced is True
-
-
-def test_full_sync_clears_synced(member: Harness) -> None:
-    member.poll_serving("slave")
     assert member.poll_serving("slave", up=False, syncing=True).synced is False
     assert member.poll_serving("slave", up=False).synced is False, "the full sync was aborted"
 
@@ -113,7 +101,7 @@ def test_never_connected_replica_reports_loaded_data(member: Harness) -> None:
     status = member.poll_serving("slave", up=False, was_up=False)
     assert status.data == LOADED
     assert status.synced is None
-    assert member.poll_serving("slave").data.kind is DataKind.IN_MEMORY
+    assert member.poll_serving("slave").data == DataState(DataKind.IN_MEMORY, "abc", 60)
 
 
 def test_synced_flag_survives_server_restart(member: Harness) -> None:
@@ -145,7 +133,7 @@ def test_unresponsive_server_reports_last_in_memory_data(member: Harness, phase:
     """The server may only be busy. Ranking it by an old RDB would lose its in-memory data."""
     live = member.poll_serving("slave").data
     status = member.poll_phase(phase)
-    assert (status.server, status.data, status.synced) == (ProcessState.LOADING, live, True)
+    assert (status.server, status.held, status.data, status.synced) == (ProcessState.LOADING, False, live, True)
     assert member.poll_phase(phase, for_s=FROZEN_S + 1).data == live
 
 
@@ -193,12 +181,6 @@ def test_disk_is_read_again_after_server_exit(member: Harness) -> None:
     assert member.poll_phase(ServerPhase.DOWN).role is Role.PRIMARY
 
 
-@pytest.mark.parametrize("phase", [ServerPhase.LOADING, ServerPhase.REJECTING, ServerPhase.UNRESPONSIVE])
-def test_server_that_is_not_serving_is_reported_as_loading(member: Harness, phase: ServerPhase) -> None:
-    status = member.poll_phase(phase)
-    assert (status.server, status.held) == (ProcessState.LOADING, False)
-
-
 def test_frozen_server_is_reported_as_down_but_not_held(member: Harness) -> None:
     status = member.poll_phase(ServerPhase.UNRESPONSIVE, for_s=FROZEN_S + 1)
     assert (status.server, status.held) == (ProcessState.DOWN, False)
@@ -232,17 +214,3 @@ def test_stale_poll_cannot_report_requester_as_unknown(member: Harness) -> None:
     member.monitor.late = True
     assert member.reporter.poll_for(MemberStatus(OTHER, node_id="f" * 40)).knows_requester is None
     assert member.reporter.poll_for(MemberStatus(OTHER, node_id=OTHER_ID)).knows_requester is True
-
-
-def test_server_exit_during_query_does_not_affect_response(member: Harness) -> None:
-    member.poll_serving()
-    refresh = member.monitor.refresh
-
-    def refresh_and_exit(timeout_s: float) -> ServerState:
-        seen = refresh(timeout_s)
-        member.monitor.set_phase(ServerPhase.DOWN)
-        return seen
-
-    member.monitor.refresh = refresh_and_exit  # type: ignore[method-assign]
-    status = member.reporter.poll_for(MemberStatus(OTHER, node_id=OTHER_ID))
-    assert (status.server, status.knows_requester) == (ProcessState.UP, True)

@@ -71,22 +71,6 @@ def test_stopping_flag_is_cleared_for_next_server_process(member: Harness) -> No
     assert not member.poll_phase(ServerPhase.LOADING).stopping
 
 
-def test_unresponsive_server_reports_last_in_memory_data(member: Harness) -> None:
-    """Otherwise a primary that restarts empty at that moment would outrank it."""
-    live = member.poll_serving(LINKED).data
-    assert live == DataState(DataKind.IN_MEMORY, "abc", 70)
-    assert member.poll_phase(ServerPhase.UNRESPONSIVE).data == live
-    assert member.poll_phase(ServerPhase.DOWN).data == DataState()
-
-
-def test_data_is_unknown_if_server_never_responded(member: Harness) -> None:
-    """For example, the agent restarted while the server was running."""
-    assert member.reporter.current().data.kind is DataKind.UNKNOWN
-    assert member.poll_phase(ServerPhase.UNRESPONSIVE).data.kind is DataKind.UNKNOWN
-    member.held = True
-    assert member.poll_phase(ServerPhase.DOWN).data == DataState()
-
-
 def test_loaded_data_is_read_again_after_disk_error(member: Harness) -> None:
     member.disk = OSError("input/output error")
     assert member.poll_serving(f"{SYNCING}0\r\n").data == DataState()

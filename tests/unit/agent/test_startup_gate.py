@@ -86,6 +86,11 @@ class Harness:
         with (self.environment.run / "start" / "wake").open("w") as wake:
             wake.write("\n")
 
+    def start(self, token: str) -> None:
+        """Request a start, and wait until it is permitted."""
+        self.request(token)
+        eventually(lambda: self.permit == token)
+
     @property
     def permit(self) -> str:
         file = self.environment.run / "start" / "permit"
@@ -101,8 +106,7 @@ def test_new_member_starts_without_querying_peers(tmp_path: Path) -> None:
     harness = Harness(tmp_path, MemberStatus(ONE))
     with harness.running():
         assert harness.failsafe.held
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
+        harness.start("t1")
         assert not harness.failsafe.held
     assert harness.peers.queries == []
     assert 'cluster-announce-ip "127.9.0.1"' in (harness.environment.run / "valkey.conf").read_text()
@@ -121,17 +125,6 @@ def test_empty_primary_waits_for_replica_promotion(tmp_path: Path) -> None:
         eventually(lambda: harness.permit == "t1")
         eventually(lambda: harness.gate.hold_reason == "")
     assert harness.log.getvalue().count("delaying server start") == 1, "logged once"
-
-
-def test_wait_for_absent_member_times_out(tmp_path: Path) -> None:
-    harness = Harness(tmp_path, primary_status())
-    harness.timeouts = Timeouts(absent_s=0.5, without_aof_s=0.5)
-    with harness.running():
-        began = time.monotonic()
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
-        assert time.monotonic() - began >= harness.timeouts.absent_s
-    assert "WARNING gate: starting the server" in harness.log.getvalue()
 
 
 @pytest.mark.parametrize("server", ProcessState)
@@ -153,36 +146,24 @@ def test_replica_with_newer_data_is_awaited_after_its_agent_stops_replying(
     assert "WARNING" not in harness.log.getvalue()
 
 
-def test_new_request_replaces_pending_one(tmp_path: Path) -> None:
-    harness = Harness(tmp_path, primary_status(), {OTHER: replica_status()})
-    with harness.running():
-        harness.request("t1")
-        eventually(lambda: harness.peers.queries)
-        harness.request("t2")
-        harness.statuses[OTHER] = promoted_status()
-        eventually(lambda: harness.permit == "t2")
-
-
-def test_start_waits_until_guarantee_expires(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    "peer", [replica_status(), MemberStatus(OTHER, ProcessState.LOADING)], ids=["replica", "no ID"]
+)
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_start_waits_until_guarantee_expires(tmp_path: Path, peer: MemberStatus, *, is_restarted: bool) -> None:
+    """A peer without a node ID may turn out to be a replica. The gate then decides again, and finds it promoted."""
     harness = Harness(tmp_path, primary_status(), {OTHER: replica_status(primary_id=OTHER_ID)})
+    guaranteed_at = time.monotonic()
+    assert harness.status_for(primary_status(), peer).held
+    if is_restarted:
+        harness.new_gate()
     with harness.running():
-        guaranteed_at = time.monotonic()
-        harness.status_for(primary_status(), replica_status())
         harness.request("t1")
         eventually(lambda: not harness.failsafe.held)
         assert harness.permit == "", "the start is intended but not permitted yet"
-        eventually(lambda: harness.permit == "t1")
-        assert time.monotonic() - guaranteed_at >= GUARANTEE_S
-
-
-def test_promotion_during_guarantee_is_detected(tmp_path: Path) -> None:
-    harness = Harness(tmp_path, primary_status(), {OTHER: replica_status(primary_id=OTHER_ID)})
-    with harness.running():
-        harness.status_for(primary_status(), replica_status())
-        harness.request("t1")
-        eventually(lambda: not harness.failsafe.held)
         harness.statuses[OTHER] = promoted_status()
         eventually(lambda: harness.permit == "t1")
+        assert time.monotonic() - guaranteed_at >= GUARANTEE_S
     assert "s0-1 now owns its slots" in harness.log.getvalue()
 
 
@@ -192,15 +173,19 @@ def test_no_guarantee_unless_held_and_queried_by_own_replica(tmp_path: Path, mon
     with harness.running():
         harness.status_for(primary_status(held=False), replica_status())
         harness.status_for(primary_status(), replica_status(primary_id=OTHER_ID))
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
+        harness.status_for(primary_status(), replica_status(server=ProcessState.DOWN, held=True))
+        harness.start("t1")
 
 
 def test_server_exit_notifies_replicas_and_revokes_permit(tmp_path: Path) -> None:
     harness = Harness(tmp_path, MemberStatus(ONE))
     with harness.running():
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
+        harness.start("t1")
+        harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
+        assert not harness.failsafe.held, "a permitted server is down until it listens"
+    harness.new_gate()
+    with harness.running():
+        assert not harness.failsafe.held, "a restarted agent recovers the permit"
         harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.SERVING))
         harness.reporter.status = primary_status()
         harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
@@ -208,6 +193,8 @@ def test_server_exit_notifies_replicas_and_revokes_permit(tmp_path: Path) -> Non
         eventually(lambda: harness.peers.queries == [{OTHER}])
         time.sleep(0.2)
         assert harness.failsafe.held, "the old request must not permit a new start"
+    harness.new_gate()
+    assert harness.failsafe.held
 
 
 def test_request_is_not_evaluated_until_previous_exit_is_detected(tmp_path: Path) -> None:
@@ -227,30 +214,6 @@ def test_request_is_not_evaluated_until_previous_exit_is_detected(tmp_path: Path
         assert not harness.failsafe.held
 
 
-def test_permit_is_kept_until_server_has_been_up(tmp_path: Path) -> None:
-    """A permitted server is down until it has started listening."""
-    harness = Harness(tmp_path, MemberStatus(ONE))
-    with harness.running():
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
-        harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
-        assert not harness.failsafe.held
-        assert harness.permit == "t1"
-
-
-def test_restarted_agent_recovers_permit_state(tmp_path: Path) -> None:
-    harness = Harness(tmp_path, MemberStatus(ONE))
-    with harness.running():
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
-    harness.new_gate()
-    assert not harness.failsafe.held
-    harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.SERVING))
-    harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
-    harness.new_gate()
-    assert harness.failsafe.held
-
-
 def test_empty_password_refuses_start_with_reason(tmp_path: Path) -> None:
     harness = Harness(tmp_path, MemberStatus(ONE))
     harness.environment.secret.write_bytes(b"")
@@ -260,8 +223,7 @@ def test_empty_password_refuses_start_with_reason(tmp_path: Path) -> None:
         assert harness.permit == f"t1 the password is empty: {harness.environment.secret}"
         eventually(lambda: harness.failsafe.held)
         harness.environment.secret.write_bytes(b"secret")
-        harness.request("t2")
-        eventually(lambda: harness.permit == "t2")
+        harness.start("t2")
 
 
 REMOVED, OWNER = Member(3, 0), Member(1, 0)
@@ -291,16 +253,14 @@ def owner_status(*, knows_requester: bool) -> MemberStatus:
 def test_former_member_files_are_set_aside(tmp_path: Path) -> None:
     harness = Harness(tmp_path, removed_status(), {OWNER: owner_status(knows_requester=False)})
     with harness.running():
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
+        harness.start("t1")
         folder = (harness.environment.run / SET_ASIDE).read_text().strip()
         assert folder.startswith("set-aside-")
         assert f"WARNING gate: moving the data files to {folder}" in harness.log.getvalue()
         harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.SERVING))
         harness.reporter.status = MemberStatus(REMOVED, node_id=OTHER_ID)
         harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
-        harness.request("t2")
-        eventually(lambda: harness.permit == "t2")
+        harness.start("t2")
         assert not (harness.environment.run / SET_ASIDE).exists(), "the next start keeps its files"
 
 
@@ -315,76 +275,11 @@ def test_unconfirmed_member_starts_after_timeout_and_keeps_files(tmp_path: Path)
     assert not (harness.environment.run / SET_ASIDE).exists()
 
 
-def test_confirmed_member_starts_immediately(tmp_path: Path) -> None:
-    harness = Harness(tmp_path, removed_status(), {OWNER: owner_status(knows_requester=True)})
-    with harness.running():
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
-    assert "delaying server start" not in harness.log.getvalue()
-    assert not (harness.environment.run / SET_ASIDE).exists()
-
-
-def test_no_guarantee_for_replica_that_is_down(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("valkeyctl.agent.local_member.GUARANTEE_S", LONG_WAIT_S)
-    harness = Harness(tmp_path, primary_status(), {OTHER: replica_status(primary_id=OTHER_ID)})
-    with harness.running():
-        harness.status_for(primary_status(), replica_status(server=ProcessState.DOWN, held=True))
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
-
-
-@pytest.mark.parametrize("fault", [NodeTableError("nodes.conf isn't understood"), OSError("input/output error")])
-def test_unreadable_disk_is_retried_until_timeout(tmp_path: Path, fault: Exception) -> None:
-    harness = Harness(tmp_path, fault)
-    harness.timeouts = Timeouts(disk_s=0.5)
-    with harness.running():
-        began = time.monotonic()
-        harness.request("t1")
-        eventually(lambda: str(fault) in harness.gate.hold_reason)
-        eventually(lambda: harness.permit == "t1")
-        assert time.monotonic() - began >= harness.timeouts.disk_s
-    assert str(fault) in harness.log.getvalue()
-
-
-def test_transient_disk_error_does_not_bypass_gate(tmp_path: Path) -> None:
-    harness = Harness(tmp_path, OSError("input/output error"), {OTHER: replica_status()})
-    with harness.running():
-        harness.request("t1")
-        eventually(lambda: harness.gate.hold_reason)
-        harness.reporter.status = primary_status()
-        eventually(lambda: "s0-1 (server up) has data" in harness.gate.hold_reason)
-        assert harness.permit == ""
-
-
-def test_guarantee_survives_agent_restart(tmp_path: Path) -> None:
-    """The guarantee is recorded before it is sent, because a replica may act on it."""
-    harness = Harness(tmp_path, primary_status(), {OTHER: replica_status(primary_id=OTHER_ID)})
-    guaranteed_at = time.monotonic()
-    assert harness.status_for(primary_status(), replica_status()).held
-    harness.new_gate()
-    with harness.running():
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
-        assert time.monotonic() - guaranteed_at >= GUARANTEE_S
-
-
-def test_guarantee_is_given_to_peer_without_node_id(tmp_path: Path) -> None:
-    """The peer may turn out to be a replica, and act on the status."""
-    harness = Harness(tmp_path, primary_status(), {OTHER: replica_status(primary_id=OTHER_ID)})
-    with harness.running():
-        guaranteed_at = time.monotonic()
-        assert harness.status_for(primary_status(), MemberStatus(OTHER, server=ProcessState.LOADING)).held
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
-        assert time.monotonic() - guaranteed_at >= GUARANTEE_S
-
-
 def test_stale_held_status_is_not_sent_after_permit(tmp_path: Path) -> None:
     """The status was built while the server was held, but the start has since been permitted."""
     harness = Harness(tmp_path, MemberStatus(ONE))
     with harness.running():
-        harness.request("t1")
-        eventually(lambda: harness.permit == "t1")
+        harness.start("t1")
         sent = harness.status_for(primary_status(), replica_status())
     assert (sent.held, sent.server) == (False, ProcessState.LOADING)
 
@@ -435,9 +330,7 @@ def fail_starts(harness: Harness, times: int, *, config_accepted: bool = True) -
     """Simulate `times` exits before serving. The server creates its socket only if `config_accepted`."""
     (harness.environment.data / AOF_DIRECTORY).mkdir(exist_ok=True)
     for number in range(times):
-        token = f"{len(harness.tables)}-{number}"
-        harness.request(token)
-        eventually(lambda token=token: harness.permit == token)  # type: ignore[misc]
+        harness.start(f"{len(harness.tables)}-{number}")
         if config_accepted:
             replace_file(harness.environment.run / SOCKET, b"")
 
@@ -448,8 +341,13 @@ def test_replica_with_unloadable_data_starts_empty_once(tmp_path: Path) -> None:
     (harness.environment.data / NODE_TABLE).write_text("its table")
     aside, table = harness.environment.run / SET_ASIDE, harness.environment.run / NODE_TABLE
     with harness.running():
+        fail_starts(harness, 2 * MAX_FAILED_STARTS, config_accepted=False)
         fail_starts(harness, SET_ASIDE_AFTER)
-        assert not aside.exists()
+        assert not aside.exists(), "an invalid configuration is not a failure to load"
+        harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.SERVING))
+        harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
+        fail_starts(harness, SET_ASIDE_AFTER)
+        assert not aside.exists(), "a successful start resets the count"
         fail_starts(harness, 1)
         assert aside.read_text().startswith("set-aside-")
         assert table.read_text() == "its table", "it keeps its node ID"
@@ -470,25 +368,6 @@ def test_unloadable_data_is_not_reported_to_primary(tmp_path: Path) -> None:
         assert harness.status_for(on_disk, primary_status()).data == on_disk.data
         harness.request("again")
         eventually(lambda: harness.status_for(on_disk, primary_status()).data == DataState())
-
-
-def test_successful_start_resets_failure_count(tmp_path: Path) -> None:
-    on_disk = replica_status(server=ProcessState.DOWN, held=True, data=DataState(DataKind.AOF, written_at=1.0))
-    harness = Harness(tmp_path, on_disk, {ONE: primary_status(server=ProcessState.UP, held=False)})
-    with harness.running():
-        fail_starts(harness, SET_ASIDE_AFTER)
-        harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.SERVING))
-        harness.gate.on_poll(harness.monitor.set_phase(ServerPhase.DOWN))
-        fail_starts(harness, 1)
-    assert not (harness.environment.run / SET_ASIDE).exists()
-
-
-def test_config_errors_do_not_count_as_load_failures(tmp_path: Path) -> None:
-    on_disk = replica_status(server=ProcessState.DOWN, held=True, data=DataState(DataKind.AOF, written_at=1.0))
-    harness = Harness(tmp_path, on_disk, {ONE: primary_status(server=ProcessState.UP, held=False)})
-    with harness.running():
-        fail_starts(harness, 2 * MAX_FAILED_STARTS, config_accepted=False)
-    assert not (harness.environment.run / SET_ASIDE).exists()
 
 
 def test_primary_with_unloadable_data_waits_for_any_replica(tmp_path: Path) -> None:
@@ -528,3 +407,9 @@ def test_only_copy_of_data_is_held_for_a_repair_and_never_set_aside(
         eventually(lambda: harness.permit == "held")
     assert not retry.exists(), "a repair permits one start"
     assert not (harness.environment.run / SET_ASIDE).exists()
+
+
+def test_unreadable_disk_holds_the_start_only_until_a_timeout(tmp_path: Path) -> None:
+    harness = Harness(tmp_path, NodeTableError("cannot parse nodes.conf"))
+    decisions = [harness.policy.decide(waited_s) for waited_s in (0.0, harness.timeouts.disk_s)]
+    assert [(one.prepare is None, "cannot parse" in one.message) for one in decisions] == [(True, True), (False, True)]

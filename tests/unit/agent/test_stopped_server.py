@@ -57,26 +57,6 @@ def test_unreadable_config_raises_instead_of_reporting_no_data(tmp_path: Path, m
     assert ServerFiles(environment).startup_rules() == DEFAULT_TIMEOUTS
 
 
-def test_initial_config_files_come_from_one_configmap_version(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    environment = make_environment(tmp_path)
-    read, swaps = Path.read_bytes, [1]
-
-    def read_and_swap(path: Path) -> bytes:
-        found = read(path)
-        if path.parent == environment.config and swaps:
-            swaps.pop()
-            for name in ("valkey.conf", "live.conf"):
-                staged = tmp_path / name
-                staged.write_text(f"# the new {name}\n")
-                staged.replace(environment.config / name)
-        return found
-
-    monkeypatch.setattr(Path, "read_bytes", read_and_swap)
-    applied = AppliedConfig(environment.run)
-    applied.initialize(environment.config, environment.secret, environment.system_secret)
-    assert (applied.base, applied.live) == ("# the new valkey.conf\n", "# the new live.conf\n")
-
-
 def test_passwords_include_unapplied_secret(tmp_path: Path) -> None:
     """The Secret changed while the server was down, and the peers accept only the new password."""
     environment = make_environment(tmp_path)

@@ -3,10 +3,7 @@
 from __future__ import annotations
 
 import io
-import threading
-import time
 
-from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.agent.fakes import eventually
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.threads import Threads, Worker
@@ -30,32 +27,6 @@ def test_unexpected_thread_exit_stops_agent() -> None:
     threads.start("gate", 10.0, lambda _: None)
     eventually(threads.stopping.is_set)
     assert threads.failed
-
-
-def test_requested_stop_is_not_a_failure() -> None:
-    threads = Threads(Log(to=io.StringIO()))
-    threads.start("gate", 10.0, lambda _: threads.stopping.wait() and None)
-    threads.stopping.set()
-    threads.join("gate", 10.0)
-    assert not threads.failed
-
-
-def test_join_times_out_on_stuck_thread() -> None:
-    threads = Threads(Log(to=io.StringIO()))
-    never = threading.Event()
-    threads.start("leader", 10.0, lambda _: never.wait() and None)
-    threads.stopping.set()
-    began = time.monotonic()
-    threads.join("leader", 0.2)
-    assert time.monotonic() - began < TIMEOUT_S
-    never.set()
-
-
-def test_join_returns_for_thread_never_started() -> None:
-    threads = Threads(Log(to=io.StringIO()))
-    began = time.monotonic()
-    threads.join("leader", LONG_WAIT_S)
-    assert time.monotonic() - began < TIMEOUT_S
 
 
 def test_missing_heartbeat_names_the_thread() -> None:

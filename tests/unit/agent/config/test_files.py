@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+from itertools import product
 from pathlib import Path
 
 import pytest
 
 from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import render
+from valkeyctl.agent.files import MountChangedError, read_consistent, replace_file
 from valkeyctl.agent.ipc import IpcChannel
 
 TOKEN = "eyJhbGciOiJSUzI1NiJ9.credentials-for-the-api-server"  # noqa: S105 - fake
@@ -49,9 +51,7 @@ def test_symlink_at_ipc_request_path_is_not_followed(tmp_path: Path, token: Path
     assert TOKEN not in readable_text(tmp_path / "run")
 
 
-def test_pod_keeps_its_own_config_after_node_reboot(
-    tmp_path: Path,
-) -> None:
+def test_pod_keeps_its_own_config_after_node_reboot(tmp_path: Path) -> None:
     environment = make_environment(tmp_path)
     render.write(environment)
     for file in environment.run.iterdir():  # a reboot clears the tmpfs
@@ -72,3 +72,22 @@ def test_symlink_at_temporary_path_is_not_followed(tmp_path: Path, token: Path) 
     render.write(environment)
     assert token.read_text() == TOKEN
     assert not (environment.run / "valkey.conf").is_symlink()
+
+
+def test_read_consistent_detects_swap_between_two_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    files, read, swaps = [tmp_path / "tls.crt", tmp_path / "tls.key"], Path.read_bytes, [b"second"]
+
+    def read_and_swap(path: Path) -> bytes:
+        found = read(path)
+        for file, content in product(files, swaps):
+            replace_file(file, content)
+        swaps.clear()
+        return found
+
+    for file in files:
+        file.write_text("first")
+    monkeypatch.setattr(Path, "read_bytes", read_and_swap)
+    assert set(read_consistent(files).values()) == {b"second"}
+    swaps.append(b"third")
+    with pytest.raises(MountChangedError):
+        read_consistent(files, timeout_s=0.0)

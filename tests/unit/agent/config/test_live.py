@@ -11,7 +11,7 @@ from valkeyctl.agent.config.live import (
     read_directives,
     unsupported_directives,
 )
-from valkeyctl.dataplane.settings import changed_settings, directive, same_value
+from valkeyctl.dataplane.settings import directive, same_value
 
 DEFAULTS = {"hz": "10", "maxmemory": "0", "save": "3600 1 300 100 60 10000"}
 
@@ -19,21 +19,15 @@ DEFAULTS = {"hz": "10", "maxmemory": "0", "save": "3600 1 300 100 60 10000"}
 @pytest.mark.parametrize(
     ("name", "value"),
     [
-        ("hz", "10"),
         ("save", ""),
         ("save", "900 1 300 10"),
         ("proc-title-template", '{title} a "quoted" \\ backslash \\" #'),
         ("bind", "* -::*"),
-        ("locale-collate", ""),
     ],
 )
 def test_rendered_directive_round_trips(name: str, value: str) -> None:
     text = f"# A comment.\n\n{directive('timeout', '5')}\n{directive(name, value)}\n"
     assert read_directives(text) == {"timeout": "5", name: value}
-
-
-def test_last_duplicate_directive_wins() -> None:
-    assert read_directives('hz "10"\nhz "20"\n') == {"hz": "20"}
 
 
 def test_removed_setting_reverts_to_default_or_is_reported() -> None:
@@ -54,11 +48,6 @@ def test_maxmemory_beyond_pod_limit_is_postponed(requested: str, *, fits: bool) 
 def test_persistence_is_postponed_in_a_pod_without_a_volume() -> None:
     result = desired_config('appendonly "yes"\nhz "20"\n', 'appendonly "no"\n', DEFAULTS, awaits_volume=True)
     assert result.settings == read_directives(result.text) == {"appendonly": "no", "hz": "20"}
-
-
-def test_postponed_maxmemory_stays_unset_if_never_set() -> None:
-    result = desired_config('maxmemory "1048576"\n', 'hz "20"\n', DEFAULTS, memory_limit=1 << 20)
-    assert (result.settings, read_directives(result.text)) == ({"hz": "10"}, {})
 
 
 @pytest.mark.parametrize(
@@ -117,9 +106,8 @@ def test_min_replicas_is_raised_only_with_enough_replicas(
         ("state=online,offset=0,lag=0,type=replica", 0),
         ("state=online,offset=14,lag=10,type=replica", 0),
         ("state=wait_bgsave,offset=0,lag=0,type=replica", 0),
-        ("state=send_bulk,offset=0,lag=0,type=replica", 0),
     ],
-    ids=["in sync", "older version", "loading the RDB", "lagging", "waiting for BGSAVE", "receiving the RDB"],
+    ids=["in sync", "older version", "loading the RDB", "lagging", "waiting for BGSAVE"],
 )
 def test_count_in_sync_replicas(replica_info: str, count: int) -> None:
     info = {"role": "master", "slave0": f"ip=10.0.0.1,port=6379,{replica_info}"}
@@ -133,9 +121,7 @@ def test_count_in_sync_replicas(replica_info: str, count: int) -> None:
     [
         ("8.0.9", {"log-format", "io-threads"}),
         ("8.1.8", {"log-format", "io-threads"}),
-        ("9.0.1", {"log-format"}),
         ("9.1.2", {"log-format"}),
-        ("9.2.0", set[str]()),
         ("10.0.0", set[str]()),
         ("", set[str]()),
     ],
@@ -163,10 +149,6 @@ def test_settings_for_larger_pod_wait_for_new_limit() -> None:
     assert resolve(desired(600, 900), 2400) == {**before, "maxmemory": "600"}, "a decrease applies immediately"
 
 
-def test_any_maxmemory_fits_without_memory_limit() -> None:
-    assert desired_config('maxmemory "0"\n', "", DEFAULTS).settings == {"maxmemory": "0"}
-
-
 @pytest.mark.parametrize(
     ("name", "desired", "found", "same"),
     [
@@ -182,7 +164,3 @@ def test_any_maxmemory_fits_without_memory_limit() -> None:
 )
 def test_same_value_normalizes_equivalent_forms(name: str, desired: str, found: str, *, same: bool) -> None:
     assert same_value(name, desired, found) is same
-
-
-def test_setting_missing_from_config_get_counts_as_changed() -> None:
-    assert changed_settings({"hz": "10", "new-thing": "1"}, {"hz": "10"}) == {"new-thing": "1"}

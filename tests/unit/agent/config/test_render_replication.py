@@ -11,6 +11,7 @@ import pytest
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
 from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import render
+from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.auth.acl import REPLICATION, SENTINEL
 from valkeyctl.dataplane.model import Address, ExternalAddress
@@ -27,11 +28,9 @@ def rendered(env: Environment) -> str:
     return (env.run / render.SERVER_FILE).read_text()
 
 
-def test_server_starts_read_only_by_default(env: Environment) -> None:
-    assert 'replicaof "127.0.0.1" 1' in rendered(env)
-
-
-def test_server_starts_as_replica_of_chosen_primary(env: Environment) -> None:
+def test_server_starts_in_the_chosen_role(env: Environment) -> None:
+    assert 'replicaof "127.0.0.1" 1' in rendered(env), "the server accepts no writes until a role is chosen"
+    assert "replica-priority 0" in rendered(replace(env, architecture="failover"))
     render.set_start_role(env, Address("t-s0-1.t-headless.n.svc", 6379))
     written = rendered(env)
     assert 'replicaof "t-s0-1.t-headless.n.svc" 6379' in written
@@ -40,19 +39,8 @@ def test_server_starts_as_replica_of_chosen_primary(env: Environment) -> None:
     assert "cluster-announce" not in written
     render.set_start_role(env, None)
     assert 'replicaof "127.0.0.1" 1' in rendered(env)
-
-
-def test_writable_start_omits_replicaof(env: Environment) -> None:
     render.set_start_role(env, None, writable=True)
     assert "replicaof" not in rendered(env)
-
-
-def test_cluster_config_has_no_replication_directives(env: Environment) -> None:
-    render.set_start_role(env, None)
-    written = rendered(replace(env, architecture="cluster"))
-    assert "replicaof" not in written
-    assert "replica-announce" not in written
-    assert "cluster-announce-hostname" in written
 
 
 def test_replicas_authenticate_as_the_replication_user(env: Environment) -> None:
@@ -75,18 +63,12 @@ def test_sentinel_user_exists_only_in_failover_architecture(
     assert "between us" not in users
 
 
-def last_value(text: str, name: str) -> str | None:
-    """Return the value that the server uses for a directive, which is the last one in the file."""
-    values = [line.partition(" ")[2].strip('"') for line in text.splitlines() if line.startswith(f"{name} ")]
-    return values[-1] if values else None
-
-
 def test_external_address_overrides_the_dns_name_until_it_is_removed(env: Environment) -> None:
     render.set_external_address(env, ExternalAddress(hostname="t-s0-0.example.com", port=30001, node_port=True))
-    assert last_value(rendered(env), "replica-announce-ip") == "t-s0-0.example.com"
-    assert last_value(rendered(env), "replica-announce-port") == "30001"
+    assert read_directives(rendered(env))["replica-announce-ip"] == "t-s0-0.example.com"
+    assert read_directives(rendered(env))["replica-announce-port"] == "30001"
     render.set_external_address(env, None)
-    assert last_value(rendered(env), "replica-announce-ip") == env.host
+    assert read_directives(rendered(env))["replica-announce-ip"] == env.host
 
 
 def test_cluster_node_announces_a_node_port_only_if_its_server_can(env: Environment) -> None:
@@ -98,11 +80,11 @@ def test_cluster_node_announces_a_node_port_only_if_its_server_can(env: Environm
     assert "cluster-announce-client" not in rendered(older)
 
     render.set_external_address(older, ExternalAddress(ips=("203.0.113.7",), port=env.client_port))
-    assert last_value(rendered(older), "cluster-announce-client-ipv4") == "203.0.113.7"
+    assert read_directives(rendered(older))["cluster-announce-client-ipv4"] == "203.0.113.7"
     assert "cluster-announce-client-port" not in rendered(older), "Valkey 8 rejects this directive"
 
     newer = replace(older, server_version=(9, 0))
     render.set_external_address(newer, node_port)
-    assert last_value(rendered(newer), "cluster-announce-client-ipv4") == "192.0.2.1"
-    assert last_value(rendered(newer), "cluster-announce-client-port") == "30001"
-    assert last_value(rendered(newer), "cluster-announce-ip") == env.address
+    assert read_directives(rendered(newer))["cluster-announce-client-ipv4"] == "192.0.2.1"
+    assert read_directives(rendered(newer))["cluster-announce-client-port"] == "30001"
+    assert read_directives(rendered(newer))["cluster-announce-ip"] == env.address

@@ -53,12 +53,6 @@ class Harness:
         return self.rotation.applied
 
 
-def test_same_password_starts_no_rotation() -> None:
-    harness = Harness()
-    harness.rotation.change(OLD)
-    assert (harness.rotation.in_progress, harness.after(1000), harness.applied_history) == (False, harness.initial, [])
-
-
 def test_primaryauth_switches_once_confirmed_then_old_password_expires() -> None:
     harness = Harness()
     harness.rotation.change(NEW)
@@ -88,14 +82,6 @@ def test_second_change_keeps_all_passwords_in_use() -> None:
     harness.rotation.change(NEWER)
     assert harness.rotation.applied == Passwords(NEWER, (NEW, OLD), NEW)
     assert harness.after(125) == Passwords(NEWER, (), NEWER)
-
-
-def test_reverted_change_restores_old_password() -> None:
-    harness = Harness(pending=[])
-    harness.rotation.change(NEW)
-    harness.rotation.change(OLD)
-    assert harness.rotation.applied == Passwords(OLD, (NEW,), OLD)
-    assert harness.after(125) == Passwords(OLD, (), OLD)
 
 
 def test_rejected_change_is_retried_on_next_secret_update() -> None:

@@ -11,26 +11,13 @@ from unittest.mock import Mock
 import pytest
 
 from tests.passwords import mount_secret
-from tests.unit.agent.fakes import fake_local, make_environment
+from tests.unit.agent.fakes import FakeConnection, fake_local, make_environment
 from valkeyctl.agent.config import acl, render
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelUserSync
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
-
-
-class FakeServer:
-    """A server connection that replies OK to every command."""
-
-    def execute(self, *_commands: object) -> list[bytes]:
-        return [b"OK"]
-
-    def __enter__(self) -> FakeServer:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        pass
 
 
 @pytest.fixture
@@ -46,7 +33,7 @@ def hashed(*passwords: str) -> tuple[str, ...]:
 
 
 def user_sync(env: Environment, rotation_done: Callable[[], bool]) -> SentinelUserSync:
-    return SentinelUserSync(fake_local(environment=env, connect=FakeServer), Mock(finish_rotation=rotation_done))
+    return SentinelUserSync(fake_local(environment=env, connect=FakeConnection), Mock(finish_rotation=rotation_done))
 
 
 def accepted_hashes(env: Environment) -> tuple[str, ...]:

@@ -1,4 +1,4 @@
-"""The members that a password rotation waits for."""
+"""The members that a password rotation waits for, and the parsing of `ACL LIST`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 
 from tests.unit.agent.fakes import OTHER, fake_local, make_environment
-from valkeyctl.agent.config import passwords, render
+from valkeyctl.agent.config import passwords, render, user_sync
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiUnreachableError
 
 EXISTING_POD = {
@@ -38,3 +38,8 @@ def test_rotation_does_not_wait_for_removed_members(
     local, peers = fake_local(environment=environment, api=lambda: api), Mock(addresses=lambda: {OTHER: "127.9.0.2"})
     password_sync = passwords.PasswordSync(local, peers, passwords.RotationTimeouts())
     assert list(password_sync.members_without("default", b"new")) == ([str(OTHER)] if awaited else [])
+
+
+def test_role_of_valkey_9_2_is_not_taken_for_a_user() -> None:
+    listed = user_sync._by_name([b"role readers +@read", b"user app on role:readers", b"role app +@all"])
+    assert listed == {"app": "on role:readers"}

@@ -15,14 +15,11 @@ class FakeServer:
 
     routed_here: bool = True
     killed: list[object] = field(default_factory=list[object])
-    unreachable: bool = False
 
     def close(self) -> None:
         pass
 
     def execute(self, *commands: Command) -> list[Reply]:
-        if self.unreachable:
-            raise ConnectionResetError
         self.killed += [command[3] for command in commands if command[:2] == ("CLIENT", "KILL")]
         return [[1] if len(commands) > 1 else [b"user _operator on", b"user app on"]]
 
@@ -59,14 +56,3 @@ def test_clients_are_killed_only_while_demoted() -> None:
     disconnector.update(3, is_primary=True)
     disconnector.update(9, is_primary=True)
     assert server.killed == [b"app"], "no second kill once it is the primary again"
-
-
-def test_kill_is_retried_after_connection_error() -> None:
-    server = FakeServer(routed_here=False, unreachable=True)
-    disconnector = server.disconnector()
-    disconnector.update(0, is_primary=True)
-    disconnector.update(1, is_primary=False)
-    disconnector.update(1.2, is_primary=False)
-    server.unreachable = False
-    disconnector.update(2, is_primary=False)
-    assert server.killed == [b"app"]

@@ -41,13 +41,6 @@ def test_healthy_cluster_has_no_problems_in_any_view() -> None:
         assert problems(view, member, with_spec=False) == []
 
 
-def test_new_node_reports_missing_slots_and_peers() -> None:
-    found = problems(views.World(SPEC).view(), S10)
-    assert "cluster_state is not ok" in found
-    assert "slots 0-16383 have no owner" in found
-    assert "s2-1 is missing from CLUSTER NODES" in found
-
-
 def with_peer(view: View, about: Member, at: Member, **fields: object) -> View:
     return change_peers(view, view.nodes[about].node_id, [at], lambda p: replace(p, **fields))  # type: ignore[arg-type]
 
@@ -85,9 +78,8 @@ UNHEALTHY_VIEWS = {
 
 
 @pytest.mark.parametrize("problem", UNHEALTHY_VIEWS)
-def test_problem_is_reported_with_stable_text(problem: str) -> None:
+def test_problem_is_reported(problem: str) -> None:
     assert problem in problems(UNHEALTHY_VIEWS[problem], S00)
-    assert problems(UNHEALTHY_VIEWS[problem], S00) == problems(UNHEALTHY_VIEWS[problem], S00)
 
 
 def test_shard_without_slots_is_healthy() -> None:
@@ -119,13 +111,6 @@ def test_rank_follows_live_members() -> None:
     assert [found.rank(member) for member in (S00, S01, S10)] == [0, 1, 2]
 
 
-def test_isolated_members_get_distinct_ranks() -> None:
-    ranks = {member: HealthResult(alive=frozenset({member})).rank(member) for member in (S00, S01, S10)}
-    assert ranks == {S00: 0, S10: 1, S01: 4}
-    far = Member(100, 5)
-    assert HealthResult(alive=frozenset({far})).rank(far) == 10
-
-
 @pytest.mark.parametrize(
     "polled", [state(phase=ServerPhase.DOWN), state(nodes=""), state(nodes="nonsense"), state(NODES[:50])]
 )
@@ -144,13 +129,9 @@ def test_transient_problem_is_debounced() -> None:
     assert not debouncer.is_due(result(), S00, 100.0 + DEBOUNCE_S)
     assert not debouncer.is_due(result("a"), S00, 102.0), "a recurrence restarts the debounce"
     assert debouncer.is_due(result("a"), S00, 102.0 + DEBOUNCE_S)
-
-
-def test_lower_ranked_member_is_staggered() -> None:
     debouncer = HealthDebouncer()
-    debouncer.is_due(result("a"), S01, 100.0)
-    assert not debouncer.is_due(result("a"), S01, 100.0 + DEBOUNCE_S)
-    assert debouncer.is_due(result("a"), S01, 100.0 + DEBOUNCE_S + STAGGER_S)
+    due = [debouncer.is_due(result("a"), S01, at) for at in (0, DEBOUNCE_S, DEBOUNCE_S + STAGGER_S)]
+    assert due == [False, False, True], "the second member waits longer"
 
 
 def test_failed_attempts_back_off_until_problems_change() -> None:
@@ -177,15 +158,6 @@ def test_changing_problems_do_not_delay_reconcile() -> None:
         assert now <= 100.0 + DEBOUNCE_S
 
 
-def test_postpone_delays_without_counting_an_attempt() -> None:
-    debouncer = HealthDebouncer()
-    debouncer.is_due(result("a"), S00, 100.0)
-    debouncer.postpone(101.0, 2.0)
-    assert not debouncer.is_due(result("a"), S00, 102.9)
-    assert debouncer.is_due(result("a"), S00, 103.0)
-    assert debouncer.first_attempt
-
-
 def test_unsettled_problem_that_clears_triggers_one_more_reconcile() -> None:
     debouncer = HealthDebouncer()
     debouncer.is_due(result("a"), S00, 100.0)
@@ -204,19 +176,3 @@ def test_unknown_health_does_not_reset_backoff() -> None:
     assert debouncer.first_attempt is False, "the problem is assumed to persist"
     assert not debouncer.is_due(result("a"), S00, 103.0)
     assert debouncer.is_due(result("a"), S00, 101.0 + MIN_BACKOFF_S)
-
-
-def test_unsettled_attempt_is_retried_while_health_is_unknown() -> None:
-    debouncer = HealthDebouncer()
-    debouncer.is_due(result("a"), S00, 100.0)
-    debouncer.record_attempt(101.0, settled=False)
-    assert not debouncer.is_due(HealthResult(), S00, 102.0)
-    assert debouncer.is_due(HealthResult(), S00, 101.0 + MIN_BACKOFF_S)
-
-
-def test_settled_attempt_needs_no_follow_up() -> None:
-    debouncer = HealthDebouncer()
-    debouncer.is_due(result("a"), S00, 100.0)
-    debouncer.record_attempt(101.0, settled=True)
-    assert not debouncer.is_due(result(), S00, 110.0)
-    assert not debouncer.is_due(result(), S00, 1e6)

@@ -9,7 +9,7 @@ import pytest
 from tests.unit.dataplane.replication.test_plan_rules import DOWN, SPEC, A, B, C, change, formed, gone, unreachable
 from valkeyctl.agent.reconcile.replication import block_unfenced_promotion
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
+from valkeyctl.dataplane.reconcile.plan import Blocked, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Promote
@@ -37,17 +37,11 @@ def test_promotion_is_blocked_while_primary_is_unreachable(recorded: int | None)
     assert "`pulumi up`" in filtered.blocked.remedy
 
 
-def test_promotion_is_allowed_if_primary_pod_is_deleted() -> None:
+def test_promotion_is_blocked_until_the_terminating_pod_of_the_primary_is_gone() -> None:
     view = gone(formed().view(), A)
     planned = plan(SPEC, view)
-    assert block_unfenced_promotion(planned, SPEC, view) == planned
-    assert isinstance(planned, Steps)
-    assert planned.actions == (Promote(B),)
-
-
-def test_promotion_is_blocked_while_primary_pod_is_terminating() -> None:
-    view = gone(formed().view(), A)
-    filtered = block_unfenced_promotion(plan(SPEC, view), SPEC, view, {A})
+    assert block_unfenced_promotion(planned, SPEC, view) == planned == replace(planned, actions=(Promote(B),))
+    filtered = block_unfenced_promotion(planned, SPEC, view, {A})
     assert isinstance(filtered, Steps)
     assert filtered.actions == ()
     assert filtered.blocked is not None
@@ -73,8 +67,3 @@ def test_any_unreachable_member_blocks_if_primary_is_unknown() -> None:
     filtered = block_unfenced_promotion(planned, SPEC, view)
     assert isinstance(filtered, Blocked)
     assert "s0-2 may still accept writes" in filtered.reason
-
-
-def test_plan_without_promotion_is_unchanged() -> None:
-    view = formed().view()
-    assert block_unfenced_promotion(plan(SPEC, view), SPEC, view) == Done()

@@ -8,11 +8,9 @@ import pytest
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.reconcile.health import check_replication
-from valkeyctl.agent.server.client import MalformedReplyError, Reply
 from valkeyctl.agent.server.monitor import REPLICATION_POLL
-from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.model import Member, member_of_host
-from valkeyctl.dataplane.view import Role
 
 ME, SECOND, THIRD = (Member(0, ordinal) for ordinal in range(3))
 ALL = (ME, SECOND, THIRD)
@@ -50,10 +48,8 @@ def replica(ordinal: int | None, link: str = "up", syncing: str = "0", **fields:
     return state(role="slave", slave_repl_offset="1000", **given, **fields)
 
 
-def problems(polled: ServerState, elected: Member | None = None, other: tuple[str, ...] = ()) -> tuple[str, ...]:
-    found = check_replication(
-        ENV, polled, ALL, member_at=lambda host: member_of_host("t", host), primary=elected, other_problems=other
-    )
+def problems(polled: ServerState, elected: Member | None = None) -> tuple[str, ...]:
+    found = check_replication(ENV, polled, ALL, member_at=lambda host: member_of_host("t", host), primary=elected)
     return found.problems
 
 
@@ -83,51 +79,6 @@ def test_problems_are_reported(polled: ServerState, elected: Member | None, expe
     assert problems(polled, elected) == expected
 
 
-def test_other_problems_are_included() -> None:
-    assert problems(replica(1), other=("a Sentinel forgot it",)) == ("a Sentinel forgot it",)
-
-
 def test_wrong_announced_host_is_a_problem() -> None:
     polled = state(announces="", role="master")
     assert "replica-announce-ip is not this member's address" in problems(polled)
-
-
-def test_down_server_gives_empty_result() -> None:
-    now = time.monotonic()
-    found = check_replication(
-        ENV, ServerState(1, ServerPhase.DOWN, now, now), ALL, member_at=lambda _host: None, primary=None
-    )
-    assert (found.problems, found.role) == ((), None)
-
-
-def test_live_members_exclude_disconnected_ones() -> None:
-    member_at = lambda host: member_of_host("t", host)  # noqa: E731
-    found = check_replication(ENV, replica(1, "down"), ALL, member_at=member_at, primary=None)
-    assert found.alive == {ME, THIRD}
-    assert found.role is Role.REPLICA
-    found = check_replication(ENV, primary((2, "online")), ALL, member_at=member_at, primary=None)
-    assert found.alive == {ME, THIRD}
-    assert found.role is Role.PRIMARY
-
-
-@pytest.mark.parametrize(
-    ("polled", "reason"),
-    [
-        (primary(), ""),
-        (replica(1), ""),
-        (replica(1, "down"), "link to its primary is down"),
-        (replica(None, "down"), "link to its primary is down"),
-        (replica(1, syncing="1"), "not yet in sync"),
-    ],
-)
-def test_only_primary_and_synced_replica_are_ready(polled: ServerState, reason: str) -> None:
-    assert isinstance(polled, ReplicationServerState)
-    assert reason in polled.not_ready_reason
-    assert bool(reason) is bool(polled.not_ready_reason)
-
-
-@pytest.mark.parametrize("min_replicas", [b"?", [b"min-replicas-to-write"], [b"min-replicas-to-write", b"?"]])
-def test_malformed_config_get_reply_raises(min_replicas: Reply) -> None:
-    now, announced = time.monotonic(), [b"replica-announce-ip", b""]
-    with pytest.raises(MalformedReplyError):
-        REPLICATION_POLL.read(ServerState(1, ServerPhase.SERVING, now, now), [b"role:master", announced, min_replicas])

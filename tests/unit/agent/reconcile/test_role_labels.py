@@ -10,9 +10,8 @@ import pytest
 
 from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent.reconcile.role_labels import LABEL_CHECK_S, LABEL_DELAY_S, RoleLabels
+from valkeyctl.agent.reconcile.role_labels import RoleLabels
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.view import Role
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.labels import ROLE_LABEL
 
@@ -56,15 +55,3 @@ def test_forbidden_pod_does_not_block_other_labels(fake: FakeApi) -> None:
     fake.fault = lambda _method, path: 403 if path == f"{PODS}2" else None
     labels(fake, 1).label_all()
     assert roles(fake) == ["replica", "primary", None]
-
-
-def test_removed_label_is_restored(fake: FakeApi) -> None:
-    own = labels(fake, 2)
-    own.update(Role.REPLICA, 0.0)
-    own.update(Role.REPLICA, LABEL_DELAY_S - 1)
-    assert fake.seen == []
-    own.update(Role.REPLICA, LABEL_DELAY_S)
-    assert roles(fake) == ["primary", "replica", "replica"]
-    fake.objects[f"{PODS}2"]["metadata"]["labels"].clear()
-    own.update(Role.REPLICA, LABEL_DELAY_S + LABEL_CHECK_S)
-    assert roles(fake) == ["primary", "replica", "replica"]

@@ -108,7 +108,9 @@ class Harness:
         return fake_local(environment=ENV, monitor=self, api=lambda: self.api)
 
     def sentinel_mode(self) -> SentinelMode:
-        return SentinelMode(self.local, Mock(), ReplicationGroup(self.local, self))
+        mode = SentinelMode(self.local, Mock(), ReplicationGroup(self.local, self))
+        mode.sentinels.query()
+        return mode
 
     def route_to(self, member: Member) -> None:
         """Point the EndpointSlices to `member`, as another writer would."""
@@ -137,51 +139,24 @@ def harness(monkeypatch: pytest.MonkeyPatch) -> Iterator[Harness]:
     fake.close()
 
 
-def fail_over(harness: Harness) -> None:
-    """Simulate a failover to `OTHER`, whose agent has updated the EndpointSlices."""
-    harness.elected, harness.epoch = OTHER, harness.epoch + 1
-    harness.statuses = {OTHER: primary(OTHER)}
-    harness.route_to(OTHER)
-
-
-def test_replaced_primary_does_not_route_clients_back(harness: Harness) -> None:
-    """After a freeze, the server still reports the primary role and lists its successor as a replica."""
-    mode = harness.sentinel_mode()
-    mode.sentinels.query()
-    router = harness.router(mode)
+@pytest.mark.parametrize("case", ["frozen", "partitioned from the Sentinels", "demoted since the last poll"])
+def test_former_primary_does_not_route_clients_back(
+    harness: Harness, monkeypatch: pytest.MonkeyPatch, case: str
+) -> None:
+    """The last poll still shows the primary role, and lists the successor as a replica."""
+    router = harness.router(harness.sentinel_mode())
     router.update(harness.last_poll, 0.0)
     assert harness.rw() == (endpoint(ME).pod,)
-    fail_over(harness)
-    router.update(harness.last_poll, ENDPOINTS_CHECK_S)
-    assert harness.rw() == (endpoint(OTHER).pod,)
-    router.update(harness.last_poll, ENDPOINTS_CHECK_S + 1)
-    assert harness.rw() == (endpoint(OTHER).pod,)
-
-
-def test_primary_without_sentinel_quorum_does_not_route_clients_back(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """The Pod network is partitioned, but the API server is reachable."""
-    mode = harness.sentinel_mode()
-    mode.sentinels.query()
-    router = harness.router(mode)
-    router.update(harness.last_poll, 0.0)
-    fail_over(harness)
-    monkeypatch.setattr(sentinel_client, "query_all", lambda *_, **__: quorum_from())
-    router.update(harness.last_poll, ENDPOINTS_CHECK_S)
-    assert harness.rw() == (endpoint(OTHER).pod,)
-
-
-def test_demoted_primary_with_stale_poll_does_not_route_clients_back(harness: Harness) -> None:
-    """The Sentinels notice a switchover about a second late."""
-    mode = harness.sentinel_mode()
-    mode.sentinels.query()
-    router = harness.router(mode)
-    router.update(harness.last_poll, 0.0)
-    harness.role = "slave"
+    if case == "demoted since the last poll":
+        harness.role = "slave"  # The Sentinels notice a switchover about a second late.
+    else:
+        harness.elected, harness.epoch, harness.statuses = OTHER, 2, {OTHER: primary(OTHER)}
+    if case == "partitioned from the Sentinels":
+        monkeypatch.setattr(sentinel_client, "query_all", lambda *_, **__: quorum_from())
     harness.route_to(OTHER)
-    router.update(harness.last_poll, ENDPOINTS_CHECK_S)
-    assert harness.rw() == (endpoint(OTHER).pod,)
+    for now in (ENDPOINTS_CHECK_S, ENDPOINTS_CHECK_S + 1):
+        router.update(harness.last_poll, now)
+        assert harness.rw() == (endpoint(OTHER).pod,)
 
 
 @dataclass
@@ -219,7 +194,6 @@ def test_new_primary_routes_clients_without_another_sentinel_query(harness: Harn
     harness.route_to(OTHER)
     harness.elected = OTHER
     mode = harness.sentinel_mode()
-    mode.sentinels.query()
     router = harness.router(mode)
     harness.last_poll = polled("master")
     router.update(harness.last_poll, 0.0)
@@ -235,10 +209,10 @@ def test_new_primary_routes_clients_without_another_sentinel_query(harness: Harn
 @pytest.mark.parametrize("follows", [True, False])
 def test_switchover_target_routes_clients_once_old_primary_replicates_it(harness: Harness, *, follows: bool) -> None:
     """The Sentinels still report the old primary."""
-    fail_over(harness)
+    harness.route_to(OTHER)
+    harness.elected = OTHER
     harness.statuses = {OTHER: replica(OTHER, upstream=ME, linked=follows)}
     mode = harness.sentinel_mode()
-    mode.sentinels.query()
     harness.router(mode).update(harness.last_poll, 0.0)
     assert harness.rw() == (endpoint(ME if follows else OTHER).pod,)
 

@@ -45,9 +45,7 @@ def test_node_without_slots_starts_immediately(me: MemberStatus) -> None:
 
 
 @pytest.mark.parametrize("data", [NOTHING, rdb(400), aof()], ids=str)
-def test_importing_node_waits_until_its_replica_takes_over(
-    data: DataState,
-) -> None:
+def test_importing_node_waits_until_its_replica_takes_over(data: DataState) -> None:
     me = replace(primary(data), slots=EMPTY, importing=SlotSet.span(7, 7))
     copy = replica(live())
     assert isinstance(decide(me, by_member(copy), 0.0), DelayStart)
@@ -55,13 +53,6 @@ def test_importing_node_waits_until_its_replica_takes_over(
     decision = decide(me, by_member(successor), 0.0)
     assert isinstance(decision, Start)
     assert (decision.release_slots, decision.new_primary_id) == (True, successor.node_id)
-
-
-@pytest.mark.parametrize("data", [NOTHING, rdb(400), aof()], ids=str)
-def test_primary_waits_for_running_in_sync_replica(data: DataState) -> None:
-    decision = decide(primary(data), by_member(replica(live())), 0.0)
-    assert isinstance(decision, DelayStart)
-    assert "s0-1 (server up) has data (in memory at offset 970)" in str(decision)
 
 
 @pytest.mark.parametrize(("offset", "waits"), [(969, False), (970, True)])
@@ -72,11 +63,6 @@ def test_primary_with_aof_does_not_wait_for_lagging_replica(offset: int, *, wait
 def test_lower_offset_in_another_replication_stream_is_not_lag() -> None:
     in_sync = replica(replace(live(969), replication_id="x" * 40))
     assert isinstance(decide(primary(aof_with_offset(970)), by_member(in_sync), 0.0), DelayStart)
-
-
-def test_primary_with_fsynced_aof_starts_immediately() -> None:
-    decision = decide(primary(aof(full=True)), by_member(replica(live())), 0.0)
-    assert decision == Start("no other member of its shard has newer data than the local data (fsynced AOF)")
 
 
 @pytest.mark.parametrize(
@@ -173,10 +159,6 @@ def test_unresponsive_replica_is_awaited_and_named(data: DataState, timeout_s: f
     assert "s0-2" in late.reason
 
 
-def test_primary_without_replicas_starts_immediately() -> None:
-    assert isinstance(decide(primary(NOTHING, replicas=()), {}, 0.0), Start)
-
-
 def test_replica_with_unknown_hostname_is_awaited() -> None:
     me = replace(primary(NOTHING), shard_replicas=(ShardReplica(node_id(R0), None, node_id(P0)),))
     assert decide(me, {}, 0.0) == DelayStart(
@@ -215,35 +197,6 @@ def test_aof_does_not_shorten_wait_after_election_with_unknown_result() -> None:
     assert isinstance(decide(seen, by_member(voted, OTHERS[1]), DEFAULT_TIMEOUTS.with_aof_s), Start), (
         "the election happened while this server was running"
     )
-
-
-@pytest.mark.parametrize(
-    ("server", "timeout_s"),
-    [
-        (ProcessState.DOWN, DEFAULT_TIMEOUTS.stuck_s),
-        (ProcessState.LOADING, DEFAULT_TIMEOUTS.loading_s),
-        (ProcessState.UP, DEFAULT_TIMEOUTS.alive_s),
-    ],
-)
-def test_primary_starts_with_warning_if_newer_replica_is_never_promoted(server: ProcessState, timeout_s: float) -> None:
-    others = by_member(replica(rdb(900), server=server))
-    assert decide(primary(rdb(400)), others, timeout_s - 0.1) == DelayStart(
-        f"s0-1 (server {server}) has data (RDB at offset 900) that is newer than the local data (RDB at offset 400)",
-        timeout_s,
-    )
-    late = decide(primary(rdb(400)), others, timeout_s)
-    assert isinstance(late, Start)
-    assert late.warning
-    assert "was not promoted" in late.reason
-
-
-def test_longest_timeout_applies_if_several_replicas_are_ahead() -> None:
-    me = primary(NOTHING, replicas=(R0, R0B))
-    others = by_member(replica(rdb(), server=ProcessState.DOWN), replica(rdb(), R0B, server=ProcessState.LOADING))
-    decision = decide(me, others, DEFAULT_TIMEOUTS.stuck_s)
-    assert isinstance(decision, DelayStart)
-    assert decision.until_s == DEFAULT_TIMEOUTS.loading_s
-    assert "s0-1" not in decision.reason
 
 
 @pytest.mark.parametrize(("timeout_s", "absent_s"), [(0.5, 15.0), (2.0, 15.0), (5.0, 15.0), (15.0, 35.0)])

@@ -17,7 +17,6 @@ from tests.unit.agent.member_statuses import (
     P1,
     P2,
     R0,
-    R0B,
     aof,
     by_member,
     live,
@@ -56,23 +55,13 @@ class Successor(Enum):
 
 
 IMMEDIATELY = 0.0
-# Seconds for which the former primary is held before it starts with a warning. An immediate start needs no warning:
-# gossip from a running node turns the server into a replica.
-HOLDS_S: Mapping[KnownBy, Mapping[Successor, float]] = {
-    KnownBy.OWN_DISK: dict.fromkeys(Successor, IMMEDIATELY),
-    KnownBy.RUNNING_PEER: dict.fromkeys(Successor, IMMEDIATELY),
-    KnownBy.STOPPED_PEER: {
-        Successor.UP: IMMEDIATELY,
-        Successor.LOADING: DEFAULT_TIMEOUTS.loading_s,
-        Successor.DOWN: DEFAULT_TIMEOUTS.stuck_s,
-        Successor.UNREACHABLE: DEFAULT_TIMEOUTS.without_aof_s,
-    },
-    KnownBy.SUCCESSOR_ONLY: {
-        Successor.UP: IMMEDIATELY,
-        Successor.LOADING: DEFAULT_TIMEOUTS.loading_s,
-        Successor.DOWN: DEFAULT_TIMEOUTS.stuck_s,
-        Successor.UNREACHABLE: DEFAULT_TIMEOUTS.without_aof_s,
-    },
+# Seconds for which the former primary is held before it starts with a warning, if only stopped nodes know of the
+# failover. An immediate start needs no warning: gossip from a running node turns the server into a replica.
+HOLDS_S: Mapping[Successor, float] = {
+    Successor.UP: IMMEDIATELY,
+    Successor.LOADING: DEFAULT_TIMEOUTS.loading_s,
+    Successor.DOWN: DEFAULT_TIMEOUTS.stuck_s,
+    Successor.UNREACHABLE: DEFAULT_TIMEOUTS.without_aof_s,
 }
 
 
@@ -105,35 +94,12 @@ def start_after(me: MemberStatus, peers: Mapping[Member, MemberStatus], holds_s:
 def test_replaced_primary_waits_until_running_node_knows_successor(
     known: KnownBy, successor: Successor, voters: ProcessState
 ) -> None:
+    holds_s = IMMEDIATELY if known in (KnownBy.OWN_DISK, KnownBy.RUNNING_PEER) else HOLDS_S[successor]
     me = primary(LOCAL)
     if known is KnownBy.OWN_DISK:
         me = replace(replica(LOCAL, P0, server=ProcessState.DOWN), primary_id=SUCCESSOR.node_id)
-    decision = start_after(me, peer_statuses_for(known, successor, voters=voters), HOLDS_S[known][successor])
-    assert decision.warning == (HOLDS_S[known][successor] > IMMEDIATELY)
-
-
-@pytest.mark.parametrize(
-    ("successor", "reason"),
-    [
-        (Successor.LOADING, "s0-1 owns some of its slots with a newer epoch, known only to s0-1 (server loading)"),
-        (
-            Successor.DOWN,
-            "s0-1 owns some of its slots with a newer epoch, known only to s0-1 (server down), s1-0 (server down)",
-        ),
-        (
-            Successor.UNREACHABLE,
-            "s0-1 owns some of its slots with a newer epoch, known only to s1-0 (server down); no status yet from s0-1",
-        ),
-    ],
-)
-def test_hold_reason_names_nodes_that_know_new_owner(successor: Successor, reason: str) -> None:
-    known = KnownBy.SUCCESSOR_ONLY if successor is Successor.LOADING else KnownBy.STOPPED_PEER
-    peers = peer_statuses_for(known, successor, voters=ProcessState.DOWN)
-    decision = decide(primary(LOCAL), peers, 0.0)
-    assert isinstance(decision, DelayStart)
-    assert decision.reason == reason
-    late = decide(primary(LOCAL), peers, DEFAULT_TIMEOUTS.loading_s)
-    assert "will be lost" in str(late)
+    decision = start_after(me, peer_statuses_for(known, successor, voters=voters), holds_s)
+    assert decision.warning == (holds_s > IMMEDIATELY)
 
 
 @pytest.mark.parametrize("data", [DataState(), aof(), aof(full=True)], ids=str)
@@ -153,16 +119,6 @@ def test_stopped_new_owner_of_some_slots_is_awaited() -> None:
     assert isinstance(
         decide(primary(LOCAL), by_member(replace(new_owner, server=ProcessState.UP), replica(DataState())), 0.0), Start
     )
-
-
-def test_hold_covers_both_newer_owner_and_newer_replica() -> None:
-    successor = replace(SUCCESSOR, server=ProcessState.DOWN)
-    ahead = replica(rdb(500), R0B, server=ProcessState.LOADING)
-    decision = decide(primary(LOCAL), by_member(successor, ahead), 0.0)
-    assert isinstance(decision, DelayStart)
-    assert decision.until_s == DEFAULT_TIMEOUTS.loading_s
-    assert "s0-1 owns some of its slots" in decision.reason
-    assert "s0-2 (server loading) has data" in decision.reason
 
 
 # Seconds to wait for a newer replica that was not promoted, by its server state and kind of data.

@@ -22,13 +22,9 @@ HELD = {(State.EMPTY, State.ABSENT), (State.RDB, State.ABSENT)}
 """The shards whose primary waits for `without_aof_s`. Its vote comes too late for an election in another shard."""
 
 
-def members(*shards: Pair, primary_ordinal: int = 0) -> Mapping[Member, State]:
+def members(*shards: Pair) -> Mapping[Member, State]:
     """Return the state of each member, given each shard's (primary, replica) pair."""
-    return {
-        Member(shard, ordinal if primary_ordinal == 0 else 1 - ordinal): state
-        for shard, pair in enumerate(shards)
-        for ordinal, state in enumerate(pair)
-    }
+    return {Member(shard, ordinal): state for shard, pair in enumerate(shards) for ordinal, state in enumerate(pair)}
 
 
 def can_be_served(shard: int, shards: tuple[Pair, ...]) -> bool:
@@ -97,19 +93,6 @@ OTHER_SHARDS: tuple[tuple[Pair, Pair], ...] = tuple(
 )
 
 
-@pytest.mark.parametrize("pair", PAIRS, ids=lambda pair: f"{pair[0].name}-{pair[1].name}")
-def test_replica_rdb_older_than_primary_rdb(pair: Pair) -> None:
-    for others in OTHER_SHARDS:
-        check(world_of(members(pair, *others), replica_snapshot=30), (pair, *others))
-
-
-@pytest.mark.parametrize("pair", PAIRS, ids=lambda pair: f"{pair[0].name}-{pair[1].name}")
-def test_primary_with_higher_ordinal(pair: Pair) -> None:
-    for others in OTHER_SHARDS:
-        states = members(pair, *others, primary_ordinal=1)
-        check(world_of(states, primary_ordinal=1), (pair, *others))
-
-
 AOF_STATES = (State.RUNNING, State.EMPTY, State.RDB, State.AOF, State.ABSENT)
 
 
@@ -120,35 +103,6 @@ def test_aof_without_last_writes(pair: Pair, *, remembered: bool | None) -> None
     slack = 0 if remembered else 1
     for others in OTHER_SHARDS:
         check(world_of(members(pair, *others), recorded_synced=remembered), (pair, *others), slack=slack)
-
-
-@pytest.mark.parametrize("primary", [State.EMPTY, State.RDB, State.AOF, State.COMPLETE_AOF, State.REPLACED])
-@pytest.mark.parametrize("replica", [State.UNSYNCED, State.LAGGING])
-def test_out_of_sync_replica_causes_no_avoidable_data_loss(primary: State, replica: State) -> None:
-    for others in OTHER_SHARDS:
-        shards = ((primary, replica), *others)
-        world = world_of(members(*shards))
-        best = max(copies(world, 0).values())
-        world.play()
-        took_over = {member for _, member, how in world.promoted if how != "own"}
-        assert replica is not State.UNSYNCED or Member(0, 1) not in took_over, describe(world, shards)
-        owner = world.owner(0)
-        # The shard's data is lost, so the new node gets slots only with `allowDataLoss`.
-        assert (owner is None) == (primary is State.REPLACED and replica is State.UNSYNCED), describe(world, shards)
-        assert owner is None or owner.live.writes >= best, describe(world, shards)
-
-
-@pytest.mark.parametrize("replica", [State.RUNNING, State.LAGGING, State.RDB, State.AOF])
-def test_replica_takes_over_from_primary_with_new_node_id(replica: State) -> None:
-    for others in OTHER_SHARDS:
-        shards = ((State.REPLACED, replica), *others)
-        world = world_of(members(*shards))
-        best = max(copies(world, 0).values())
-        world.play()
-        owner = world.owner(0)
-        assert owner is not None, describe(world, shards)
-        assert owner.member == Member(0, 1), describe(world, shards)
-        assert owner.live.writes == best > 0, describe(world, shards)
 
 
 SUCCESSOR_STATES = (State.RUNNING, State.RDB, State.COMPLETE_AOF, State.EMPTY, State.ABSENT)

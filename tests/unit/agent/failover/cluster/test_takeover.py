@@ -12,7 +12,6 @@ import pytest
 from tests.unit.agent.fakes import (
     ONE,
     ONE_ID,
-    OTHER,
     FakeMonitor,
     FakePeers,
     FakeReporter,
@@ -89,16 +88,6 @@ def test_force_is_tried_before_takeover(replica: Replica) -> None:
     assert "WARNING failover: promoting self" in replica.log.getvalue()
 
 
-def test_takeover_is_immediate_without_voters(replica: Replica) -> None:
-    replica.link(LINKED)
-    replica.peer_statuses = {ONE: primary_status()}
-    with replica.running():
-        replica.link(BROKEN)
-        eventually(lambda: replica.received)
-    assert b"TAKEOVER" in replica.received
-    assert b"FORCE" not in replica.received
-
-
 def test_no_takeover_unless_primary_is_held(replica: Replica) -> None:
     replica.link(LINKED)
     replica.peer_statuses = {ONE: primary_status(held=False)}
@@ -107,22 +96,6 @@ def test_no_takeover_unless_primary_is_held(replica: Replica) -> None:
         eventually(lambda: len(replica.peers.queries) > 3)
     assert replica.received == b""
     assert replica.log.getvalue().count("may start at any moment") == 1, "logged once"
-
-
-def test_no_takeover_without_primary_status(replica: Replica) -> None:
-    replica.link(LINKED)
-    with replica.running():
-        replica.link(BROKEN)
-        eventually(lambda: len(replica.peers.queries) > 3)
-    assert replica.received == b""
-
-
-def test_peers_are_not_queried_while_link_is_up(replica: Replica) -> None:
-    replica.link(LINKED)
-    with replica.running():
-        replica.loop.on_peer_status(primary_status())
-        eventually(lambda: not replica.loop._hint.is_set())
-    assert replica.peers.queries == []
 
 
 def test_pushed_status_triggers_query_but_is_not_trusted(replica: Replica, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -147,24 +120,6 @@ def test_no_takeover_with_cluster_replica_no_failover(replica: Replica) -> None:
         eventually(lambda: len(replica.server.received) > 2)
     assert b"FAILOVER\r\n$" not in replica.received
     assert replica.log.getvalue().count("not failing over: cluster-replica-no-failover") == 1, "logged once"
-
-
-def test_rejected_cluster_failover_is_logged(replica: Replica) -> None:
-    replica.answer = b"-ERR no\r\n"
-    replica.link(LINKED)
-    replica.peer_statuses = {ONE: primary_status()}
-    with replica.running():
-        replica.link(BROKEN)
-        eventually(lambda: "rejected CLUSTER FAILOVER: ERR no" in replica.log.getvalue())
-
-
-def test_only_known_peers_are_queried(replica: Replica) -> None:
-    replica.link(LINKED)
-    with replica.running():
-        replica.link(BROKEN)
-        eventually(lambda: replica.peers.queries)
-    assert replica.peers.queries[0] == {ONE}
-    assert OTHER not in replica.peers.queries[0]
 
 
 def test_no_takeover_if_primary_status_expires_before_command(

@@ -51,11 +51,6 @@ def stay_reason(decision: PromoteNow | Stay) -> str:
     return decision.why
 
 
-@pytest.mark.parametrize("stopped", [NOTHING, rdb(400), aof()], ids=str)
-def test_replica_forces_election_if_held_primary_has_older_data(stopped: DataState) -> None:
-    assert option_of(decide(ME, primary(stopped), *VOTERS)) is FailoverOption.FORCE
-
-
 def test_lagging_replica_defers_to_primary_aof() -> None:
     assert "restart from its disk (AOF)" in stay_reason(
         decide(replica(live(969)), primary(aof_with_offset(970)), *VOTERS)
@@ -86,6 +81,7 @@ def test_no_takeover_without_primary_status() -> None:
     ("me", "reason"),
     [
         (replica(NOTHING), "never completed a full sync"),
+        (replica(DataState(DataKind.UNKNOWN)), "local data is unknown"),
         (replace(ME, server=ProcessState.LOADING), "not a running replica"),
         (promoted(ME), "not a running replica"),
         (replace(ME, primary_id=""), "owns no slots"),
@@ -210,18 +206,6 @@ def test_replica_behind_primary_is_not_a_candidate() -> None:
     )
 
 
-@pytest.mark.parametrize(
-    ("synced", "timeout_s"), [(True, DEFAULT_TIMEOUTS.silent_s), (False, DEFAULT_TIMEOUTS.absent_s)]
-)
-def test_unreachable_replica_timeout_depends_on_own_sync_state(*, synced: bool, timeout_s: float) -> None:
-    me = replica(live(), synced=synced, replicas=BOTH)
-    stopped = primary(NOTHING, replicas=BOTH)
-    assert stay_reason(decide(me, stopped, *VOTERS, down_s=timeout_s - 0.1)) == "no status yet from s0-2"
-    late = decide(me, stopped, *VOTERS, down_s=timeout_s)
-    assert isinstance(late, PromoteNow)
-    assert late.warning
-
-
 def test_replica_of_another_primary_is_not_a_candidate() -> None:
     foreign = replace(replica(live(9999), R0B), primary_id=node_id(P1))
     assert option_of(decide(ME, DOWN, foreign, *VOTERS)) is FailoverOption.FORCE
@@ -244,18 +228,15 @@ def test_stale_slot_owners_do_not_block_takeover() -> None:
 @pytest.mark.parametrize(
     ("synced", "timeout_s"), [(True, DEFAULT_TIMEOUTS.silent_s), (False, DEFAULT_TIMEOUTS.absent_s)]
 )
-def test_replica_with_unresponsive_server_is_awaited(
+def test_replica_with_unresponsive_agent_or_server_is_awaited(
     data: DataState, server: ProcessState, timeout_s: float, *, synced: bool
 ) -> None:
     """The unresponsive server may have newer data in memory that is not on its disk."""
     me = replica(live(), synced=synced, replicas=BOTH)
     stopped = primary(NOTHING, replicas=BOTH)
     busy = replica(data, R0B, server=server, replicas=BOTH)
-    assert stay_reason(decide(me, stopped, busy, *VOTERS, down_s=timeout_s - 0.1)) == "no status yet from s0-2"
-    late = decide(me, stopped, busy, *VOTERS, down_s=timeout_s)
-    assert isinstance(late, PromoteNow)
-    assert late.warning
-
-
-def test_replica_with_unknown_data_does_not_take_over() -> None:
-    assert "local data is unknown" in stay_reason(decide(replica(DataState(DataKind.UNKNOWN)), DOWN, *VOTERS))
+    for others in (VOTERS, (busy, *VOTERS)):
+        assert stay_reason(decide(me, stopped, *others, down_s=timeout_s - 0.1)) == "no status yet from s0-2"
+        late = decide(me, stopped, *others, down_s=timeout_s)
+        assert isinstance(late, PromoteNow)
+        assert late.warning

@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Self
 
 import pytest
 
 from tests.passwords import SYSTEM_PASSWORDS
-from tests.unit.agent.fakes import FakeMonitor, fake_local, make_environment
+from tests.unit.agent.fakes import FakeConnection, FakeMonitor, fake_local, make_environment
 from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.server.state import ServerPhase, ServerState
@@ -25,25 +24,11 @@ UNKNOWN = "".join(line for line in AS_REPLICA.splitlines(keepends=True) if "myse
 PASSWORD = SYSTEM_PASSWORDS[REPLICATION].encode()
 
 
-class Server:
-    """A fake server that answers `CLUSTER MYID` and records `primaryauth`."""
-
-    def __init__(self, node_id: str) -> None:
-        self._node_id = node_id
-        self.primary_auth: str | bytes = PASSWORD
-
-    def execute(self, command: tuple[str | bytes, ...]) -> list[bytes]:
-        if command[:3] == ("CONFIG", "SET", "primaryuser"):
-            self.primary_auth = command[5]
-            return [b"OK"]
-        assert command == ("CLUSTER", "MYID")
-        return [self._node_id.encode()]
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        return None
+def node(node_id: str | None) -> FakeConnection:
+    """Return a connection to a server with this `CLUSTER MYID`. None stands for no server."""
+    if node_id is None:
+        raise ConnectionRefusedError
+    return FakeConnection(lambda _: node_id.encode())
 
 
 @pytest.mark.parametrize(
@@ -62,11 +47,9 @@ class Server:
 def test_replica_starts_isolated_until_primary_id_is_verified(
     tmp_path: Path, table: str, peer_id: str | None, *, isolated: bool
 ) -> None:
-    def connect(address: str, port: int) -> Server:
+    def connect(address: str, port: int) -> FakeConnection:
         assert (address, port) == ("10.0.0.2", 6379)
-        if peer_id is None:
-            raise ConnectionRefusedError
-        return Server(peer_id)
+        return node(peer_id)
 
     environment = make_environment(tmp_path)
     config = AppliedConfig(environment.run)
@@ -95,28 +78,20 @@ def test_running_replica_is_isolated_when_primary_is_lost(
     tmp_path: Path, link: str, flags: str, peer_id: str | None, *, isolated: bool
 ) -> None:
     """After a node is lost, the link stays up until another server gets the IP, and then a sync starts at once."""
-    current = {"peer_id": peer_id}
-
-    def connect(_address: str, _port: int) -> Server:
-        if current["peer_id"] is None:
-            raise ConnectionRefusedError
-        return Server(current["peer_id"])
-
     environment = make_environment(tmp_path)
     config = AppliedConfig(environment.run)
     config.initialize(environment.config, environment.secret, environment.system_secret)
-    own = Server(ME)
+    own = FakeConnection()
     info = f"role:slave\r\nmaster_host:10.0.0.2\r\nmaster_port:6379\r\nmaster_link_status:{link}\r\n"
     nodes = AS_REPLICA.replace("two master", f"two {flags}")
     watch = FakeMonitor(ServerState(1, ServerPhase.SERVING, 0.0, 0.0, nodes=nodes.encode(), info=info.encode()))
     upstream = UpstreamVerifier(
-        fake_local(environment=environment, monitor=watch, connect_to=connect, connect=lambda: own)
+        fake_local(environment=environment, monitor=watch, connect_to=lambda *_: node(peer_id), connect=lambda: own)
     )
     upstream.check()
     assert config.is_isolated == isolated
-    assert (own.primary_auth == PASSWORD) is not isolated
-
-    current["peer_id"] = PRIMARY
+    assert [command[5] for command in own.received] == [b"none"] * isolated
+    peer_id = PRIMARY
     upstream.check()
     assert not config.is_isolated
-    assert own.primary_auth == PASSWORD
+    assert [command[5] for command in own.received[1:]] == [PASSWORD] * isolated

@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.agent.failover.lease.annotations import annotate
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
 from valkeyctl.kube.leases.primary import DATA_LOSS_ANNOTATION, HolderIdentity, parse_primary_lease, with_holder
 
@@ -84,7 +83,7 @@ def test_accepting_data_loss_does_not_replace_live_sole_candidate() -> None:
         world.cut_off(ZERO)
         world.cut_from_api.add(ZERO)
         world.pods[ONE].lease_failover_disabled = world.pods[TWO].lease_failover_disabled = False
-        annotate(world, DATA_LOSS_ANNOTATION, ZERO)
+        world.annotate(DATA_LOSS_ANNOTATION, ZERO)
         world.run(10 * DURATION_S)
         assert world.primary == ZERO, world.logs()
         world.assert_writes_resume()

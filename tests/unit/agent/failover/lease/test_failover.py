@@ -7,7 +7,6 @@ from contextlib import closing
 
 import pytest
 
-from tests.unit.agent.failover.lease.annotations import request_switchover
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
 from valkeyctl.agent.server.client import Command
 from valkeyctl.dataplane.model import Member
@@ -22,31 +21,22 @@ def test_killed_server_causes_immediate_failover(world: World) -> None:
     assert world.settled(), world.logs()
 
 
-def test_lost_node_causes_failover_after_lease_expires(world: World) -> None:
+@pytest.mark.parametrize("fault", ["lost node", "frozen agent", "frozen server", "isolated Pod"])
+def test_failover_follows_the_expiry_of_the_lease(world: World, fault: str) -> None:
     world.longest_gap_s = 0.0
-    world.pods[ZERO].dead_until = world.now + 60
-    world.kill_server(ZERO)
-    world.pods[ZERO].restart_at = float("inf")
-    world.run(DURATION_S + 4.0)
+    if fault == "lost node":
+        world.pods[ZERO].dead_until = world.now + 60
+        world.kill_server(ZERO)
+    elif fault == "frozen agent":
+        world.freeze_agent(ZERO, 60.0)
+    elif fault == "frozen server":
+        world.freeze_server(ZERO)
+    else:
+        world.cut_from_api.add(ZERO)
+        world.cut_off(ZERO)
+    world.run(DURATION_S + 4.0 + (fault == "isolated Pod"))
     assert world.primary in (ONE, TWO), world.logs()
-    assert world.longest_gap_s < DURATION_S + 2.0
-
-
-def test_frozen_agent_causes_failover(world: World) -> None:
-    world.freeze_agent(ZERO, 60.0)
-    world.run(DURATION_S + 4.0)
-    assert world.primary in (ONE, TWO), world.logs()
-    world.run(60.0)
-    assert world.settled(), world.logs()
-
-
-def test_frozen_server_causes_failover(world: World) -> None:
-    world.freeze_server(ZERO)
-    world.run(DURATION_S + 4.0)
-    assert world.primary in (ONE, TWO), world.logs()
-    world.thaw_server(ZERO)
-    world.run(10.0)
-    assert world.settled(), world.logs()
+    assert fault != "lost node" or world.longest_gap_s < DURATION_S + 2.0
 
 
 @pytest.mark.parametrize("durations", [(60, 5, 5), (5, 60, 60)], ids=["shorter", "longer"])
@@ -56,7 +46,7 @@ def test_holder_uses_its_own_duration_during_duration_change(durations: tuple[in
     with closing(World(3, durations=durations)) as world:
         world.run(5.0)
         if moved:
-            request_switchover(world, ONE)
+            world.request_switchover(ONE)
             world.run(8.0)
         holder = world.primary
         assert holder == (ONE if moved else ZERO), world.logs()
@@ -73,7 +63,7 @@ def test_write_deadline_counts_from_before_lease_renewal(world: World) -> None:
     def respond_late(by: Member) -> None:
         if by == ZERO and world.now > 1010.0:
             world.after_lease_write = lambda _by: None
-            world.cuts |= {frozenset((ZERO, ONE)), frozenset((ZERO, TWO))}
+            world.cut_off(ZERO)
             world.wait_in_request(1.9)
             world.freeze_agent(ZERO, 60.0)
 

@@ -21,55 +21,23 @@ from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import HolderIdentity
 
 
-def read_fence(run: Path) -> str:
-    return (run / FENCE_FILE).read_text()
-
-
-def test_new_fence_forbids_writes(tmp_path: Path) -> None:
-    assert Fence(tmp_path).until is None
-    assert read_fence(tmp_path) == "replica\n"
-
-
-def test_deadline_is_written_in_centiseconds(tmp_path: Path) -> None:
-    fence = Fence(tmp_path)
-    fence.arm(1234.567)
-    assert read_fence(tmp_path) == "primary 123456\n"
+def test_fence_has_the_latest_deadline_in_centiseconds(tmp_path: Path) -> None:
+    fence, file = Fence(tmp_path), tmp_path / FENCE_FILE
+    assert (fence.until, file.read_text()) == (None, "replica\n")
+    for until, line in ((20.567, "primary 2056"), (19, "primary 2056"), (NO_DEADLINE, "alone"), (25, "primary 2500")):
+        fence.arm(until)
+        assert file.read_text() == f"{line}\n"
     fence.disarm()
-    assert read_fence(tmp_path) == "replica\n"
-    assert fence.until is None
-
-
-def test_deadline_never_moves_earlier(tmp_path: Path) -> None:
-    fence = Fence(tmp_path)
-    fence.arm(20.0)
-    fence.arm(19.0)
-    assert fence.until == 20.0
-    assert read_fence(tmp_path) == "primary 2000\n"
-
-
-def test_no_deadline_is_replaced_by_later_deadline(tmp_path: Path) -> None:
-    fence = Fence(tmp_path)
-    fence.arm(20.0)
-    fence.arm(NO_DEADLINE)
-    assert read_fence(tmp_path) == "alone\n"
-    fence.arm(25.0)
-    assert read_fence(tmp_path) == "primary 2500\n"
+    assert (fence.until, file.read_text()) == (None, "replica\n")
 
 
 @pytest.mark.parametrize(
-    ("content", "until"), [("primary 2000\n", 20.0), ("alone\n", NO_DEADLINE), ("replica\n", None)]
+    ("content", "until"), [("primary 2000\n", 20.0), ("alone\n", NO_DEADLINE), ("", None), ("primary soon", None)]
 )
-def test_restarted_agent_keeps_existing_fence(tmp_path: Path, content: str, until: float | None) -> None:
+def test_restarted_agent_keeps_only_a_valid_fence(tmp_path: Path, content: str, until: float | None) -> None:
     (tmp_path / FENCE_FILE).write_text(content)
     assert Fence(tmp_path).until == until
-    assert read_fence(tmp_path) == content
-
-
-@pytest.mark.parametrize("content", ["", "primary", "primary soon", "master 2000"])
-def test_invalid_fence_file_is_reset(tmp_path: Path, content: str) -> None:
-    (tmp_path / FENCE_FILE).write_text(content)
-    assert Fence(tmp_path).until is None
-    assert read_fence(tmp_path) == "replica\n"
+    assert (tmp_path / FENCE_FILE).read_text() == (content if until else "replica\n")
 
 
 def test_fence_stays_armed_until_a_switchover_has_finished(tmp_path: Path) -> None:

@@ -6,25 +6,18 @@ from contextlib import closing
 
 import pytest
 
-from tests.unit.agent.failover.lease.annotations import request_switchover
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
 
 
 def test_primary_with_full_disk_switches_over_without_data_loss(world: World) -> None:
     world.longest_gap_s = 0.0
-    world.fill_disk(ZERO)
-    world.run(8.0)
-    assert world.primary in (ONE, TWO), world.logs()
-    assert world.settled()
-    assert set(world.acknowledged) <= set(world.servers[world.primary].log)
-    assert world.longest_gap_s < 3.0
-
-
-def test_switchover_skips_replica_with_full_disk(world: World) -> None:
     world.fill_disk(ONE)
     world.fill_disk(ZERO)
     world.run(8.0)
     assert world.primary == TWO, world.logs()
+    assert world.settled()
+    assert set(world.acknowledged) <= set(world.servers[TWO].log)
+    assert world.longest_gap_s < 3.0
 
 
 @pytest.mark.parametrize("without_api", [False, True])
@@ -58,7 +51,7 @@ def test_full_disks_do_not_cause_endless_switchovers(world: World) -> None:
 def test_switchover_request_to_full_disk_is_ignored(world: World) -> None:
     world.fill_disk(TWO)
     transitions = world.transitions
-    request_switchover(world, TWO)
+    world.request_switchover(TWO)
     world.run(10.0)
     assert (world.primary, world.transitions) == (ZERO, transitions), world.logs()
 

@@ -7,15 +7,17 @@ from typing import Any
 
 import pytest
 
-from tests.unit.agent.failover.lease.annotations import request_switchover
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.records.desired_state import ReplicationSection
 
 
-def test_primary_recreates_deleted_lease(world: World) -> None:
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_primary_recreates_deleted_lease(world: World, *, is_restarted: bool) -> None:
     world.longest_gap_s = 0.0
     world.delete_lease()
+    if is_restarted:
+        world.kill_agent(ZERO, 0.0)
     world.run(5.0)
     assert world.lease["spec"]["holderIdentity"].startswith("t-s0-0/"), world.logs()
     assert world.primary == ZERO
@@ -23,13 +25,6 @@ def test_primary_recreates_deleted_lease(world: World) -> None:
     world.kill_server(ZERO)
     world.run(3.0)
     assert world.primary in (ONE, TWO), world.logs()
-
-
-def test_restarted_agent_recreates_deleted_lease(world: World) -> None:
-    world.delete_lease()
-    world.kill_agent(ZERO, 0.0)
-    world.run(5.0)
-    assert world.lease["spec"]["holderIdentity"].startswith("t-s0-0/"), world.logs()
 
 
 def test_lease_is_not_recreated_during_destroy(world: World) -> None:
@@ -58,7 +53,7 @@ def test_delayed_lease_create_causes_no_second_primary(world: World) -> None:
     world.put = lambda body: written.append(body) or put(body)  # type: ignore[method-assign]
     world.delete_lease()
     world.run(3.0)
-    request_switchover(world, ONE)
+    world.request_switchover(ONE)
     world.run(8.0)
     assert world.primary == ONE, world.logs()
     world.cut_from_api.add(ONE)
@@ -78,7 +73,7 @@ def test_primary_keeps_renewing_after_etcd_restore(world: World) -> None:
     assert world.lease["spec"]["renewTime"] != before["spec"]["renewTime"], world.logs()
     assert world.primary == ZERO, world.logs()
     assert world.longest_gap_s == 0.0
-    request_switchover(world, ONE)
+    world.request_switchover(ONE)
     world.run(8.0)
     assert world.primary == ONE, world.logs()
 
@@ -92,7 +87,7 @@ def test_holder_from_restored_snapshot_does_not_become_second_primary(
 ) -> None:
     """The simulation raises on two primaries."""
     world.save_store()
-    request_switchover(world, ONE)
+    world.request_switchover(ONE)
     world.run(8.0)
     if lost:
         world.lose_node(ZERO)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from contextlib import closing
 
-from tests.unit.agent.failover.lease.annotations import annotate
 from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
 from valkeyctl.kube.leases.primary import DATA_LOSS_ANNOTATION
 
@@ -107,7 +106,7 @@ def test_data_loss_annotation_allows_promoting_stale_replica() -> None:
     with closing(partitioned_for(600.0)) as world:
         world.run(30.0)
         assert world.primary is None, world.logs()
-        annotate(world, DATA_LOSS_ANNOTATION, ZERO)
+        world.annotate(DATA_LOSS_ANNOTATION, ZERO)
         world.run(DURATION_S + 5.0)
         assert world.primary == ONE, world.logs()
         assert DATA_LOSS_ANNOTATION not in world.lease["metadata"]["annotations"]
@@ -127,7 +126,7 @@ def test_data_loss_annotation_does_not_skip_loading_replica() -> None:
         world.loading.add(TWO)
         world.run(DURATION_S + 10.0)
         assert world.primary is None, world.logs()
-        annotate(world, DATA_LOSS_ANNOTATION, ZERO)
+        world.annotate(DATA_LOSS_ANNOTATION, ZERO)
         world.run(DURATION_S + 5.0)
         assert world.primary is None, world.logs()
         world.kill_agent(TWO, 3.0)

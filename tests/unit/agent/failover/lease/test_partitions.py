@@ -10,23 +10,14 @@ from tests.unit.agent.failover.lease.world import DURATION_S, MAX_LAG_S, ONE, TI
 from valkeyctl.dataplane.model import Member
 
 
-def test_failsafe_keeps_primary_during_api_outage(world: World) -> None:
+@pytest.mark.parametrize("without_api", [{ZERO}, {ZERO, ONE, TWO}], ids=["only the primary", "all"])
+def test_failsafe_keeps_primary_during_api_outage(world: World, without_api: set[Member]) -> None:
     world.longest_gap_s = 0.0
-    world.cut_from_api |= {ZERO, ONE, TWO}
+    world.cut_from_api |= without_api
     world.run(60.0)
-    assert world.primary == ZERO, world.logs()
-    assert world.longest_gap_s == 0.0
     world.cut_from_api.clear()
     world.run(5.0)
-    assert world.primary == ZERO
-
-
-def test_failsafe_keeps_primary_that_alone_lost_api_access(world: World) -> None:
-    world.longest_gap_s = 0.0
-    world.cut_from_api |= {ZERO}
-    world.run(60.0)
-    assert world.primary == ZERO, world.logs()
-    assert world.longest_gap_s == 0.0
+    assert (world.primary, world.longest_gap_s) == (ZERO, 0.0), world.logs()
 
 
 def test_primary_stops_writes_if_one_failsafe_grant_is_missing(world: World) -> None:
@@ -39,16 +30,6 @@ def test_primary_stops_writes_if_one_failsafe_grant_is_missing(world: World) -> 
     world.run(5.0)
     assert world.primary is not None, world.logs()
     assert set(world.acknowledged) <= set(world.servers[world.primary].log)
-
-
-def test_fully_isolated_primary_is_replaced(world: World) -> None:
-    world.cut_from_api |= {ZERO}
-    world.cuts |= {frozenset((ZERO, ONE)), frozenset((ZERO, TWO))}
-    world.run(DURATION_S + 5.0)
-    assert world.primary in (ONE, TWO), world.logs()
-    world.heal()
-    world.run(10.0)
-    assert world.settled(), world.logs()
 
 
 def test_primary_partitioned_from_replicas_releases_lease(world: World) -> None:
@@ -149,20 +130,12 @@ def partition(world: World, side: set[Member]) -> None:
     world.cuts |= {frozenset((one, other)) for one in side for other in set(world.pods) - side}
 
 
-def test_no_failover_before_failsafe_grant_expires(world: World) -> None:
+@pytest.mark.parametrize("restarted", [(), (ONE, TWO)], ids=["same agents", "restarted agents"])
+def test_no_failover_before_failsafe_grant_expires(world: World, restarted: tuple[Member, ...]) -> None:
     """Only the replicas regain API access. They see an expired Lease, but their grants are still valid."""
     world.cut_from_api |= {ZERO, ONE, TWO}
     world.run(30.0)
-    world.cut_from_api -= {ONE, TWO}
-    world.cuts |= {frozenset((ZERO, ONE)), frozenset((ZERO, TWO))}
-    world.run(40.0)
-    assert world.primary in (ONE, TWO), world.logs()
-
-
-def test_failsafe_grant_survives_agent_restart(world: World) -> None:
-    world.cut_from_api |= {ZERO, ONE, TWO}
-    world.run(30.0)
-    for member in (ONE, TWO):
+    for member in restarted:
         world.kill_agent(member, 0.0)
     world.cut_from_api -= {ONE, TWO}
     world.cuts |= {frozenset((ZERO, ONE)), frozenset((ZERO, TWO))}

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 
 from tests.unit.agent.failover.lease.servers import Server
-from tests.unit.agent.failover.lease.world import endpoint_of, over_the_wire
-from valkeyctl.agent.failover.lease.state import elect_primary, shared_info, view_of
+from tests.unit.agent.failover.lease.world import endpoint_of
+from valkeyctl.agent.failover.lease.state import elect_primary, shared_info
 from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -27,37 +29,9 @@ def section_of(server: Server, *, current: bool = True) -> LeaseSection:
     )
 
 
-def test_lease_section_round_trips() -> None:
-    section = LeaseSection(
-        ONE,
-        "token",
-        "down",
-        held=True,
-        writable_s=1.5,
-        failsafe_request_s=10.0,
-        failsafe_granted_s=3.0,
-        holder="t-s0-1/x",
-    )
-    assert over_the_wire(section) == section
-    full = section_of(Server(TWO, "run", log=[1, 2], has_offset=True, replica=False))
-    assert over_the_wire(full) == full
-    assert full.is_primary
-
-
-@pytest.mark.parametrize(
-    "text",
-    [
-        b"",
-        b"[]",
-        b"{}",
-        b'{"member":"x","token":""}',
-        b'{"member":"s0-1","token":"","info":3}',
-        b'{"member":"s0-2","token":""}',
-    ],
-)
-def test_malformed_lease_section_is_rejected(text: bytes) -> None:
-    with pytest.raises(ValueError, match=r"\$\.lease|Expecting|s0-2"):
-        MemberStatus.decode(b'{"member":"s0-1","lease":%b}' % text)
+def test_lease_section_of_another_member_is_rejected() -> None:
+    with pytest.raises(ValueError, match="s0-2"):
+        MemberStatus.decode(b'{"member":"s0-1","lease":{"member":"s0-2","token":""}}')
 
 
 @pytest.mark.parametrize(
@@ -77,13 +51,6 @@ def test_idle_or_down_link_counts_as_disconnected(info_fields: dict[str, str], c
     )
 
 
-def test_shared_info_contains_replication_history() -> None:
-    server = Server(ONE, "run", log=[1, 2, 3], stream="a" * 40, second=("b" * 40, 2), has_offset=True)
-    view = view_of(section_of(server), endpoint_of(ONE))
-    assert view is not None
-    assert (view.history.replication_id, view.history.second_id, view.keys) == ("a" * 40, "b" * 40, 3)
-
-
 def replica(member: Member, writes: int, *, was_linked: bool = True) -> Server:
     return Server(member, f"r{member}", list(range(writes)), "a" * 40, has_offset=writes > 0, was_linked=was_linked)
 
@@ -93,35 +60,22 @@ def chosen(*servers: Server, current: bool = True, persistent: bool = False) -> 
     return elect_primary(spec, {one.member: section_of(one, current=current) for one in servers}, endpoint_of).winner
 
 
-def test_highest_offset_wins() -> None:
-    assert chosen(replica(ZERO, 3), replica(ONE, 5), replica(TWO, 4)) == ONE
-
-
-def test_tie_goes_to_last_holder_then_lowest_ordinal() -> None:
-    assert chosen(replica(ZERO, 5), replica(ONE, 5)) == ZERO
-    assert chosen(replica(TWO, 5), replica(ONE, 5)) == ONE
-
-
-def test_empty_replica_loses_to_replica_with_data() -> None:
-    assert chosen(replica(ZERO, 0, was_linked=False), replica(TWO, 1)) == TWO
-
-
-def test_replica_with_current_data_wins_without_other_peers() -> None:
-    assert chosen(replica(ONE, 5)) == ONE
-
-
 def test_data_of_unknown_age_waits_for_all_peers() -> None:
     assert chosen(replica(ONE, 5, was_linked=False), current=False, persistent=True) is None
     everybody = [replica(member, 5, was_linked=False) for member in (ZERO, ONE, TWO)]
     assert chosen(*everybody, current=False, persistent=True) == ZERO
 
 
-def test_existing_primary_wins_over_higher_offset() -> None:
-    assert chosen(replica(ZERO, 9), Server(ONE, "r", [1], "b" * 40, has_offset=True, replica=False)) == ONE
-
-
-def test_link_to_unresponsive_primary_is_ignored() -> None:
-    """A primary whose write deadline has passed may still have open connections."""
-    one = replica(ONE, 5)
-    one.upstream, one.linked = ZERO, True
-    assert chosen(one, replica(TWO, 5)) == ONE
+@pytest.mark.parametrize(
+    "servers",
+    [
+        pytest.param([replica(ZERO, 3), replica(ONE, 5), replica(TWO, 4)], id="highest offset"),
+        pytest.param([replica(TWO, 5), replica(ONE, 5)], id="lowest ordinal"),
+        pytest.param([replica(ZERO, 0, was_linked=False), replica(ONE, 1)], id="any data"),
+        pytest.param([replica(ONE, 5)], id="current data needs no peer"),
+        pytest.param([replica(ZERO, 9), Server(ONE, "r", [1], "b" * 40, has_offset=True, replica=False)], id="primary"),
+        pytest.param([replace(replica(ONE, 5), upstream=ZERO, linked=True), replica(TWO, 5)], id="dead link is up"),
+    ],
+)
+def test_best_candidate_wins(servers: list[Server]) -> None:
+    assert chosen(*servers) == ONE

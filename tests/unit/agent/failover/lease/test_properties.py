@@ -6,7 +6,6 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.budget import examples
-from tests.unit.agent.failover.lease.annotations import request_switchover
 from tests.unit.agent.failover.lease.world import DURATION_S, World
 from valkeyctl.dataplane.model import Member
 
@@ -55,7 +54,7 @@ def inject(world: World, fault: str, member: Member, amount: int) -> None:
         case "delete lease" | "save store" | "restore store":
             getattr(world, fault.replace(" ", "_"))()
         case _:
-            request_switchover(world, member)
+            world.request_switchover(member)
 
 
 @settings(max_examples=examples(quick=8, full=200), suppress_health_check=list(HealthCheck))

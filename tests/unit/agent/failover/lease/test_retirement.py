@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from tests.unit.agent.failover.lease.annotations import request_switchover
 from tests.unit.agent.failover.lease.world import ONE, TWO, ZERO, World
 
 
@@ -21,7 +20,7 @@ def test_retired_holder_is_replaced_before_the_lease_expires(world: World, witho
 
 
 def test_switchover_target_does_not_wait_for_a_retired_source(world: World) -> None:
-    request_switchover(world, TWO)
+    world.request_switchover(TWO)
     transitions = world.transitions
     while world.transitions == transitions:
         world.tick()
@@ -38,7 +37,7 @@ def test_holder_with_a_running_server_does_not_retire(world: World) -> None:
 def test_retirement_does_not_apply_to_the_next_agent_of_the_pod(world: World) -> None:
     assert_replaced_at_once(world)
     world.assert_writes_resume()
-    request_switchover(world, ZERO)
+    world.request_switchover(ZERO)
     world.run(8.0)
     world.cut_off(ZERO)
     world.freeze_agent(ZERO, 6.0)

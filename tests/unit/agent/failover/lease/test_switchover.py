@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.agent.failover.lease.annotations import request_switchover
 from tests.unit.agent.failover.lease.world import ONE, TWO, ZERO, World
 from valkeyctl.agent.server.client import Command
 from valkeyctl.dataplane.model import Member
@@ -16,7 +15,7 @@ from valkeyctl.dataplane.model import Member
 
 def test_requested_switchover_loses_no_writes(world: World) -> None:
     world.longest_gap_s = 0.0
-    request_switchover(world, TWO)
+    world.request_switchover(TWO)
     world.run(8.0)
     assert world.primary == TWO, world.logs()
     assert world.settled()
@@ -29,7 +28,7 @@ def test_switchover_succeeds_under_heavy_writes(world: World) -> None:
     """Replicas acknowledge offsets once per second, so under heavy writes they appear to lag."""
     world.write_heavily()
     world.run(3.0)
-    request_switchover(world, TWO)
+    world.request_switchover(TWO)
     world.run(8.0)
     assert world.primary == TWO, world.logs()
     assert set(world.acknowledged) <= set(world.servers[TWO].log)
@@ -63,7 +62,7 @@ def test_interrupted_switchover_loses_no_writes(world: World, word: str, *, is_k
             raise ConnectionResetError
 
     world.before_command = interrupt
-    request_switchover(world, TWO)
+    world.request_switchover(TWO)
     world.run(45.0)
     assert interrupted_at
     world.heal()
@@ -75,7 +74,7 @@ def test_interrupted_switchover_loses_no_writes(world: World, word: str, *, is_k
 def test_request_for_ineligible_target_promotes_no_other_member(world: World) -> None:
     world.cut_from_api.add(TWO)
     world.run(30.0)
-    request_switchover(world, TWO)
+    world.request_switchover(TWO)
     world.run(10.0)
     assert world.primary == ZERO, world.logs()
 
@@ -85,7 +84,7 @@ def test_pinned_primary_in_spec_causes_no_switchover(world: World) -> None:
     world.spec = replace(world.spec, primary=1)
     world.run(5.0)
     assert world.primary == ZERO, "only `pulumi up` applies the pinned primary"
-    request_switchover(world, TWO)
+    world.request_switchover(TWO)
     world.run(15.0)
     assert world.primary == TWO, world.logs()
 

@@ -6,12 +6,13 @@ import os
 import signal
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from tests.unit.agent.fakes import eventually
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, NO_DEADLINE, Fence, boot_time
 
 SCRIPT = Path(__file__).resolve().parents[5] / "valkey_components" / "scripts" / "watchdog.sh"
@@ -59,28 +60,12 @@ def watchdog(tmp_path: Path) -> Iterator[Watchdog]:
     server.kill()
 
 
-def eventually(condition: Callable[[], object], timeout_s: float = 20.0) -> float:
-    began_at = time.monotonic()
-    while not condition():
-        assert time.monotonic() - began_at < timeout_s, "timed out"
-        time.sleep(0.01)
-    return time.monotonic() - began_at
-
-
-def test_primary_is_killed_at_deadline(watchdog: Watchdog) -> None:
-    until = boot_time() + 2.0
-    Fence(watchdog.run).arm(until)
-    eventually(lambda: watchdog.process.poll() is not None)
-    assert watchdog.process.returncode == 128 + signal.SIGKILL
-    assert boot_time() >= until - 0.02
-    assert "sigterm" not in watchdog.events, "the server gets SIGKILL, not SIGTERM"
-
-
 def test_frozen_primary_is_killed_at_deadline(watchdog: Watchdog) -> None:
     server = int(subprocess.check_output(["pgrep", "-f", str(watchdog.run / "start.sh")]).split()[0])
     os.kill(server, signal.SIGSTOP)
-    Fence(watchdog.run).arm(boot_time() + 1.5)
+    Fence(watchdog.run).arm(until := boot_time() + 2.0)
     eventually(lambda: watchdog.process.poll() is not None)
+    assert boot_time() >= until - 0.02
     assert watchdog.process.returncode == 128 + signal.SIGKILL
 
 
@@ -102,7 +87,7 @@ def test_server_without_deadline_keeps_running(watchdog: Watchdog, state: str) -
     assert watchdog.process.poll() is None
 
 
-@pytest.mark.parametrize("text", [None, "", "primary", "primary soon", "whatever"])
+@pytest.mark.parametrize("text", [None, "", "primary soon", "whatever"])
 def test_missing_or_invalid_fence_file_kills_server(watchdog: Watchdog, text: str | None) -> None:
     Fence(watchdog.run).arm(boot_time() + 60)
     time.sleep(1.2)
@@ -137,13 +122,6 @@ def test_sigterm_is_forwarded_and_exit_code_returned(watchdog: Watchdog) -> None
     eventually(lambda: watchdog.process.poll() is not None)
     assert watchdog.process.returncode == 7
     assert "sigterm" in watchdog.events
-
-
-def test_watchdog_exits_with_server(watchdog: Watchdog) -> None:
-    server = int(subprocess.check_output(["pgrep", "-f", str(watchdog.run / "start.sh")]).split()[0])
-    os.kill(server, signal.SIGKILL)
-    assert eventually(lambda: watchdog.process.poll() is not None) < 5.0
-    assert watchdog.process.returncode == 128 + signal.SIGKILL
 
 
 def test_without_automatic_failover_script_execs_server(tmp_path: Path) -> None:

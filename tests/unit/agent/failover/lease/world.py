@@ -35,7 +35,7 @@ from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.replication.clients import NO_ROUTING
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.api.errors import ApiConflictError, ApiUnreachableError
-from valkeyctl.kube.leases.primary import HolderIdentity
+from valkeyctl.kube.leases.primary import SWITCHOVER_REQUEST_ANNOTATION, HolderIdentity
 from valkeyctl.kube.records.desired_state import KEY, render_desired_state
 
 TICK_S = 0.2
@@ -449,6 +449,15 @@ class World:
         version = str(next(self._versions))
         self.lease = {**body, "metadata": {"uid": version, **submitted, "resourceVersion": version}}
         return self.lease
+
+    def annotate(self, name: str, member: Member) -> None:
+        """Set an annotation of the Lease to the Pod name of `member`, as `pulumi up` or an administrator does."""
+        if self.lease:
+            annotations = {**self.lease["metadata"]["annotations"], name: f"t-{member}"}
+            self.put({**self.lease, "metadata": {**self.lease["metadata"], "annotations": annotations}})
+
+    def request_switchover(self, member: Member) -> None:
+        self.annotate(SWITCHOVER_REQUEST_ANNOTATION, member)
 
     def delete_lease(self) -> None:
         """Delete the Lease, as an administrator might. Writes based on an earlier read then conflict."""

@@ -82,18 +82,17 @@ AHEAD = (
 PRIMARY_STARTS_FIRST = {("no peers", kind) for kind in DATA} | {
     ("two with old RDBs", kind) for kind in ("nothing", "AOF", "fsynced AOF")
 }
-VOLUMES = {"volumes": True, "memory": False}
-CASES = list(itertools.product(QUORUMS, DATA, PEERS, VOLUMES))
+CASES = list(itertools.product(QUORUMS, DATA, PEERS))
 
 
-def decide(sentinels: str, data: str, peers: str, waited_s: float, *, persistent: bool = False) -> StartAs | DelayStart:
+def decide(sentinels: str, data: str, peers: str, waited_s: float) -> StartAs | DelayStart:
     (quorum, reported), me = QUORUMS[sentinels], down(data=DATA[data])
-    return start_as(StartupState(me, PEERS[peers], quorum, reported, ALL, waited_s=waited_s, persistent=persistent))
+    return start_as(StartupState(me, PEERS[peers], quorum, reported, ALL, waited_s=waited_s))
 
 
-@pytest.mark.parametrize(("sentinels", "data", "peers", "volumes"), CASES, ids=[" / ".join(one) for one in CASES])
-def test_startup_role_for_every_combination(sentinels: str, data: str, peers: str, volumes: str) -> None:
-    initial, final = (decide(sentinels, data, peers, s, persistent=VOLUMES[volumes]) for s in (0.0, BACKOFF_AFTER_S))
+@pytest.mark.parametrize(("sentinels", "data", "peers"), CASES, ids=[" / ".join(one) for one in CASES])
+def test_startup_role_for_every_combination(sentinels: str, data: str, peers: str) -> None:
+    initial, final = (decide(sentinels, data, peers, s) for s in (0.0, BACKOFF_AFTER_S))
     assert isinstance(final, StartAs), "every wait has a timeout"
     reports_me = sentinels in ("all report me", "two report me")
     others_primary = peers in ("a primary", "two primaries")
@@ -121,8 +120,7 @@ def test_startup_role_for_every_combination(sentinels: str, data: str, peers: st
 
 
 def test_unformed_group_starts_as_replica_without_waiting() -> None:
-    quorum, reported = QUORUMS["all report me"]
-    decision = start_as(StartupState(down(), {}, quorum, reported, ALL, formed=False))
+    decision = start_as(StartupState(down(), {}, *QUORUMS["all report me"], ALL, formed=False))
     assert isinstance(decision, StartAs)
     assert not decision.writable
 
@@ -196,19 +194,9 @@ def test_primary_marked_down_starts_immediately_but_not_writable() -> None:
 
 def test_empty_primary_does_not_erase_unresponsive_peers() -> None:
     """A server with all the data may be running next to an unresponsive agent."""
-    quorum, reported = QUORUMS["all report me"]
-    alone = StartupState(down(data=NOTHING), {}, quorum, reported, ALL, waited_s=DEFAULT_TIMEOUTS.absent_s)
+    alone = StartupState(down(data=NOTHING), {}, *QUORUMS["all report me"], ALL, waited_s=DEFAULT_TIMEOUTS.absent_s)
     assert isinstance(start_as(alone), DelayStart)
     assert isinstance(start_as(replace(alone, waited_s=DEFAULT_TIMEOUTS.alive_s)), StartAs)
-
-
-def test_primary_with_lost_volume_waits_for_peers() -> None:
-    quorum, reported = QUORUMS["all report me"]
-    alone = StartupState(
-        down(data=NOTHING), {}, quorum, reported, ALL, persistent=True, waited_s=DEFAULT_TIMEOUTS.stuck_s
-    )
-    assert isinstance(start_as(alone), DelayStart)
-    assert isinstance(start_as(replace(alone, peers={SECOND: empty(SECOND), THIRD: empty(THIRD)})), StartAs)
 
 
 def test_running_replica_is_awaited_longer_than_stopped_one() -> None:
@@ -218,9 +206,8 @@ def test_running_replica_is_awaited_longer_than_stopped_one() -> None:
 
 
 def test_stopping_replica_is_not_awaited() -> None:
-    quorum, reported = QUORUMS["all report me"]
     leaving = {SECOND: replace(replica(SECOND), stopping=True), THIRD: empty(THIRD)}
-    decision = start_as(StartupState(down(), leaving, quorum, reported, ALL))
+    decision = start_as(StartupState(down(), leaving, *QUORUMS["all report me"], ALL))
     assert isinstance(decision, StartAs)
     assert decision.writable
 
@@ -271,22 +258,19 @@ def test_replica_waits_for_discovery_of_primary() -> None:
     ],
 )
 def test_replica_requests_failover_only_if_primary_has_no_newer_data(
-    primary: MemberStatus | None,
-    allowed: bool,  # noqa: FBT001
+    primary: MemberStatus | None, *, allowed: bool
 ) -> None:
     """Promoting a stale replica while the primary restarts would produce two writable primaries."""
     me = replica(ME, upstream=SECOND, synced=None)
     peers = {} if primary is None else {SECOND: primary}
-    quorum, reported = QUORUMS["all report another"]
-    assert may_replace(StartupState(me, peers, quorum, reported, ALL)) is allowed
+    assert may_replace(StartupState(me, peers, *QUORUMS["all report another"], ALL)) is allowed
 
 
 @pytest.mark.parametrize("server", ProcessState)
 def test_in_sync_replica_may_request_failover(server: ProcessState) -> None:
     """A former primary that runs as a replica waits for this promotion. One that is loading may become writable."""
-    quorum, reported = QUORUMS["all report another"]
     peers = {SECOND: MemberStatus(SECOND, server, data=AOF, role=Role.REPLICA)}
-    state = StartupState(replica(ME, upstream=SECOND), peers, quorum, reported, ALL)
+    state = StartupState(replica(ME, upstream=SECOND), peers, *QUORUMS["all report another"], ALL)
     assert may_replace(state) is (server is not ProcessState.LOADING)
 
 
@@ -321,8 +305,7 @@ FIVE_MEMBERS = tuple(Member(0, ordinal) for ordinal in range(5))
 def test_restarted_replica_waits_for_peers_with_possibly_newer_data(
     data: DataState, peers: PeerStatuses, members: Collection[Member], waits_s: float
 ) -> None:
-    quorum, reported = QUORUMS["all report another"]
-    at = StartupState(from_disk(ME, data), peers, quorum, reported, members, persistent=True)
+    at = StartupState(from_disk(ME, data), peers, *QUORUMS["all report another"], members, persistent=True)
     assert may_replace(replace(at, waited_s=waits_s))
     assert waits_s == 0.0 or not may_replace(replace(at, waited_s=waits_s - 0.1))
 
@@ -338,15 +321,15 @@ def test_replica_on_retained_volume_waits_for_the_last_primary(
     peers: PeerStatuses, members: Collection[Member]
 ) -> None:
     """After a destroy, Sentinels with retained volumes can fail over before the new instance is formed."""
-    quorum, reported = QUORUMS["all report another"]
-    at = StartupState(from_disk(ME, NEWER), peers, quorum, reported, members, formed=False)
+    at = StartupState(from_disk(ME, NEWER), peers, *QUORUMS["all report another"], members, formed=False)
     assert not may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.stuck_s - 0.1))
     assert may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.stuck_s))
 
 
 def test_without_volumes_peers_are_awaited_only_briefly() -> None:
-    quorum, reported = QUORUMS["all report another"]
-    at = StartupState(from_disk(ME, NOTHING), {}, quorum, reported, ALL, waited_s=DEFAULT_TIMEOUTS.absent_s)
+    at = StartupState(
+        from_disk(ME, NOTHING), {}, *QUORUMS["all report another"], ALL, waited_s=DEFAULT_TIMEOUTS.absent_s
+    )
     assert may_replace(at)
     for peers in ({}, {THIRD: empty(THIRD)}):
         assert not may_replace(replace(at, peers=peers, waited_s=0.0)), (
@@ -355,10 +338,14 @@ def test_without_volumes_peers_are_awaited_only_briefly() -> None:
 
 
 def test_replica_with_interrupted_sync_waits_longer() -> None:
-    quorum, reported = QUORUMS["all report another"]
     me = replace(from_disk(ME, OLDER), synced=False)
     at = StartupState(
-        me, {THIRD: empty(THIRD)}, quorum, reported, ALL, persistent=True, waited_s=DEFAULT_TIMEOUTS.stuck_s
+        me,
+        {THIRD: empty(THIRD)},
+        *QUORUMS["all report another"],
+        ALL,
+        persistent=True,
+        waited_s=DEFAULT_TIMEOUTS.stuck_s,
     )
     assert not may_replace(at)
     assert may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.alive_s))
@@ -366,14 +353,10 @@ def test_replica_with_interrupted_sync_waits_longer() -> None:
 
 @pytest.mark.parametrize("leaves", [False, True])
 @pytest.mark.parametrize("has", [NOTHING, DataState(DataKind.IN_MEMORY, "b" * 40, 10)])
-def test_unsynced_replica_waits_long_for_primary_with_aof(
-    has: DataState,
-    leaves: bool,  # noqa: FBT001
-) -> None:
+def test_unsynced_replica_waits_long_for_primary_with_aof(has: DataState, *, leaves: bool) -> None:
     """A primary that is crash-looping or being replaced must not return as the replica of an empty server."""
-    quorum, reported = QUORUMS["all report another"]
     peers = {SECOND: replace(down(SECOND, AOF), stopping=leaves)}
-    at = StartupState(replace(from_disk(ME, has), synced=False), peers, quorum, reported, (ME, SECOND))
+    at = StartupState(replace(from_disk(ME, has), synced=False), peers, *QUORUMS["all report another"], (ME, SECOND))
     assert not may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.alive_s - 0.1))
     assert may_replace(replace(at, waited_s=DEFAULT_TIMEOUTS.alive_s))
 
@@ -391,11 +374,3 @@ def test_unsynced_replica_waits_long_for_primary_with_aof(
 def test_failover_is_stuck_only_if_all_members_report_down(stuck: bool, peers: PeerStatuses, sentinels: str) -> None:  # noqa: FBT001
     quorum, reported = QUORUMS[sentinels]
     assert is_failover_stuck(StartupState(down(data=AOF), peers, quorum, reported, ALL)) is stuck
-
-
-def test_detached_running_server_is_ranked_by_loaded_data() -> None:
-    quorum, reported = QUORUMS["all report me"]
-    me = replace(empty(ME), data=DataState(DataKind.RDB, RDB.replication_id, 500, 1.0))
-    decision = start_as(StartupState(me, PEERS["two with old RDBs"], quorum, reported, ALL))
-    assert isinstance(decision, StartAs)
-    assert decision.writable

@@ -2,26 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass, field
-from typing import cast
+from unittest.mock import Mock
 
 import pytest
 
+from tests.unit.agent.fakes import FakeConnection
 from tests.unit.agent.sentinel_replies import quorum_from, reply
-from valkeyctl.agent.failover.sentinel import client as sentinel_client
-from valkeyctl.agent.failover.sentinel.client import (
-    OVERDUE_S,
-    STUCK_AFTER_S,
-    SentinelQuorum,
-    StuckFailovers,
-)
-from valkeyctl.agent.log import Log
-from valkeyctl.agent.server.client import Command, RawErrorReply, ServerConnection
+from valkeyctl.agent.failover.sentinel import client
+from valkeyctl.agent.failover.sentinel.client import OVERDUE_S, STUCK_AFTER_S, SentinelQuorum, StuckFailovers
+from valkeyctl.agent.server.client import RawErrorReply
 from valkeyctl.dataplane.model import Address
-
-NAME = "test.ds"
-FAILOVER_TIMEOUT_MS = 60_000
 
 
 def quorum_of(**flags: bool) -> SentinelQuorum:
@@ -29,110 +19,41 @@ def quorum_of(**flags: bool) -> SentinelQuorum:
     return quorum_from(reply("ds-s0-0"), reply("ds-s0-0"), reply("ds-s0-0", 1, None, **flags))
 
 
-@dataclass
-class Sentinels:
-    """Fake Sentinels that record the commands that they receive."""
-
-    refusal: str = ""
-    unreachable: bool = False
-    clock: float = 100.0
-    commands: list[tuple[str, str]] = field(default_factory=list[tuple[str, str]])
-
-    def connect(self, at: Address) -> ServerConnection:
-        if self.unreachable:
-            raise ConnectionRefusedError("connection refused")
-        return cast("ServerConnection", _Connection(self, at.host))
-
-    def time(self) -> float:
-        return self.clock
+def test_stuck_failover_is_aborted_and_timeout_restored(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(client, "COMMAND_PAUSE_S", 0.0)
+    connect, clock = Mock(return_value=(link := FakeConnection())), Mock(return_value=100.0)
+    failovers = StuckFailovers(connect, Mock(), clock)
+    for stuck in (True, False, True, True, True):
+        assert link.received == []
+        failovers.abort_if_stuck("name", quorum_of(failing_over=True), 60_000, stuck=stuck)
+        clock.return_value += STUCK_AFTER_S / 2
+    connect.assert_called_once_with(Address("s2"))
+    setting = ("SENTINEL", "SET", "name", "failover-timeout")
+    assert link.received == [(*setting, client.ABORT_TIMEOUT_MS), (*setting, 60_000)]
 
 
-@dataclass
-class _Connection:
-    sentinels: Sentinels
-    host: str
-
-    def execute(self, *commands: Command) -> list[RawErrorReply | bytes]:
-        self.sentinels.commands += [(self.host, " ".join(map(str, command))) for command in commands]
-        return [RawErrorReply(self.sentinels.refusal) if self.sentinels.refusal else b"OK" for _ in commands]
-
-    def __enter__(self) -> _Connection:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        pass
+DOWN = quorum_of(objectively_down=True)
+INTERRUPTIONS = {
+    "failover in progress": (quorum_of(failing_over=True, objectively_down=True), True),
+    "primary recovered": (quorum_of(), True),
+    "no majority": (quorum_from(reply("ds-s0-0", objectively_down=True)), True),
+    "not allowed": (DOWN, False),
+    "reset": (DOWN, True),
+}
 
 
-@pytest.fixture
-def sentinels(monkeypatch: pytest.MonkeyPatch) -> Sentinels:
-    monkeypatch.setattr(sentinel_client, "COMMAND_PAUSE_S", 0.0)
-    return Sentinels()
-
-
-def stuck_failovers(sentinels: Sentinels) -> StuckFailovers:
-    return StuckFailovers(sentinels.connect, Log(), sentinels.time)
-
-
-def test_stuck_failover_is_aborted_and_timeout_restored(sentinels: Sentinels) -> None:
-    failovers = stuck_failovers(sentinels)
-    for stuck, seconds in (
-        (True, STUCK_AFTER_S / 2),
-        (False, 0.1),
-        (True, STUCK_AFTER_S / 2),
-        (True, STUCK_AFTER_S / 2),
-    ):
-        failovers.abort_if_stuck(NAME, quorum_of(failing_over=True), FAILOVER_TIMEOUT_MS, stuck=stuck)
-        assert sentinels.commands == []
-        sentinels.clock += seconds
-    failovers.abort_if_stuck(NAME, quorum_of(failing_over=True), FAILOVER_TIMEOUT_MS, stuck=True)
-    assert sentinels.commands == [
-        ("s2", f"SENTINEL SET {NAME} failover-timeout {sentinel_client.ABORT_TIMEOUT_MS}"),
-        ("s2", f"SENTINEL SET {NAME} failover-timeout {FAILOVER_TIMEOUT_MS}"),
-    ]
-
-
-def _nothing(_failovers: StuckFailovers) -> None: ...
-
-
-@pytest.mark.parametrize(
-    ("between", "quorum"),
-    [
-        pytest.param(_nothing, quorum_of(failing_over=True, objectively_down=True), id="failover in progress"),
-        pytest.param(_nothing, quorum_of(), id="primary recovered"),
-        pytest.param(StuckFailovers.reset, quorum_of(objectively_down=True), id="reset"),
-    ],
-)
-def test_overdue_failover_is_requested_once(
-    sentinels: Sentinels, between: Callable[[StuckFailovers], None], quorum: SentinelQuorum
-) -> None:
-    failovers = stuck_failovers(sentinels)
-    failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: True)
-    between(failovers)
-    sentinels.clock += OVERDUE_S
-    failovers.start_if_overdue(NAME, quorum, lambda: True)
-    assert sentinels.commands == [], "the timer restarts"
-    failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: True)
-    sentinels.clock += OVERDUE_S
-    failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: True)
-    failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: True)
-    assert sentinels.commands == [("s2", f"SENTINEL FAILOVER {NAME}")]
-
-
-@pytest.mark.parametrize("fault", [{"refusal": "NOGOODSLAVE No suitable replica to promote"}, {"unreachable": True}])
-def test_failover_request_is_retried_after_error(sentinels: Sentinels, fault: dict[str, str | bool]) -> None:
-    failovers = stuck_failovers(sentinels)
-    for name, value in fault.items():
-        setattr(sentinels, name, value)
-    for _ in range(4):
-        failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: True)
-        sentinels.clock += OVERDUE_S
-    assert len(sentinels.commands) == (0 if sentinels.unreachable else 2)
-
-
-def test_overdue_failover_requires_caller_permission(sentinels: Sentinels) -> None:
-    failovers = stuck_failovers(sentinels)
-    for allowed in (False, True):
-        failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda: pytest.fail("too early"))
-        sentinels.clock += OVERDUE_S
-        failovers.start_if_overdue(NAME, quorum_of(objectively_down=True), lambda allowed=allowed: allowed)
-        assert len(sentinels.commands) == int(allowed)
+@pytest.mark.parametrize("interruption", INTERRUPTIONS)
+def test_overdue_failover_is_requested_once_per_interval(interruption: str) -> None:
+    link, clock = FakeConnection(lambda _: RawErrorReply("NOGOODSLAVE")), Mock(return_value=100.0)
+    failovers = StuckFailovers(Mock(return_value=link), Mock(), clock)
+    quorum, is_allowed = INTERRUPTIONS[interruption]
+    failovers.start_if_overdue("name", DOWN, lambda: pytest.fail("too early"))
+    if interruption == "reset":
+        failovers.reset()
+    clock.return_value += OVERDUE_S
+    failovers.start_if_overdue("name", quorum, lambda: is_allowed)
+    for requests in range(3):
+        failovers.start_if_overdue("name", DOWN, lambda: True)
+        assert link.received == [("SENTINEL", "FAILOVER", "name")] * requests
+        clock.return_value += OVERDUE_S
+        failovers.start_if_overdue("name", DOWN, lambda: True)
