@@ -20,11 +20,11 @@ from tests.dataplane.servers import PORT, binary, new_address
 from tests.desired_states import group_state
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
 from tests.unit.agent.fakes import fake_local
-from valkeyctl.agent.dns import DnsCache
 from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses
 from valkeyctl.agent.failover.sentinel.reconcile import SentinelReconciler
+from valkeyctl.agent.peers.dns import DnsCache
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.operation import SILENT

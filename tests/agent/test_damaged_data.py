@@ -38,6 +38,22 @@ def test_primary_with_corrupt_aof_sets_it_aside_and_resyncs_from_its_restarted_r
 
 
 @pytest.mark.core
+def test_corrupt_aof_stays_in_place_when_it_is_the_only_copy(version: str) -> None:
+    """The data must stay in place, so that repairing the file or adding memory brings it back."""
+    with Pods(replace(SPEC, formed=False), version, AOF) as pods:
+        cluster.form(pods)
+        keys = cluster.fill(pods, 0)
+        pods.pods[REPLICA].stop()
+        pods.pods[PRIMARY].stop()
+        append_zeros(pods.pods[PRIMARY])
+        pods.pods[PRIMARY].start()
+        eventually(lambda: is_held_for_repair(pods.pods[PRIMARY]), pods)
+        assert not set_aside(pods.pods[PRIMARY])
+        assert pods.pods[PRIMARY].repair("truncate").returncode == 0
+        eventually(lambda: cluster.has_keys(pods, PRIMARY, keys), pods)
+
+
+@pytest.mark.core
 @pytest.mark.parametrize(("topology", "settings"), [(LEASE, AOF), (SENTINEL, RDB)])
 def test_group_replica_sets_damaged_files_aside_and_resyncs(
     version: str, topology: str, settings: dict[str, str]
@@ -65,7 +81,7 @@ def test_replica_replaces_a_primary_with_damaged_files_after_a_full_restart(vers
         assert damaged in set_aside(pods.pods[FIRST])
 
 
-@pytest.mark.parametrize("topology", [pytest.param(LEASE, marks=pytest.mark.core), SENTINEL])
+@pytest.mark.parametrize("topology", [LEASE, SENTINEL])
 def test_only_copy_of_a_group_is_kept_until_it_is_repaired(version: str, topology: str) -> None:
     """The replicas come back empty, so they must not replace the primary."""
     with formed_group(version, topology, replicas=2, **AOF) as (pods, keys):

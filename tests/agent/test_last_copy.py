@@ -8,9 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from tests.agent import cluster
-from tests.agent.group_pods import FIRST, PODS, SECOND, THIRD, group_pods
+from tests.agent.group_pods import FIRST, PODS, SECOND, THIRD
 from tests.agent.pods import Pods, eventually
-from tests.agent.test_lease_failover import LEASE_STATE, form
 from tests.agent.test_prestop import run_prestop_hook
 from tests.agent.topologies import LEASE, formed_group
 from tests.dataplane.servers import NEWEST
@@ -40,8 +39,7 @@ def unready_until_promoted(pods: Pods, member: Member) -> set[str]:
 
 @pytest.mark.core
 def test_last_copy_stays_ready_with_lease_failover() -> None:
-    with group_pods(NEWEST, LEASE_STATE) as pods:
-        form(pods)
+    with formed_group(NEWEST, LEASE) as (pods, _):
         pods.kill_pod(SECOND)  # As a drain does. The primary follows before a new replica has synced.
         pods.kill_pod(FIRST)
         assert unready_until_promoted(pods, THIRD) == set()

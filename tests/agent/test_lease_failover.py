@@ -10,12 +10,11 @@ import pytest
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, GroupPods, group_pods, seconds_until
 from tests.agent.pods import NAMESPACE, eventually
 from tests.agent.test_prestop import run_prestop_hook
+from tests.agent.topologies import LEASE, LEASE_DURATION_S, formed_group
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from valkeyctl.kube.leases.primary import assign_holder, record_data_loss_consent, request_switchover
 
-LEASE_DURATION_S = 5
-LEASE_STATE = group_state(OWNER, INSTANCE, "replica", 2, port=PORT, automatic_failover_s=LEASE_DURATION_S)
 ALL = (FIRST, SECOND, THIRD)
 AOF = {"appendonly": "yes", "appendfsync": "always"}
 
@@ -31,8 +30,7 @@ def form(pods: GroupPods) -> dict[str, str]:
 
 @pytest.mark.core
 def test_switchover_updates_endpoints_and_labels_and_disconnects_clients(version: str) -> None:
-    with group_pods(version, LEASE_STATE) as pods:
-        keys = form(pods)
+    with formed_group(version, LEASE) as (pods, keys):
         eventually(lambda: [pods.label(m) for m in ALL] == ["primary", "replica", "replica"], pods)
         with pods.open_connection(FIRST) as client, pods.open_connection(FIRST) as subscriber:
             subscriber.execute(("SUBSCRIBE", "news"))
@@ -49,8 +47,7 @@ def test_switchover_updates_endpoints_and_labels_and_disconnects_clients(version
 
 @pytest.mark.core
 def test_replicas_follow_a_replaced_pod_while_dns_has_its_former_address(version: str) -> None:
-    with group_pods(version, LEASE_STATE) as pods:
-        keys = form(pods)
+    with formed_group(version, LEASE) as (pods, keys):
         pods.dns_is_cached = True
         pods.kill_pod(THIRD)
         pods.start_pod(THIRD, empty=True)
@@ -66,8 +63,7 @@ def test_replicas_follow_a_replaced_pod_while_dns_has_its_former_address(version
 
 def test_recovery_without_last_primary_volume_needs_data_loss_consent() -> None:
     """After the loss of all Pods, no server knows how recent its data is. `allowDataLoss: true` gives the consent."""
-    with group_pods("9.1", replace(LEASE_STATE, persistent=True), **AOF) as pods:
-        keys = form(pods)
+    with formed_group("9.1", LEASE, **AOF) as (pods, keys):
         pods.restart_all(empty=[FIRST])
         time.sleep(2 * LEASE_DURATION_S)
         assert pods.primaries() == []
@@ -78,8 +74,7 @@ def test_recovery_without_last_primary_volume_needs_data_loss_consent() -> None:
 
 @pytest.mark.core
 def test_restart_of_all_pods_with_volumes_keeps_data() -> None:
-    with group_pods("9.1", replace(LEASE_STATE, persistent=True), **AOF) as pods:
-        keys = form(pods)
+    with formed_group("9.1", LEASE, **AOF) as (pods, keys):
         pods.restart_all()
         eventually(pods.settled, pods, 60)
         assert pods.has_keys(pods.primaries()[0], keys)

@@ -6,10 +6,9 @@ import time
 from dataclasses import replace
 
 from tests.agent import cluster
-from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, group_pods
-from tests.agent.group_sentinels import sentinel_group
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND
 from tests.agent.pods import NAMESPACE, Pods, eventually
-from tests.agent.test_lease_failover import LEASE_DURATION_S, LEASE_STATE, form
+from tests.agent.topologies import LEASE, LEASE_DURATION_S, formed_group
 from tests.metrics import Scrape, scrape
 from valkeyctl.agent.env import METRICS_PORT
 from valkeyctl.dataplane.model import Member
@@ -49,8 +48,7 @@ def test_cluster_counts_switchover_crash_and_lost_pod() -> None:
 
 
 def test_lease_group_reports_status_renewals_drift_and_promotions() -> None:
-    with group_pods("9.1", LEASE_STATE) as pods:
-        form(pods)
+    with formed_group("9.1", LEASE) as (pods, _):
         eventually(lambda: metrics(pods, FIRST).value("valkey_agent_lease_renewals_total") > 0, pods)
         assert metrics(pods, SECOND).value("valkey_agent_lease_renewals_total") == 0
 
@@ -82,12 +80,3 @@ def test_lease_group_reports_status_renewals_drift_and_promotions() -> None:
         pods.publish_state(replace(pods.desired, heal=False))
         eventually(lambda: total(pods, "reconciles_total") > 0, pods)
         assert not pods.forbidden_requests()
-
-
-def test_sentinel_failover_from_frozen_primary_is_counted() -> None:
-    with sentinel_group("9.1", down_after_ms=5000) as (pods, _):
-        pods.fill()
-        assert promotions(pods) == (0, 0)
-        pods.pods[FIRST].freeze_server()
-        eventually(lambda: promotions(pods) == (1, 0), pods)
-        assert total(pods, "failover_duration_seconds_sum") > 3

@@ -9,10 +9,11 @@ from pathlib import Path
 import pytest
 
 from tests.agent import cluster
-from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, group_pods, run_prestop
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, GroupPods, run_prestop
+from tests.agent.group_sentinels import sentinel_group
 from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
-from tests.agent.test_lease_failover import LEASE_STATE, form
 from tests.agent.test_prestop import run_prestop_hook
+from tests.agent.topologies import LEASE, formed_group
 from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.shutdown.prestop import TEARDOWN_OUTCOME
@@ -65,15 +66,30 @@ def test_cluster_switches_over_only_while_it_is_not_being_destroyed(api: Api, ve
         assert switchovers(pods, Member(1, 1)) > 0, pods.logs()
 
 
+def destroy(pods: GroupPods) -> None:
+    """Mark the group, delete its StatefulSet, run all hooks, and check that no replica was promoted."""
+    mark_destroying(pods.api, NAMESPACE, INSTANCE, OWNER)
+    pods.fake.remove(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{INSTANCE}-s0")
+    for member in (FIRST, SECOND, THIRD):
+        assert TEARDOWN_OUTCOME in run_prestop(pods, member), pods.logs()
+    assert set(pods.primaries()) <= {FIRST}
+
+
 def test_lease_stays_with_the_primary_of_a_destroyed_group() -> None:
     """The Lease identifies the retained PVC with the newest data."""
-    with group_pods("9.1", LEASE_STATE) as pods:
-        form(pods)
-        mark_destroying(pods.api, NAMESPACE, INSTANCE, OWNER)
-        pods.fake.remove(f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/{INSTANCE}-s0")
-        for member in (FIRST, SECOND, THIRD):
-            assert TEARDOWN_OUTCOME in run_prestop(pods, member), pods.logs()
+    with formed_group("9.1", LEASE) as (pods, _):
+        destroy(pods)
         for member in (FIRST, SECOND, THIRD):
             assert set(pods.primaries()) <= {FIRST}
             pods.pods[member].terminate()
         assert last_primary(pods.api, NAMESPACE, INSTANCE) == pods.pods[FIRST].name
+
+
+def test_sentinel_group_switches_over_only_while_it_is_not_being_destroyed() -> None:
+    with sentinel_group("9.1") as (pods, sentinels):
+        destroy(pods)
+        assert sentinels.agreed_primary() == FIRST
+
+        write_status(pods.api, NAMESPACE, INSTANCE, OWNER, READY)
+        pods.publish_state(pods.desired)
+        assert "switchover complete" in run_prestop(pods, FIRST), pods.logs()

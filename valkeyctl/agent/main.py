@@ -1,7 +1,7 @@
 """The agent's entry point, probes and threads, which are the same for all topologies.
 
 Each part runs in its own thread. The process exits on SIGTERM or when a thread fails. The server's start waits for the
-agent, so the parts that use the API server, which are slow to import, are loaded later (see `should_load_api_parts`).
+agent, so the parts that use the API server, which are slow to import, are loaded later (see `_needs_api_parts`).
 """
 
 # ruff: noqa: PLC0415 - the entry points of the parts that are imported late
@@ -128,7 +128,8 @@ class Agent:
         env = self._environment
         needs_user_sync = not initialize_users(env, self._log)
         self._start_server_parts()
-        self._start_metrics()
+        if (server := metrics_server(self._local, self._topology.gate, self._self_check)) is not None:
+            self._threads.start("metrics", HEARTBEAT_S, server.run)
         self._log.info("agent", f"started for {env.member} of {env.instance}", cpu_s=round(time.process_time(), 3))
         config_sync_at: float | None = None
         pause_s = STARTUP_CHECK_S
@@ -144,8 +145,8 @@ class Agent:
             pause_s = FAILURE_CHECK_S if is_settled else STARTUP_CHECK_S
         while not shutdown.wait(FAILURE_CHECK_S):
             pass
-        if not self._threads.failed:
-            self._topology.before_exit()
+        if not self._threads.failed and (mode := self._topology.mode) is not None:
+            mode.before_agent_exit()
         self._threads.stopping.set()
         self._local.monitor.request_poll()
         self._threads.join("leader", LEASE_RELEASE_S)
@@ -173,10 +174,6 @@ class Agent:
 
         return SelfCheck(self._local, self._topology.peers, self._threads, self._topology.mode)
 
-    def _start_metrics(self) -> None:
-        if (server := metrics_server(self._local, self._topology.gate, self._self_check)) is not None:
-            self._threads.start("metrics", HEARTBEAT_S, server.run)
-
     def _start_config_sync(self) -> None:
         from valkeyctl.agent.config.sync import ConfigSync
 
@@ -186,13 +183,16 @@ class Agent:
             self._threads.start("exporter", API_HEARTBEAT_S, exporter.run)
 
     def _needs_api_parts(self) -> bool:
+        """Return whether to import the parts that use the API server.
+
+        They are needed if a start has been held for `LONG_HOLD_S`, or if the server is serving and there may be
+        something to reconcile.
+        """
         held_since, now = self._topology.gate.held_since, time.monotonic()
-        return should_load_api_parts(
-            serving=self._local.monitor.state.serving,
-            held_s=0.0 if held_since is None else now - held_since,
-            has_desired_state=self._environment.desired_state_file.exists(),
-            uptime_s=now - self._created_at,
-        )
+        if held_since is not None and now - held_since > LONG_HOLD_S:
+            return True
+        may_be_formed = self._environment.desired_state_file.exists() or now - self._created_at > NEW_INSTANCE_DELAY_S
+        return self._local.monitor.state.serving and may_be_formed
 
     def _appendonly_differs(self) -> bool:
         """Return whether `appendonly` on the running server differs from the spec.
@@ -260,21 +260,6 @@ def metrics_server(
     except OSError as error:
         log.warning("metrics", f"cannot serve metrics on port {environment.metrics_port}: {error}")
         return None
-
-
-def should_load_api_parts(*, serving: bool, held_s: float, has_desired_state: bool, uptime_s: float) -> bool:
-    """Return whether to import the parts that use the API server.
-
-    They are needed if a start has been held for `LONG_HOLD_S`, or if the server is serving and there may be something
-    to reconcile.
-
-    Args:
-        serving: Whether the local server is serving.
-        held_s: Seconds for which the pending start has been held; 0 if there is none.
-        has_desired_state: Whether the desired state is mounted.
-        uptime_s: Seconds since the agent started.
-    """
-    return held_s > LONG_HOLD_S or (serving and (has_desired_state or uptime_s > NEW_INSTANCE_DELAY_S))
 
 
 def main() -> None:

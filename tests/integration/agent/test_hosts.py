@@ -14,9 +14,9 @@ from tests.integration.components.test_sentinel_names import HostsScript
 from tests.integration.components.test_sentinel_script import HOST, NAME, SentinelPod, wait_until
 from tests.unit.agent.fakes import fake_local, make_environment
 from tests.unit.kube.fake_api import FakeApi
-from valkeyctl.agent import hosts
-from valkeyctl.agent.dns import NO_ADDRESS, DnsCache
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers import hosts
+from valkeyctl.agent.peers.dns import NO_ADDRESS, DnsCache
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Address
 from valkeyctl.kube.api.client import connect

@@ -26,7 +26,7 @@ from tests.integration.components.test_sentinel_script import (
     role,
     wait_until,
 )
-from valkeyctl.agent.dns import NO_ADDRESS
+from valkeyctl.agent.peers.dns import NO_ADDRESS
 from valkeyctl.dataplane.auth.acl import SENTINEL
 
 SCRIPT = Path("valkey_components/scripts/sentinel_names.sh").resolve()

@@ -7,9 +7,10 @@ changes it. The applied hashes are stored on the memory volume, so they survive 
 from __future__ import annotations
 
 import threading
+from dataclasses import replace
 from typing import TypeVar
 
-from valkeyctl.agent.config.users import with_application_users
+from valkeyctl.agent.config.users import AppliedUsers
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import AppliedConfig, read_shared, read_system_secret, replace_file
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_fields
@@ -24,6 +25,7 @@ from valkeyctl.dataplane.auth.acl import (
     render_users,
     server_rules,
 )
+from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX
 from valkeyctl.kube.labels import CLUSTER, FAILOVER
 
 ACL_FILE = "users.acl"
@@ -32,21 +34,23 @@ _REPLAY_FILE = "replaying"
 _file_lock = threading.Lock()
 
 
-def server_users(environment: Environment) -> dict[str, User]:
-    """Return `default` and the system users by name, with the passwords of the `AppliedConfig`. Raises OSError."""
-    applied = AppliedConfig(environment.run)
+def desired_users(environment: Environment) -> dict[str, User]:
+    """Return the built-in users and those of the spec by name. Raises OSError or ValueError.
+
+    `default` and the system users have the passwords of the `AppliedConfig`, also if the spec lists `default`.
+    """
+    applied, stored = AppliedConfig(environment.run), AppliedUsers(environment)
     users = {
         name: User(name, tuple(map(password_hash, applied.passwords(name).accepted)), rules)
         for name, rules in server_rules(cluster=environment.architecture == CLUSTER).items()
     }
-    if hashes := desired_sentinel_hashes(environment):
-        users[SENTINEL] = User(SENTINEL, hashes, SENTINEL_RULES_ON_SERVERS)
+    if sentinel_hashes := desired_sentinel_hashes(environment):
+        users[SENTINEL] = User(SENTINEL, sentinel_hashes, SENTINEL_RULES_ON_SERVERS)
+    hashes = {**stored.hashes, DEFAULT: users[DEFAULT].hashes}
+    users |= {spec.name: spec.to_user(hashes.get(spec.name, ())) for spec in stored.specs}
+    if stored.is_locked:
+        users |= {name: replace(users[name], enabled=False) for name in users if not name.startswith(SYSTEM_PREFIX)}
     return users
-
-
-def desired_users(environment: Environment) -> dict[str, User]:
-    """Return the built-in users and those of the spec by name. Raises OSError or ValueError."""
-    return {user.name: user for user in with_application_users(environment, server_users(environment))}
 
 
 def render_acl_file(environment: Environment) -> str:

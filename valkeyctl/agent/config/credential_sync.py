@@ -14,9 +14,8 @@ from functools import partial
 from valkeyctl.agent.config.passwords import CONFIRM_TIMEOUT_S, list_hashes
 from valkeyctl.agent.config.user_sync import SecretWatches
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.events import PodEvents
 from valkeyctl.agent.files import read_system_secret
-from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.local_member import LocalMember, PodEvents
 from valkeyctl.agent.server.client import MalformedReplyError, connect_authenticated
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.dataplane.auth.acl import OPERATOR, listed_hashes

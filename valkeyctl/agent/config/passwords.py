@@ -150,7 +150,9 @@ class PasswordSync:
             OSError, MalformedReplyError, render.RenderError: The server or its files could not be updated.
         """
         for user in SERVER_USERS:
-            rotation = self._rotation(user)
+            if user not in self._rotations:
+                self._rotations[user] = Rotation(user, self._applied.passwords(user), self, self._local.log)
+            rotation = self._rotations[user]
             current = password if user == DEFAULT else system and system.current(user)
             staged = rotation.applied.staged if system is None else system.staged(user)
             rotation.change(current or rotation.applied.current, staged)
@@ -167,11 +169,6 @@ class PasswordSync:
         if changed:
             link.execute(self._applied.replication_auth_command)
         return changed
-
-    def _rotation(self, user: str) -> Rotation:
-        if user not in self._rotations:
-            self._rotations[user] = Rotation(user, self._applied.passwords(user), self, self._local.log)
-        return self._rotations[user]
 
     def apply(self, user: str, passwords: Passwords) -> bool:
         """Apply a user's passwords, and return whether the server accepted them. Otherwise roll the files back."""

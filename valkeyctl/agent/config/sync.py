@@ -30,12 +30,10 @@ from valkeyctl.agent.config.live import (
     version_of,
 )
 from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
-from valkeyctl.agent.config.render import zone_settings
 from valkeyctl.agent.config.user_sync import UserSync
 from valkeyctl.agent.counters import counters
-from valkeyctl.agent.events import PodEvents
 from valkeyctl.agent.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, VOLUME, AppliedConfig, read_consistent
-from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.local_member import LocalMember, PodEvents
 from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, replication_info
 from valkeyctl.agent.threads import Worker
@@ -217,9 +215,6 @@ class ConfigSync:
         except KubeError as error:
             self._log_once("api", f"cannot watch for configuration changes: {error.problem}", warning=True)
             return []
-        return self._start_watches(self._api)
-
-    def _start_watches(self, api: Api) -> list[ObjectWatch]:
         namespace, instance = self._environment.namespace, self._environment.instance
         objects: list[tuple[str, str, Callable[[dict[str, Any] | None], None]]] = [
             ("configmaps", config_name(instance), self._on_config_map),
@@ -231,7 +226,7 @@ class ConfigSync:
         watches: list[ObjectWatch] = []
         for plural, name, on_change in objects:
             watch = ObjectWatch(
-                api,
+                self._api,
                 path_of("v1", plural, namespace),
                 name,
                 on_change=on_change,
@@ -388,7 +383,7 @@ class ConfigSync:
 
         Any other value on the server is not drift: `pulumi up` sets a new zone before the mount has it.
         """
-        settings = zone_settings(self._environment)
+        settings = render.zone_settings(self._environment)
         if (self._process, settings) == self._zone:
             return
         try:

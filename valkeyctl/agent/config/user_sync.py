@@ -15,8 +15,8 @@ from valkeyctl.agent.config.render import RenderError
 from valkeyctl.agent.config.users import SOURCE, AppliedUsers, parse_users
 from valkeyctl.agent.counters import counters
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.events import PodEvents
 from valkeyctl.agent.files import read_shared
+from valkeyctl.agent.local_member import PodEvents
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, string_reply
 from valkeyctl.dataplane.auth.system_secret import decode_data

@@ -11,14 +11,13 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass, replace
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import USERS, AppliedConfig, read_consistent, read_shared, replace_file
 from valkeyctl.agent.log import Log
-from valkeyctl.dataplane.auth.acl import DEFAULT, User
-from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX, UserSpec
+from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.kube.api.errors import KubeError, SecretMissingError
 from valkeyctl.kube.labels import LOCKOUT_KEY
 from valkeyctl.kube.records.serialization import decode, encode
@@ -82,16 +81,6 @@ class AppliedUsers:
     def write_locked(self, *, locked: bool) -> None:
         """Durably store the value from the API server, which overrides the mount from then on."""
         replace_file(AppliedConfig(self.environment.run).kept / LOCKOUT_KEY, json.dumps(locked).encode(), durable=True)
-
-
-def with_application_users(environment: Environment, built_in: Mapping[str, User]) -> Iterable[User]:
-    """Return the `built_in` users and the stored ones. `default` keeps its passwords. Raises OSError or ValueError."""
-    applied = AppliedUsers(environment)
-    hashes = {**applied.hashes, DEFAULT: built_in[DEFAULT].hashes}
-    users = {**built_in, **{spec.name: spec.to_user(hashes.get(spec.name, ())) for spec in applied.specs}}.values()
-    if applied.is_locked:
-        return [user if user.name.startswith(SYSTEM_PREFIX) else replace(user, enabled=False) for user in users]
-    return users
 
 
 def initialize_users(environment: Environment, log: Log) -> bool:

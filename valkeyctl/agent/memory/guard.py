@@ -8,8 +8,8 @@ from enum import StrEnum
 from valkeyctl.agent.config.live import ConfigSetError
 from valkeyctl.agent.counters import counters
 from valkeyctl.agent.env import THROTTLE_PAUSE_MS
-from valkeyctl.agent.events import PodEvents
 from valkeyctl.agent.files import AppliedConfig
+from valkeyctl.agent.local_member import PodEvents
 from valkeyctl.agent.memory import clients
 from valkeyctl.agent.memory.fragmentation import FragmentationCap
 from valkeyctl.agent.memory.pause import WritePause

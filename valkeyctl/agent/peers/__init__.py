@@ -1,1 +1,1 @@
-"""The peer API, over which the agents of an instance exchange their `MemberStatus`."""
+"""The other members of the instance: their addresses, and the API over which agents exchange their `MemberStatus`."""

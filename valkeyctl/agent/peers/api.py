@@ -25,26 +25,9 @@ from valkeyctl.dataplane.model import Member
 _PURPOSE = b"valkeyctl agents 1"
 
 
-def signing_key(password: bytes, namespace: str, instance: str) -> bytes:
-    """Derive the instance's signing key, which is valid only for the peer API."""
-    return hmac.digest(password, b"\0".join((_PURPOSE, namespace.encode(), instance.encode())), hashlib.sha256)
-
-
 def new_nonce() -> str:
     """Return a random nonce for one request."""
     return os.urandom(16).hex()
-
-
-def signature(key: bytes, *, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> str:
-    """Return the HMAC of a message. `kind` is "request" or "response", so that neither can pass as the other."""
-    # Only the body can contain a newline, so the signed bytes are unambiguous.
-    head = "\n".join((kind, sender, receiver, nonce))
-    return hmac.new(key, head.encode() + b"\n" + body, hashlib.sha256).hexdigest()
-
-
-def _equal(given: str, expected: str) -> bool:
-    """Compare two signatures in constant time."""
-    return hmac.compare_digest(given.encode(), expected.encode())
 
 
 PATH = "/peer/status"
@@ -115,26 +98,25 @@ class PeerApi:
                 return http.Response(405, b"method not allowed: use POST\n", {"Allow": "POST"})
             try:
                 peer_status, nonce = self.verify_request(request)
+                local_status = status_for(peer_status)
             except InvalidMessageError as error:
                 return http.Response(403, f"{error}\n".encode())
-            try:
-                local_status = status_for(peer_status)
             except (OSError, NodeTableError) as error:
                 return http.Response(503, f"cannot read the member's status: {error}\n".encode())
             return self.build_response(peer_status.member, nonce, local_status)
 
         return respond
 
-    def _keys(self) -> tuple[bytes, ...]:
-        env = self.environment
-        return tuple(signing_key(password, env.namespace, env.instance) for password in self.passwords())
-
     def _signatures(self, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> list[str]:
-        """Return one signature per key."""
-        kind = self.topic + kind
-        return [
-            signature(key, kind=kind, sender=sender, receiver=receiver, nonce=nonce, body=body) for key in self._keys()
-        ]
+        """Return one HMAC per password. `kind` is "request" or "response", so that neither can pass as the other.
+
+        The key that is derived from a password is valid only for the peer API of this instance.
+        """
+        scope = b"\0".join((_PURPOSE, self.environment.namespace.encode(), self.environment.instance.encode()))
+        keys = (hmac.digest(password, scope, hashlib.sha256) for password in self.passwords())
+        # Only the body can contain a newline, so the signed bytes are unambiguous.
+        head = "\n".join((self.topic + kind, sender, receiver, nonce))
+        return [hmac.new(key, head.encode() + b"\n" + body, hashlib.sha256).hexdigest() for key in keys]
 
     def _sign(self, kind: str, sender: str, receiver: str, nonce: str, body: bytes) -> str:
         signatures = self._signatures(kind, sender, receiver, nonce, body)
@@ -145,7 +127,7 @@ class PeerApi:
     def _verify(self, kind: str, sender: str, receiver: str, nonce: str, message: http.Request | http.Response) -> None:
         signed = message.headers.get(_SIGNATURE, "").split(" ")[:_MAX_SIGNATURES]
         expected = self._signatures(kind, sender, receiver, nonce, message.body)
-        if not any(_equal(given, valid) for given in signed for valid in expected):
+        if not any(hmac.compare_digest(given.encode(), valid.encode()) for given in signed for valid in expected):
             raise InvalidMessageError("not signed with this instance's key")
 
     def _decode_status(self, body: bytes, sender: str) -> MemberStatus:

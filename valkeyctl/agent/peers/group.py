@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from dataclasses import replace
 
-from valkeyctl.agent.dns import DnsCache
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
 from valkeyctl.agent.peers.desired_state import DesiredStateCache
+from valkeyctl.agent.peers.dns import DnsCache
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.agent.server.state import ServerState, replication_state
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name

@@ -14,8 +14,8 @@ from valkeyctl.agent.env import Environment
 from valkeyctl.agent.server.state import ReplicationServerState, ServerState, replication_state
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
-from valkeyctl.dataplane.info import StillLoadingError
-from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.info import StillLoadingError, listed_replicas
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.replication.model import is_relay
 from valkeyctl.dataplane.view import NodeView, Peer, Role
 
@@ -64,17 +64,12 @@ def check_cluster(environment: Environment, state: ServerState, desired: Collect
     primaries = {environment.member} if node.slots else set[Member]()
     for peer in node.peers.values():
         member = environment.member_of(peer.host)
-        if member is not None and _is_alive(peer):
+        if member is not None and peer.linked and not (peer.failed or peer.suspect or peer.handshake):
             alive.add(member)
         if member is not None and peer.slots:
             primaries.add(member)
     problems = tuple(cluster_problems(node, environment.member_of, desired))
     return HealthResult(problems, frozenset(alive), node.role, frozenset(primaries))
-
-
-def _is_alive(peer: Peer) -> bool:
-    """Return whether the local server is connected to the peer and flags it as neither failing nor in handshake."""
-    return peer.linked and not (peer.failed or peer.suspect or peer.handshake)
 
 
 def cluster_problems(
@@ -170,7 +165,7 @@ def check_replication(
     role = Role.PRIMARY if live.is_primary else Role.REPLICA
     primary = None if has_source else primary
     if role is Role.PRIMARY or (has_source and is_relay(live.upstream)):
-        listed = _listed_replicas(live, member_at)
+        listed = {member: one.online for one in listed_replicas(live.fields) if (member := member_at(one.at.host))}
         alive = {me, *(member for member, online in listed.items() if online)}
         problems = list(_primary_problems(me, listed, desired, primary))
         if has_source and not live.linked:
@@ -184,13 +179,6 @@ def check_replication(
     if live.announced_host != (announced_host or environment.host):
         problems.append("replica-announce-ip is not this member's address")
     return HealthResult((*problems, *other_problems), frozenset(alive), role)
-
-
-def _listed_replicas(live: ReplicationServerState, member_at: Callable[[str], Member | None]) -> dict[Member, bool]:
-    """Return the members that replicate this primary, and whether each is online."""
-    listed = live.view(Endpoint(Member(0, 0), "", "", "")).replicas
-    named = [(member_at(replica.at.host), replica.online) for replica in listed]
-    return {member: online for member, online in named if member is not None}
 
 
 def _primary_problems(

@@ -134,7 +134,15 @@ class Leader:
             self._debouncer.record_attempt(time.monotonic(), settled=False)
             self._changes.write(f"cannot reconcile: {error.problem}", warning=True)
             return
-        self._handle_result(result)
+        now, outcome = time.monotonic(), result.outcome
+        _count(outcome)
+        if outcome is Outcome.LEASE_HELD:
+            self._debouncer.postpone(now, LEASE_RETRY_S)
+            return
+        self._debouncer.record_attempt(now, settled=outcome.settled)
+        if outcome in (Outcome.UNCHANGED, Outcome.HEALED):
+            self._changes.last = ""  # Log a recurrence of the same problem, and each completed reconcile.
+        self._changes.write(str(result), warning=outcome.needs_attention)
 
     def _check_placement(self, worker: Worker) -> None:
         try:
@@ -146,17 +154,6 @@ class Leader:
         if result.outcome in (Outcome.HEALED, Outcome.POSTPONED, Outcome.FAILED):
             _count(result.outcome)
             self._changes.write(str(result), warning=result.outcome.needs_attention)
-
-    def _handle_result(self, result: ReconcileResult) -> None:
-        now, outcome = time.monotonic(), result.outcome
-        _count(outcome)
-        if outcome is Outcome.LEASE_HELD:
-            self._debouncer.postpone(now, LEASE_RETRY_S)
-            return
-        self._debouncer.record_attempt(now, settled=outcome.settled)
-        if outcome in (Outcome.UNCHANGED, Outcome.HEALED):
-            self._changes.last = ""  # Log a recurrence of the same problem, and each completed reconcile.
-        self._changes.write(str(result), warning=outcome.needs_attention)
 
     def _refresh_addresses(self, health: HealthResult) -> None:
         """Look up the addresses of unresponsive peers in the API server, unless the local server is healthy.

@@ -10,8 +10,7 @@ import time
 from contextlib import suppress
 from dataclasses import replace
 
-from valkeyctl.agent.events import PodEvents
-from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.local_member import LocalMember, PodEvents
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError

@@ -128,7 +128,7 @@ def read_disk(folder: Path, member: Member, member_of: MemberNamed, *, appendonl
     """
     table = read_text(folder / NODE_TABLE)
     if not table.strip():
-        return MemberStatus(member, data=_data(folder, Role.PRIMARY, appendonly=appendonly, always=always))
+        return MemberStatus(member, data=read_data(folder, Role.PRIMARY, appendonly=appendonly, always=always))
     try:
         epoch = _current_epoch(table)
         myself, others = node_table(table)
@@ -143,18 +143,20 @@ def read_disk(folder: Path, member: Member, member_of: MemberNamed, *, appendonl
         importing=SlotSet.of(parse.importing(_nodes(table))),
         config_epoch=myself.config_epoch,
         current_epoch=epoch,
-        data=_data(folder, myself.role, appendonly=appendonly, always=always),
+        data=read_data(folder, myself.role, appendonly=appendonly, always=always),
         owners=owners(myself.primary_id, others.values(), member_of),
         shard_replicas=shard_replicas(myself.primary_id or myself.node_id, others.values(), member_of),
     )
 
 
-def read_data(folder: Path, *, appendonly: bool, always: bool) -> DataState:
-    """Return the data that the server of a replication group would load. See `read_disk`. Raises OSError.
+def read_data(folder: Path, role: Role = Role.REPLICA, *, appendonly: bool, always: bool) -> DataState:
+    """Return the data that a server in `role` would load. See `read_disk`. Raises OSError.
 
-    The disk does not record the server's role, so files without keys and without an offset count as no data.
+    In a replication group, the disk does not record the role, so files without keys and an offset count as no data.
     """
-    return _data(folder, Role.REPLICA, appendonly=appendonly, always=always)
+    if not appendonly:
+        return _rdb_data(folder / RDB_FILE, role)
+    return _aof_data(folder / AOF_DIRECTORY, role, DataKind.COMPLETE_AOF if always else DataKind.AOF)
 
 
 def owners(primary_id: str, others: Iterable[Peer], member_of: MemberNamed) -> tuple[SlotOwner, ...]:
@@ -243,19 +245,13 @@ def node_table_as_replica(folder: Path, successor_id: str) -> str:
     return "".join(" ".join(line) + "\n" for line in lines)
 
 
-def _data(folder: Path, role: Role, *, appendonly: bool, always: bool) -> DataState:
-    if not appendonly:
-        return _rdb_data(folder / RDB_FILE, role)
-    return _aof_data(folder / AOF_DIRECTORY, role, DataKind.COMPLETE_AOF if always else DataKind.AOF)
-
-
 def _rdb_data(file: Path, role: Role) -> DataState:
     try:
         header, written_at = _read_rdb_header(file)
     except FileNotFoundError:
         return DataState()
-    if role is Role.REPLICA and _never_synced(header):
-        return DataState()
+    if role is Role.REPLICA and header.empty and header.offset is None:
+        return DataState()  # The server never synced.
     return DataState(DataKind.RDB, header.replication_id, header.offset, written_at)
 
 
@@ -299,11 +295,6 @@ def _is_empty_part(part: Path) -> bool:
     with part.open("rb") as file:
         start = file.read(RDB_HEADER_BYTES)
     return not start or parse_rdb_header(start).empty
-
-
-def _never_synced(header: RdbHeader) -> bool:
-    """Return whether a replica's RDB file is from a server that never synced: no keys and no offset."""
-    return header.empty and header.offset is None
 
 
 def _current_epoch(table: str) -> int:

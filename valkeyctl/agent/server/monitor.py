@@ -185,15 +185,8 @@ class ServerPoller:
         replies = link.execute(*self._query.commands)
         errors = [reply for reply in replies if isinstance(reply, RawErrorReply)]
         if errors:
-            code = errors[0].code
-            phase = (
-                ServerPhase.LOADING
-                if code == "LOADING"
-                else ServerPhase.UNRESPONSIVE
-                if code == "BUSY"
-                else ServerPhase.REJECTING
-            )
-            self._publish_phase(phase, detail=errors[0].text)
+            phases = {"LOADING": ServerPhase.LOADING, "BUSY": ServerPhase.UNRESPONSIVE}
+            self._publish_phase(phases.get(errors[0].code, ServerPhase.REJECTING), detail=errors[0].text)
             return
         state = self._query.read(replace(self._next_state(ServerPhase.SERVING), at=began_at), replies)
         if state.fields.get("loading", "0") != "0" or state.fields.get("async_loading", "0") != "0":
@@ -238,7 +231,7 @@ class ServerPoller:
 def _description(state: ServerState) -> str:
     """Describe the state for the log. The text changes only when the phase, role or readiness does."""
     if not state.serving:
-        return f"the server is {state.phase}{f': {state.detail}' if state.detail else ''}"
+        return state.not_ready_reason
     role = "a replica" if state.is_replica else "a primary"
     return (
         f"the server is {role} and not ready: it {state.not_ready_reason}"

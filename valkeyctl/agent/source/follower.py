@@ -17,7 +17,7 @@ from valkeyctl.agent.server.state import ReplicationServerState, replication_sta
 from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.agent.source.session import SourceSession, may_replicate
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.model import Address, Member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.records.desired_state import SourceConfig, read_desired_state
@@ -151,13 +151,12 @@ class SourceFollower:
         """Point the local server at the relay or at another member, unless it is a primary. Idempotent."""
         address = self._session.relay.address if self._session else self._group.desired.address_of(upstream)
         live = replication_state(self._monitor.state)
-        if live is not None and live.upstream not in (None, address) and may_replicate(self._local, source):
-            self._replicate(address, str(source.address if self._session else upstream))
-
-    def _replicate(self, address: Address, name: str) -> None:
+        if live is None or live.upstream in (None, address) or not may_replicate(self._local, source):
+            return
         with self._local.connect() as link:
             if replication_info(link).is_replica:
                 link.execute(("REPLICAOF", address.host, address.port))
+                name = source.address if self._session else upstream
                 self._log.info(LOG_SOURCE, f"replicating from {name} through {address}")
         self._monitor.request_poll()
 

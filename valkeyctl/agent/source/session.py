@@ -17,7 +17,7 @@ from dataclasses import dataclass, replace
 from valkeyctl.agent.config.live import ConfigSetError, config_get
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.local_member import LocalMember
-from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection
+from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError, ServerConnection
 from valkeyctl.agent.server.state import replication_state
 from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.agent.source import connection
@@ -172,7 +172,7 @@ class SourceSession:
         self._position, self._lock = Position(), threading.Lock()
         self._stored: SourceRecord | None = None
         self._is_usable = False
-        self._link: ServerConnection | None = None
+        self._link = KeptConnection(lambda: connection.connect(local.api(), self._env.namespace, source))
         self._writes: tuple[str | None, ...] = ()
         self._written_at = 0.0
 
@@ -198,21 +198,16 @@ class SourceSession:
     def close(self) -> None:
         """Close the relay and the connection. Idempotent."""
         self.relay.close()
-        if self._link is not None:
-            self._link.close()
+        self._link.close()
 
     def _query(self) -> Mapping[str, str]:
         """Return the source's `INFO` fields. Raises a ValkeyctlError."""
-        if self._link is not None and self._link.is_closed():
-            self._link.close()
-            self._link = None
-        link, self._link = self._link or connection.connect(self._local.api(), self._env.namespace, self.source), None
         with ExitStack() as on_exit:
-            on_exit.callback(link.close)
-            info = connection.read_info(link, self.source)
+            on_exit.callback(self._link.close)
+            info = connection.read_info(self._link.open(), self.source)
             # The address of an instance leads to another server once this one has been demoted.
             if info.get("role") == "master" or not self.source.standby:
-                self._link, _ = link, on_exit.pop_all()
+                on_exit.pop_all()
         # Not the replication offset, which also advances with `PING`, expired keys and the messages of Sentinels.
         writes = (info.get("run_id"), info.get("rdb_changes_since_last_save") or info.get("master_repl_offset"))
         if writes != self._writes:

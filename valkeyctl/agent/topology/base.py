@@ -43,7 +43,3 @@ class AgentTopology(Protocol):
     def start_reconcile(self, threads: Threads) -> None:
         """Import the parts that reconcile through the API server, and start their threads."""
         ...
-
-    def before_exit(self) -> None:
-        """Handle SIGTERM, within seconds, while the agent's threads still run."""
-        ...

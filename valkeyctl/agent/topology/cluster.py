@@ -73,9 +73,6 @@ class ClusterTopology:
         threads.start("busy", 30.0, self._busy.run)
         threads.start("prestop", 30.0, self._pre_stop.run)
 
-    def before_exit(self) -> None:
-        """Do nothing: no peer waits for this agent."""
-
     def start_reconcile(self, threads: Threads) -> None:
         """Import and start the reconcile loop."""
         from valkeyctl.agent.reconcile.leader import ClusterReconcilePolicy, Leader

@@ -8,7 +8,6 @@ import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
-from valkeyctl.agent.dns import write_hosts
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.http import Request, Response, Route
@@ -18,6 +17,7 @@ from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.metrics.promotions import PromotionCounter
 from valkeyctl.agent.peers.api import PeerApi
 from valkeyctl.agent.peers.client import Peers
+from valkeyctl.agent.peers.dns import write_hosts
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.recovery.busy import ReplicationBusyGuard
 from valkeyctl.agent.reporter import ReplicationStatusReporter, StatusReporter
@@ -78,29 +78,24 @@ class ReplicationTopology:
         self.peers = Peers(environment, self._peer_api, self._local_status, log)
         self._group = group = ReplicationGroup(local, self.peers)
         self._status = status = ReplicationStatusReporter(local, group.desired)
-        self._mode = status.mode = mode_type(local, status, group)
+        self.mode = status.mode = mode_type(local, status, group)
         self._source = SourceLoop(local, status, group)
-        self._policy = ReplicationStartPolicy(local, status, group, self._mode)
+        self._policy = ReplicationStartPolicy(local, status, group, self.mode)
         self.gate = StartupGate(local, self._policy)
-        self._pre_stop = PreStop(local, ReplicationShutdown(local, status, self._mode))
-        self._busy = ReplicationBusyGuard(local, status, group, self._mode)
+        self._pre_stop = PreStop(local, ReplicationShutdown(local, status, self.mode))
+        self._busy = ReplicationBusyGuard(local, status, group, self.mode)
         local.monitor.listeners += [
             self.gate.on_poll,
             self._status.record_poll,
             self._busy.on_poll,
             group.on_poll,
-            PromotionCounter(self._mode.primary_silence_s, group).on_poll,
-            self._mode.on_poll,
+            PromotionCounter(self.mode.primary_silence_s, group).on_poll,
+            self.mode.on_poll,
         ]
         if (file := environment.hosts_file) is not None:
             file.touch()
             # A new server must not connect to an outdated address from DNS. A previous agent's may be even older.
             write_hosts(environment, None if file.stat().st_size else {})
-
-    @property
-    def mode(self) -> FailoverMode:
-        """Return the failover mode."""
-        return self._mode
 
     def connect_to_upstream(self) -> ServerConnection:
         """Connect to the primary if it is a member."""
@@ -112,11 +107,11 @@ class ReplicationTopology:
             self._peer_api.path: self._peer_api.route(self._status_for),
             source_report.PATH: self._source.handle_request,
         }
-        return {**own, **self._mode.routes()}
+        return {**own, **self.mode.routes()}
 
     def start(self, threads: Threads) -> None:
         """Start the threads that handle failover, a busy server, the preStop hook, the source and the host names."""
-        self._mode.start(threads)
+        self.mode.start(threads)
         threads.start("busy", 30.0, self._busy.run)
         threads.start("prestop", 30.0, self._pre_stop.run)
         threads.start("source", 120.0, self._source.run)
@@ -125,7 +120,7 @@ class ReplicationTopology:
 
     def _sync_hosts(self, worker: Worker) -> None:
         self.local.await_server_start()
-        from valkeyctl.agent.hosts import HostSync
+        from valkeyctl.agent.peers.hosts import HostSync
 
         HostSync(self.local.with_own_api(), self._group.dns).run(worker)
 
@@ -134,15 +129,11 @@ class ReplicationTopology:
         from valkeyctl.agent.reconcile.leader import Leader, ReplicationReconcilePolicy
         from valkeyctl.agent.reconcile.routing import ClientRouter
 
-        local, group, mode = self.local, self._group, self._mode
+        local, group, mode = self.local, self._group, self.mode
         group.routing = router = ClientRouter(local, group, mode)
         policy = ReplicationReconcilePolicy(local.environment, self._status, group, mode, router)
         threads.start("routing", API_HEARTBEAT_S, router.run)
         threads.start("leader", API_HEARTBEAT_S, Leader(local, self.peers, policy).run)
-
-    def before_exit(self) -> None:
-        """Let the failover mode give up the primary role if the server stops too."""
-        self._mode.before_agent_exit()
 
     def _local_status(self) -> MemberStatus:
         return self._status.current_or_placeholder()

@@ -77,7 +77,7 @@ def decide(
             release_slots=True,
             new_primary_id=new_primary_id,
         )
-    return _decide_from_peers(me, peers, waited_s, _known_replicas(me), timeouts)
+    return _decide_from_peers(me, peers, waited_s, timeouts)
 
 
 def newer_owners(node_id: str, slots: SlotSet, epoch: int, peers: PeerStatuses) -> Iterator[SlotOwner]:
@@ -106,31 +106,23 @@ def is_replica_of(status: MemberStatus, primary_id: str) -> bool:
     return status.role is Role.REPLICA and status.primary_id == primary_id
 
 
-@dataclass(frozen=True)
-class _WaitCause:
-    """A reason to wait for a member that has or may have newer data, and the timeout in seconds."""
-
-    why: str
-    timeout_s: float
-
-
 def _decide_from_peers(
-    me: MemberStatus, peers: PeerStatuses, waited_s: float, replicas: Collection[Member], timeouts: Timeouts
+    me: MemberStatus, peers: PeerStatuses, waited_s: float, timeouts: Timeouts
 ) -> Start | DelayStart:
-    """Decide from the peers' data and node tables. `replicas` are the members whose statuses are required."""
+    """Decide from the peers' data and node tables. The statuses of all known replicas are required."""
     own_data = f"the local data ({_describe(me)})"
     newer = [*_offline_owners(me, peers, timeouts), *_replicas_ahead(me, peers, own_data, timeouts)]
-    silent = sorted(replica for replica in replicas if replica not in peers)
-    unnamed = sum(1 for entry in me.shard_replicas if entry.primary_id == me.node_id and entry.member is None)
+    replicas = [entry.member for entry in me.shard_replicas if entry.primary_id == me.node_id]
+    silent, unnamed = sorted({*filter(None, replicas)} - {me.member, *peers}), replicas.count(None)
     missing = ", ".join([*map(str, silent), *(["a replica with an unknown hostname"] * unnamed)])
     timeout_s = timeouts.with_aof_s if _was_not_failed_over(me, peers) else timeouts.absent_s
     if silent and me.data.kind not in AOF_KINDS:
         timeout_s = max(timeout_s, timeouts.without_aof_s)
-    causes = [*newer, _WaitCause(f"no status yet from {missing}", timeout_s)] if missing else newer
-    if awaited := [entry for entry in causes if waited_s < entry.timeout_s]:
-        return DelayStart("; ".join(entry.why for entry in awaited), max(entry.timeout_s for entry in awaited))
+    causes = [*newer, DelayStart(f"no status yet from {missing}", timeout_s)] if missing else newer
+    if awaited := [entry for entry in causes if waited_s < entry.until_s]:
+        return DelayStart("; ".join(entry.reason for entry in awaited), max(entry.until_s for entry in awaited))
     if newer:
-        late = "; ".join(entry.why for entry in newer)
+        late = "; ".join(entry.reason for entry in newer)
         lost = "either its newer writes or those accepted until it returns will be lost"
         return Start(f"{late}; it did not start or was not promoted within {waited_s:.0f}s: {lost}", warning=True)
     if missing:
@@ -140,33 +132,29 @@ def _decide_from_peers(
     return Start(f"no other member of its shard has newer data than {own_data}")
 
 
-def _offline_owners(me: MemberStatus, peers: PeerStatuses, timeouts: Timeouts) -> Iterator[_WaitCause]:
+def _offline_owners(me: MemberStatus, peers: PeerStatuses, timeouts: Timeouts) -> Iterator[DelayStart]:
     """Yield a reason to wait for each newer slot owner that only stopped or loading servers know about.
 
     Any of those servers announces the new owner once it is serving, so wait for them and for the owner itself.
     """
     known = union(owner.slots for owner in newer_owners(me.node_id, me.slots, me.config_epoch, _running(peers)))
     unresolved = me.slots - known
-    owners = {owner.node_id: owner for owner in newer_owners(me.node_id, unresolved, me.config_epoch, peers)}
-    for node_id, owner in sorted(owners.items()):
-        reporters = [
-            status
-            for _, status in sorted(peers.items())
-            if any(
-                claim.node_id == node_id
-                for claim in newer_owners(me.node_id, unresolved, me.config_epoch, {me.member: status})
-            )
-        ]
+
+    def owners_in(statuses: PeerStatuses) -> dict[str, SlotOwner]:
+        return {owner.node_id: owner for owner in newer_owners(me.node_id, unresolved, me.config_epoch, statuses)}
+
+    for node_id, owner in sorted(owners_in(peers).items()):
+        reporters = [status for _, status in sorted(peers.items()) if node_id in owners_in({status.member: status})]
         timeout_s = max(map(timeouts.wait_s, reporters))
         if all(status.node_id != node_id for status in peers.values()):
             timeout_s = max(timeout_s, timeouts.absent_s)
         sources = ", ".join(f"{status.member} (server {status.server})" for status in reporters)
-        yield _WaitCause(
+        yield DelayStart(
             f"{_names([owner])} owns some of its slots with a newer epoch, known only to {sources}", timeout_s
         )
 
 
-def _replicas_ahead(me: MemberStatus, peers: PeerStatuses, own: str, timeouts: Timeouts) -> Iterator[_WaitCause]:
+def _replicas_ahead(me: MemberStatus, peers: PeerStatuses, own: str, timeouts: Timeouts) -> Iterator[DelayStart]:
     """Yield a reason to wait for each replica that has newer data. An unresponsive server may have some too."""
     replicas = [status for status in peers.values() if is_replica_of(status, me.node_id)]
     ranking = CandidateRanking(replicas)
@@ -177,7 +165,7 @@ def _replicas_ahead(me: MemberStatus, peers: PeerStatuses, own: str, timeouts: T
             what = "has unknown data, which may be newer"
         else:
             what = f"has data ({_describe(status)}) that is newer"
-        yield _WaitCause(f"{status.member} (server {status.server}) {what} than {own}", timeouts.wait_s(status))
+        yield DelayStart(f"{status.member} (server {status.server}) {what} than {own}", timeouts.wait_s(status))
 
 
 def _running(peers: PeerStatuses) -> PeerStatuses:
@@ -201,16 +189,6 @@ def _was_not_failed_over(me: MemberStatus, peers: PeerStatuses) -> bool:
     answered = sum(1 for status in peers.values() if status.node_id in voters and status.server is ProcessState.UP)
     majority = len(voters) // 2 + 1
     return answered > len(voters) - majority
-
-
-def _known_replicas(me: MemberStatus) -> set[Member]:
-    """Return the members that were last known as this node's replicas and may have a copy of its data."""
-    followed = {
-        follower.member
-        for follower in me.shard_replicas
-        if follower.primary_id == me.node_id and follower.member is not None
-    }
-    return followed - {me.member}
 
 
 def _describe(status: MemberStatus) -> str:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import closing
 from dataclasses import replace
 
 from valkeyctl.agent.failover.lease import rules
@@ -35,6 +36,7 @@ from valkeyctl.agent.failover.lease.state import (
 )
 from valkeyctl.agent.failover.switchover import MAX_FOLLOWER_LAG_S, drive_switchover
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.member_status import LeaseSection
 from valkeyctl.agent.peers.client import RecentStatusCache
 from valkeyctl.agent.peers.group import ReplicationGroup
@@ -99,7 +101,7 @@ class LeaseController(Routing):
         self._upstream_io_at = clock.now()
         self._acked_at: dict[Member, float] = {}
         self._offsets = ReplicaOffsets()
-        self._last_message = ""
+        self._changes = ChangeLog(local.log, SOURCE)
 
     def run_pass(self) -> bool:
         """Run one pass: observe, decide and act. Return whether an action or a switchover is in progress."""
@@ -313,15 +315,10 @@ class LeaseController(Routing):
         if upstream is None or upstream == self.me.member or upstream in peers:
             return {}
         try:
-            link = self._peers.connect_to(upstream, PROBE_TIMEOUT_S)
+            with closing(self._peers.connect_to(upstream, PROBE_TIMEOUT_S)) as link:
+                info = info_fields(link.execute(INFO)[0])
         except (OSError, MalformedReplyError):
             return {}
-        try:
-            info = info_fields(link.execute(INFO)[0])
-        except (OSError, MalformedReplyError):
-            return {}
-        finally:
-            link.close()
         return {upstream: LeaseSection(upstream, "", phase=str(ServerPhase.SERVING), info=shared_info(info))}
 
     def handle_peer_status(self, request: LeaseSection) -> LeaseSection:
@@ -451,18 +448,14 @@ class LeaseController(Routing):
         granted = [statuses[member].failsafe_granted_s if member in statuses else 0.0 for member in others]
         shortest_s = min(granted, default=self.timing.failsafe_s)
         if shortest_s > KILL_MARGIN_S:
-            self._extend(requested_at + shortest_s - KILL_MARGIN_S)
+            with self.fence.lock:
+                if self.fence.until is not None:  # The fence may have been disarmed in the meantime.
+                    self.fence.arm(requested_at + shortest_s - KILL_MARGIN_S)
             return
         silent = ", ".join(
             str(peer) for peer in sorted(others) if peer not in statuses or statuses[peer].failsafe_granted_s <= 0
         )
         self._log.warning(SOURCE, f"cannot renew the Lease, and failsafe mode lacks the consent of {silent}")
-
-    def _extend(self, until: float) -> None:
-        """Extend the deadline, unless the fence was disarmed in the meantime."""
-        with self.fence.lock:
-            if self.fence.until is not None:
-                self.fence.arm(until)
 
     def _switch_over(self, to: Member) -> None:
         state = self._monitor.refresh(POLL_TIMEOUT_S)
@@ -489,14 +482,8 @@ class LeaseController(Routing):
 
     def _log_action(self, action: Action) -> None:
         """Log an action or the reason for waiting, unless it repeats the previous message."""
-        text = describe(action)
-        if text is not None and text != self._last_message:
-            self._last_message = text
-            if text:
-                # Writes that a demoted primary has not replicated yet are discarded by its next sync.
-                demotes = (
-                    isinstance(action, DemoteSelf)
-                    and self._monitor.state.serving
-                    and not self._monitor.state.is_replica
-                )
-                (self._log.warning if demotes else self._log.info)(SOURCE, text)
+        if text := describe(action):
+            # Writes that a demoted primary has not replicated yet are discarded by its next sync.
+            self._changes.write(text, warning=isinstance(action, DemoteSelf) and self._monitor.state.is_primary)
+        elif text is not None:
+            self._changes.last = ""

@@ -7,8 +7,8 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable, Generator, Iterable
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -18,7 +18,6 @@ from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import (
     Command,
     MalformedReplyError,
-    RawErrorReply,
     ServerConnection,
     ServerLink,
     info_fields,
@@ -234,6 +233,8 @@ def _read(path: Path) -> dict[str, Any]:
 
 INFO_REPLICATION: Command = ("INFO", "replication")
 INFO_SERVER: Command = ("INFO", "server")
+_LINK_ERRORS = (OSError, MalformedReplyError, ValkeyctlError)
+"""The errors that end a role change silently. The server monitor reports them."""
 
 
 class FencedServer:
@@ -253,14 +254,9 @@ class FencedServer:
         only the process that this deadline covers, never a restarted one. If no reply arrives, the command may still
         run later, so the run ID is recorded and `demote` leaves the fence armed for that process.
         """
-        with self._connection() as link, self._fence.lock:
+        with suppress(*_LINK_ERRORS), closing(self._local.connect()) as link, self._fence.lock:
             until = self._fence.until
-            if (
-                link is None
-                or until is None
-                or until - DEMOTE_MARGIN_S - self._clock.now() < MIN_REMAINING_S
-                or not allowed()
-            ):
+            if until is None or until - DEMOTE_MARGIN_S - self._clock.now() < MIN_REMAINING_S or not allowed():
                 return False
             self._unconfirmed_run_id = _run_id(link)
             info = link.execute(("REPLICAOF", "NO", "ONE"), INFO_REPLICATION)[1]
@@ -276,9 +272,7 @@ class FencedServer:
         A replica in the last phase of a user's `FAILOVER` may become a primary again. This then returns False with the
         fence still armed, and the server either settles soon or is killed at the deadline.
         """
-        with self._connection() as link, self._fence.lock:
-            if link is None:
-                return False
+        with suppress(*_LINK_ERRORS), closing(self._local.connect()) as link, self._fence.lock:
             if self._fence.until is not None:
                 # A suspended agent may still send the `REPLICAOF NO ONE` of its switchover over an open connection.
                 environment = self._local.environment
@@ -294,33 +288,11 @@ class FencedServer:
             return True
         return False
 
-    def follow(self, to: Address) -> bool:
-        """Point the local replica at `to` and return whether it accepted. Does nothing to a primary."""
-        with self._connection() as link, self._fence.lock:
-            if link is None:
-                return False
-            if not replication_info(link).is_settled_replica:
-                return False
-            reply = link.execute(("REPLICAOF", to.host, to.port))[0]
-            return not isinstance(reply, RawErrorReply)
-        return False
-
-    @contextmanager
-    def _connection(self) -> Generator[ServerConnection | None]:
-        """Yield a connection, or None if connecting fails.
-
-        A connection error ends the `with` block silently; the server monitor reports it.
-        """
-        try:
-            link = self._local.connect()
-        except (OSError, MalformedReplyError):
-            yield None
-            return
-        try:
-            with suppress(OSError, MalformedReplyError, ValkeyctlError):
-                yield link
-        finally:
-            link.close()
+    def follow(self, to: Address) -> None:
+        """Point the local replica at `to`. Does nothing to a primary."""
+        with suppress(*_LINK_ERRORS), closing(self._local.connect()) as link, self._fence.lock:
+            if replication_info(link).is_settled_replica:
+                link.execute(("REPLICAOF", to.host, to.port))
 
 
 def _run_id(link: ServerConnection) -> str:

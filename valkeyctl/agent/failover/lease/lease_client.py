@@ -71,6 +71,7 @@ class LeaseClient:
         """Set after each change of the attributes. The HA loop waits for it, and clears it."""
         self._local, self._env, self._log, self._now = local, local.environment, local.log, clock.now
         self._api: Api | None = None
+        self._path = primary_lease_path(self._env.namespace, self._env.instance)
         self._lock = threading.RLock()
         self._work = threading.Event()
         self._pending: LeaseWrite | None = None
@@ -98,10 +99,6 @@ class LeaseClient:
     def api_reachable(self) -> bool:
         """Return whether the API server responded recently."""
         return self._now() - self.last_response_at < self._max_gap_s
-
-    @property
-    def _path(self) -> str:
-        return primary_lease_path(self._env.namespace, self._env.instance)
 
     @property
     def _max_gap_s(self) -> float:

@@ -60,12 +60,11 @@ class LeaseFailover(FailoverMode):
             local, reporter, group, self._peers, self._lease_client, persisted=persisted, clock=clock
         )
         self._wake = self._lease_client.changed
-        self._notified_primary: Member | None = None
         self._role: tuple[ServerPhase, bool, bool] | None = None
 
     def routes(self) -> Mapping[str, http.Route]:
         """Return the route on which the peers exchange their Lease statuses."""
-        return {PATH: self._handle_peer_request}
+        return {PATH: self._peers.api.route(self._status_for)}
 
     def on_poll(self, state: ServerState) -> None:
         """Wake the HA loop if the server's phase, role or replication link changed."""
@@ -73,12 +72,6 @@ class LeaseFailover(FailoverMode):
         if role != self._role:
             self._role = role
             self._wake.set()
-
-    @property
-    def holder(self) -> Member | None:
-        """Return the holder as last read, even if the Lease has expired; None if there is none or it is unknown."""
-        cached = self._lease_client.observed
-        return cached.lease.holder.member if cached is not None and cached.lease.holder is not None else None
 
     @property
     def is_primary(self) -> bool:
@@ -116,10 +109,11 @@ class LeaseFailover(FailoverMode):
         del me, peers, waited_s
         self._controller.shutting_down = False
         self._controller.fence.disarm()
-        holder = self.holder
-        if holder is None or holder == self._env.member:
+        cached = self._lease_client.observed
+        holder = None if cached is None else cached.lease.holder  # As last read, even if the Lease has expired.
+        if holder is None or holder.member == self._env.member:
             return StartAs("the Lease determines the primary")
-        return StartAs(f"{holder} holds the Lease", replica_of=holder)
+        return StartAs(f"{holder.member} holds the Lease", replica_of=holder.member)
 
     def switch_over(self, deadline: float) -> str:
         """Switch over before the server stops, wait for the result, and return it as a log message.
@@ -198,31 +192,23 @@ class LeaseFailover(FailoverMode):
             run(worker)
 
     def _run(self, worker: Worker) -> None:
+        notified_primary = None
         while worker.keep_running():
             self._peers.wanted = self._controller.others
             busy = self._controller.run_pass()
-            self._notify_primary_change()
+            if self.primary != notified_primary:
+                notified_primary = self.primary
+                self._monitor.request_poll()  # The next poll updates the EndpointSlices and the role labels.
             self._wake.wait(BUSY_INTERVAL_S if busy else IDLE_INTERVAL_S)
             self._wake.clear()
 
-    def _handle_peer_request(self, request: http.Request) -> http.Response:
+    def _status_for(self, peer: MemberStatus) -> MemberStatus:
         """Handle a peer's status request, which may also request a failsafe grant."""
-        if request.method != "POST":
-            return http.Response(405, b"method not allowed\n", {"Allow": "POST"})
-        try:
-            peer, nonce = self._peers.api.verify_request(request)
-        except InvalidMessageError as error:
-            return http.Response(403, f"{error}\n".encode())
         if peer.lease is None:
-            return http.Response(400, b"the status has no Lease section\n")
+            raise InvalidMessageError("the status has no Lease section")
         own = self._controller.handle_peer_status(peer.lease)
-        return self._peers.api.build_response(peer.member, nonce, MemberStatus(own.member, lease=own))
+        return MemberStatus(own.member, lease=own)
 
     def _enforce_deadline(self, worker: Worker) -> None:
         while worker.keep_running(self._controller.enforce_deadline()):
             pass
-
-    def _notify_primary_change(self) -> None:
-        if self.primary != self._notified_primary:
-            self._notified_primary = self.primary
-            self._monitor.request_poll()  # The next poll updates the EndpointSlices and the role labels.

@@ -123,10 +123,8 @@ def _upstream_may_have_retired(state: LeaseState, lease: PrimaryLease) -> bool:
 def as_primary(state: LeaseState) -> Action:
     """Return the next action for a member whose server is a primary."""
     lease = state.lease
-    if lease is None:
+    if lease is None or state.holds:
         # A restarted agent that cannot read the Lease continues as the holder for as long as failsafe mode allows.
-        return renew(state)
-    if state.holds:
         return renew(state)
     if lease.holder is None:
         return _adopt(state)

@@ -11,8 +11,8 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from valkeyctl.agent.dns import DnsCache
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.peers.dns import DnsCache
 from valkeyctl.agent.server.client import (
     Command,
     MalformedReplyError,
@@ -170,7 +170,7 @@ def connect(
     at: Address, passwords: Sequence[bytes], addresses: SentinelAddresses, timeout_s: float = QUERY_TIMEOUT_S
 ) -> ServerConnection:
     """Connect to a Sentinel as `OPERATOR`. Raises MalformedReplyError or OSError (PermissionError if `AUTH` fails)."""
-    where = (addresses.dns.address_of(at.host), at.port)
+    where = (addresses.dns.cached(at.host) or addresses.dns.resolve(at.host), at.port)
     return connect_authenticated(*where, passwords, timeout_s, tls=addresses.secure(at.host))
 
 

@@ -222,7 +222,7 @@ class SentinelMode(FailoverMode):
         quorum = self._query_if_due(STEADY_POLL_S if steady else REPLY_FRESH_S if settled else FAST_POLL_S)
         if quorum is not None:
             if settled:
-                self._check(quorum)
+                self.problems = tuple(self._find_problems(quorum)) or tuple(self._find_misdirected(quorum))
             self._demote_if_replaced(quorum)
         self._is_successor = not settled and self._succeeds_exited_primary(self.sentinels.quorum)
         if not settled and self.primary == self._env.member:
@@ -279,9 +279,7 @@ class SentinelMode(FailoverMode):
         reported = self.sentinels.reported_primary(quorum)
         # The target of a switchover from this server may be lost together with its agent.
         self._abort_if_stuck(quorum, stuck=reported == env.member and quorum.selected_is_down)
-        if not quorum.has_majority or quorum.failing_over:
-            return
-        if reported is None or upstream is None:
+        if not quorum.has_majority or quorum.failing_over or reported is None or upstream is None:
             return
         if reported != env.member:
             if self._desired.member_at(upstream.host) != reported and self._announces_own_address(server):
@@ -365,9 +363,6 @@ class SentinelMode(FailoverMode):
         statuses = self._group.peer_statuses()
         current = self.sentinels.startup_state(self._reporter.current_or_placeholder(), statuses, waited_s, quorum)
         return current, replace(current, peers=self._recent.with_cached(statuses))
-
-    def _check(self, quorum: SentinelQuorum) -> None:
-        self.problems = tuple(self._find_problems(quorum)) or tuple(self._find_misdirected(quorum))
 
     def _find_problems(self, quorum: SentinelQuorum) -> Iterator[str]:
         env, desired = self._env, self._desired.current

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import replace
 
-from valkeyctl.agent.dns import DnsCache
 from valkeyctl.agent.failover.base import FailoverMode
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.dns import DnsCache
 from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
@@ -29,11 +31,8 @@ class SentinelReconciler:
 
     def observe(self, state: DesiredState, servers: Mapping[Member, Endpoint]) -> SentinelReport:
         """Observe the Sentinels without changing anything."""
-        sentinels = _desired_sentinels(state)
-        spec = self._spec(state, sentinels)
-        view = observe_sentinels(
-            spec, _resolve_sentinels(sentinels, self._dns), servers, self._sentinel_dialer(), self._server_dialer()
-        )
+        spec = self._spec(state)
+        view = observe_sentinels(spec, self._resolve(state), servers, *self._dialers())
         return report_sentinels(spec, view)
 
     def reconcile(
@@ -57,14 +56,12 @@ class SentinelReconciler:
 
         Raises as `dataplane.sentinel.apply.reconcile_sentinels`.
         """
-        sentinels = _desired_sentinels(state)
-        spec = self._spec(state, sentinels, primary, wanted)
+        spec = self._spec(state, primary, wanted)
         view = reconcile_sentinels(
             spec,
-            lambda: _resolve_sentinels(sentinels, self._dns),
+            lambda: self._resolve(state),
             servers,
-            self._sentinel_dialer(),
-            self._server_dialer(),
+            *self._dialers(),
             deadline_s=deadline_s,
             operation=operation,
             monitor_as=Credentials(user=SENTINEL, password=self._sentinel_password(SENTINEL)),
@@ -72,14 +69,8 @@ class SentinelReconciler:
         )
         return report_sentinels(spec, view)
 
-    def _spec(
-        self,
-        state: DesiredState,
-        sentinels: SentinelConfig,
-        primary: Member | None = None,
-        wanted: Member | None = None,
-    ) -> SentinelSpec:
-        primary = self._mode.primary or primary
+    def _spec(self, state: DesiredState, primary: Member | None = None, wanted: Member | None = None) -> SentinelSpec:
+        sentinels, primary = _desired_sentinels(state), self._mode.primary or primary
         by_name = {member: Address(self._env.host_of(member), state.port) for member in state.members}
         return SentinelSpec(
             sentinels.name,
@@ -98,28 +89,22 @@ class SentinelReconciler:
     def _sentinel_password(self, user: str) -> str:
         return (self._env.sentinel_secret / user).read_bytes().decode()
 
-    def _sentinel_dialer(self) -> DirectDialer:
-        password = self._sentinel_password(OPERATOR)
-        return DirectDialer(Credentials(OPERATOR, password, mounted_certificates(self._env)))
+    def _dialers(self) -> tuple[DirectDialer, DirectDialer]:
+        """Return the dialers of the Sentinels and of the servers."""
+        credentials = Credentials(OPERATOR, self._sentinel_password(OPERATOR), mounted_certificates(self._env))
+        return DirectDialer(credentials), DirectDialer(replace(credentials, password=self._local.password().decode()))
 
-    def _server_dialer(self) -> DirectDialer:
-        return DirectDialer(Credentials(OPERATOR, self._local.password().decode(), mounted_certificates(self._env)))
+    def _resolve(self, state: DesiredState) -> dict[Member, Endpoint]:
+        """Resolve the Sentinels' host names to endpoints. Names that do not resolve are omitted."""
+        endpoints: dict[Member, Endpoint] = {}
+        for ordinal, at in enumerate(_desired_sentinels(state).addresses):
+            member, pod = sentinel(ordinal), at.host.partition(".")[0]
+            with suppress(OSError):
+                endpoints[member] = Endpoint(member, pod, at.host, self._dns.resolve(at.host), at.port)
+        return endpoints
 
 
 def _desired_sentinels(state: DesiredState) -> SentinelConfig:
     if state.sentinel_config is None:
         raise ValkeyctlError("the desired state lists no Sentinels", remedy="Run `pulumi up` to publish it again.")
     return state.sentinel_config
-
-
-def _resolve_sentinels(sentinels: SentinelConfig, dns: DnsCache) -> dict[Member, Endpoint]:
-    """Resolve the Sentinels' host names to endpoints. Names that do not resolve are omitted."""
-    endpoints: dict[Member, Endpoint] = {}
-    for ordinal, announced in enumerate(sentinels.addresses):
-        try:
-            address = dns.resolve(announced.host)
-        except OSError:
-            continue
-        member = sentinel(ordinal)
-        endpoints[member] = Endpoint(member, announced.host.partition(".")[0], announced.host, address, announced.port)
-    return endpoints

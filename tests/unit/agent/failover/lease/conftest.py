@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import closing
 
 import pytest
 
-from tests.unit.agent.failover.lease.world import World
+from tests.unit.agent.failover.lease.world import World, simulated
 
 
 @pytest.fixture
 def world() -> Iterator[World]:
     """Yield a healthy group. Whatever the test does to it, writes must resume afterward."""
-    with closing(World(3)) as world:
-        world.run(5.0)
+    with simulated(3) as world:
         assert world.settled(), world.logs()
         yield world
-        world.assert_writes_resume()

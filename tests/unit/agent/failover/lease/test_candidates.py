@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from collections.abc import Generator
+from contextlib import contextmanager
 from dataclasses import replace
 
 import pytest
 
-from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
+from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World, simulated
 from valkeyctl.kube.leases.primary import DATA_LOSS_ANNOTATION, HolderIdentity, parse_primary_lease, with_holder
 
 
@@ -48,7 +49,7 @@ def test_no_failover_from_dead_holder_with_failover_disabled(world: World) -> No
 @pytest.mark.parametrize("persistent", [False, True])
 def test_sole_candidate_restarting_empty_passes_lease_to_replica(*, persistent: bool) -> None:
     """A change of failover mode starts, the holder's node is lost, and the change is reverted."""
-    with closing(sole_candidate_world(persistent=persistent)) as world:
+    with sole_candidate_world(persistent=persistent) as world:
         copied = set(world.servers[TWO].log)
         world.lose_node(ZERO)
         world.disks.pop(ZERO, None)
@@ -58,13 +59,11 @@ def test_sole_candidate_restarting_empty_passes_lease_to_replica(*, persistent: 
         world.run(10.0)
         assert world.settled(), world.logs()
         assert copied <= set(world.servers[world.primary].log)
-        world.assert_writes_resume()
 
 
 def test_departing_member_with_newest_data_gets_lease() -> None:
     """The departing member is no longer a candidate, so it then switches over."""
-    with closing(World(3)) as world:
-        world.run(5.0)
+    with simulated(3) as world:
         world.cuts |= {frozenset((ZERO, ONE)), frozenset((ONE, TWO))}
         world.run(5.0)
         copied = set(world.servers[TWO].log)
@@ -74,24 +73,22 @@ def test_departing_member_with_newest_data_gets_lease() -> None:
         world.run(4 * DURATION_S)
         assert world.primary in (ZERO, ONE), world.logs()
         assert copied <= set(world.servers[world.primary].log)
-        world.assert_writes_resume()
 
 
 def test_accepting_data_loss_does_not_replace_live_sole_candidate() -> None:
     """A sole candidate has no write deadline and may be alive. The simulation raises on two primaries."""
-    with closing(sole_candidate_world()) as world:
+    with sole_candidate_world() as world:
         world.cut_off(ZERO)
         world.cut_from_api.add(ZERO)
         world.pods[ONE].lease_failover_disabled = world.pods[TWO].lease_failover_disabled = False
         world.annotate(DATA_LOSS_ANNOTATION, ZERO)
         world.run(10 * DURATION_S)
         assert world.primary == ZERO, world.logs()
-        world.assert_writes_resume()
 
 
 def test_lost_sole_candidate_is_replaced_by_assigned_holder() -> None:
     """`pulumi up` does this with `allowDataLoss`, once the holder's Pod is on no node."""
-    with closing(sole_candidate_world()) as world:
+    with sole_candidate_world() as world:
         copied = set(world.servers[TWO].log)
         world.lose_node(ZERO)
         world.pods[ZERO].dead_until = world.pods[ZERO].restart_at = float("inf")
@@ -103,17 +100,16 @@ def test_lost_sole_candidate_is_replaced_by_assigned_holder() -> None:
         world.run(DURATION_S)
         assert world.primary in (ONE, TWO), world.logs()
         assert copied <= set(world.servers[world.primary].log)
-        world.assert_writes_resume()
 
 
-def sole_candidate_world(*, persistent: bool = False) -> World:
-    """Return a group with failover disabled, in which the holder is the only candidate."""
-    world = World(3, persistent=persistent)
-    world.run(5.0)
-    set_failover_disabled(world, failover_disabled=True)
-    world.run(5.0)
-    assert parse_primary_lease(world.lease, "t").candidates == {ZERO}, world.logs()
-    return world
+@contextmanager
+def sole_candidate_world(*, persistent: bool = False) -> Generator[World]:
+    """Yield a group with failover disabled, in which the holder is the only candidate."""
+    with simulated(3, persistent=persistent) as world:
+        set_failover_disabled(world, failover_disabled=True)
+        world.run(5.0)
+        assert parse_primary_lease(world.lease, "t").candidates == {ZERO}, world.logs()
+        yield world
 
 
 def set_failover_disabled(world: World, *, failover_disabled: bool) -> None:

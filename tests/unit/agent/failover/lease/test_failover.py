@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import closing
 
 import pytest
 
-from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
+from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World, simulated
 from valkeyctl.agent.server.client import Command
 from valkeyctl.dataplane.model import Member
 
@@ -43,8 +42,7 @@ def test_failover_follows_the_expiry_of_the_lease(world: World, fault: str) -> N
 @pytest.mark.parametrize("moved", [False, True], ids=["old template", "new template"])
 def test_holder_uses_its_own_duration_during_duration_change(durations: tuple[int, ...], moved: bool) -> None:  # noqa: FBT001
     """A rollout changes the duration Pod by Pod, and the holder is partitioned from all but its clients."""
-    with closing(World(3, durations=durations)) as world:
-        world.run(5.0)
+    with simulated(3, durations=durations) as world:
         if moved:
             world.request_switchover(ONE)
             world.run(8.0)
@@ -54,7 +52,6 @@ def test_holder_uses_its_own_duration_during_duration_change(durations: tuple[in
         world.cuts |= {frozenset((holder, other)) for other in (ZERO, ONE, TWO) if other != holder}
         world.run(max(durations) + 10.0)
         assert world.primary not in (holder, None), world.logs()
-        world.assert_writes_resume()
 
 
 def test_write_deadline_counts_from_before_lease_renewal(world: World) -> None:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import closing
-
 import pytest
 
-from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
+from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World, simulated
 
 
 def test_primary_with_full_disk_switches_over_without_data_loss(world: World) -> None:
@@ -65,8 +63,7 @@ def test_stopping_primary_prefers_replica_with_free_disk(world: World) -> None:
 
 def test_replica_with_full_disk_waits_for_persistent_primary() -> None:
     """The replica would refuse writes, and after a restart it would lack those since its disk filled up."""
-    with closing(World(2, persistent=True)) as world:
-        world.run(5.0)
+    with simulated(2, persistent=True) as world:
         world.fill_disk(ONE)
         world.run(30.0)
         world.kill_server(ZERO)
@@ -79,4 +76,3 @@ def test_replica_with_full_disk_waits_for_persistent_primary() -> None:
         world.run(30.0)
         assert world.settled(), world.logs()
         assert not set(world.acknowledged) - set(world.servers[world.primary or ONE].log)
-        world.assert_writes_resume()

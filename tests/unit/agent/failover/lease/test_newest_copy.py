@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from contextlib import closing
+from collections.abc import Generator
+from contextlib import closing, contextmanager
 
-from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World
+from tests.unit.agent.failover.lease.world import DURATION_S, ONE, TWO, ZERO, World, simulated
 from valkeyctl.kube.leases.primary import DATA_LOSS_ANNOTATION
 
 
@@ -66,31 +67,28 @@ def test_fsynced_aof_wins_over_replicas_missing_last_writes() -> None:
 
 
 def test_long_disconnected_replica_waits_for_primary_disk() -> None:
-    with closing(partitioned_for(600.0)) as world:
+    with partitioned_for(600.0) as world:
         world.run(60.0)
         assert world.primary is None, world.logs()
         world.cuts.clear()
         world.run(30.0)
         assert world.settled(), world.logs()
         assert not set(world.acknowledged) - set(world.servers[ZERO].log)
-        world.assert_writes_resume()
 
 
 def test_briefly_disconnected_replica_is_promoted() -> None:
-    with closing(partitioned_for(20.0)) as world:
+    with partitioned_for(20.0) as world:
         world.run(DURATION_S + 5.0)
         assert world.primary == ONE, world.logs()
-        world.assert_writes_resume()
 
 
 def test_disconnected_replica_is_promoted_if_primary_disk_is_empty() -> None:
-    with closing(partitioned_for(600.0)) as world:
+    with partitioned_for(600.0) as world:
         world.run(30.0)
         del world.disks[ZERO]
         world.cuts.clear()
         world.run(60.0)
         assert world.primary == ONE, world.logs()
-        world.assert_writes_resume()
 
 
 def test_best_replica_without_api_access_is_awaited_for_limited_time(world: World) -> None:
@@ -103,20 +101,18 @@ def test_best_replica_without_api_access_is_awaited_for_limited_time(world: Worl
 
 
 def test_data_loss_annotation_allows_promoting_stale_replica() -> None:
-    with closing(partitioned_for(600.0)) as world:
+    with partitioned_for(600.0) as world:
         world.run(30.0)
         assert world.primary is None, world.logs()
         world.annotate(DATA_LOSS_ANNOTATION, ZERO)
         world.run(DURATION_S + 5.0)
         assert world.primary == ONE, world.logs()
         assert DATA_LOSS_ANNOTATION not in world.lease["metadata"]["annotations"]
-        world.assert_writes_resume()
 
 
 def test_data_loss_annotation_does_not_skip_loading_replica() -> None:
     """This also holds if the loading replica's agent restarts."""
-    with closing(World(3, persistent=True)) as world:
-        world.run(5.0)
+    with simulated(3, persistent=True) as world:
         world.cut_off(ONE)
         world.run(30.0)
         for member in (ZERO, ONE, TWO):
@@ -136,17 +132,15 @@ def test_data_loss_annotation_does_not_skip_loading_replica() -> None:
         world.run(DURATION_S + 10.0)
         assert world.primary == TWO, world.logs()
         assert len(set(world.acknowledged) - set(world.servers[TWO].log)) <= 2, "only in-flight writes are lost"
-        world.assert_writes_resume()
 
 
-def partitioned_for(seconds: float) -> World:
-    """Return two persistent members that were partitioned for `seconds`. The primary is then down for a minute."""
-    world = World(2, persistent=True)
-    world.run(5.0)
-    assert world.settled(), world.logs()
-    world.cuts.add(frozenset((ZERO, ONE)))
-    world.run(seconds)
-    world.pods[ZERO].dead_until = world.now + 60
-    world.kill_server(ZERO)
-    world.pods[ZERO].restart_at = world.now + 60
-    return world
+@contextmanager
+def partitioned_for(seconds: float) -> Generator[World]:
+    """Yield two persistent members that were partitioned for `seconds`. The primary is then down for a minute."""
+    with simulated(2, persistent=True) as world:
+        assert world.settled(), world.logs()
+        world.cut_off(ZERO)
+        world.run(seconds)
+        world.kill_server(ZERO)
+        world.pods[ZERO].restart_at = world.pods[ZERO].dead_until = world.now + 60
+        yield world

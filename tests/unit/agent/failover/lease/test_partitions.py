@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-from contextlib import closing
-
 import pytest
 
-from tests.unit.agent.failover.lease.world import DURATION_S, MAX_LAG_S, ONE, TICK_S, TWO, ZERO, World
+from tests.unit.agent.failover.lease.world import DURATION_S, MAX_LAG_S, ONE, TICK_S, TWO, ZERO, World, simulated
 from valkeyctl.dataplane.model import Member
 
 
@@ -87,8 +85,7 @@ def test_primary_keeps_lease_when_replicas_are_down(world: World) -> None:
     ],
 )
 def test_no_failover_if_other_side_cannot_accept_writes(members: int, min_replicas: int, isolated: set[Member]) -> None:
-    with closing(World(members, min_replicas=min_replicas)) as world:
-        world.run(5.0)
+    with simulated(members, min_replicas=min_replicas) as world:
         transitions = world.transitions
         partition(world, isolated if len(isolated) < members else set())
         if len(isolated) == members:
@@ -96,22 +93,18 @@ def test_no_failover_if_other_side_cannot_accept_writes(members: int, min_replic
                 world.cut_off(member)
         world.run(60.0)
         assert (world.primary, world.transitions) == (ZERO, transitions), world.logs()
-        world.assert_writes_resume()
 
 
 def test_failover_goes_to_side_with_enough_replicas() -> None:
-    with closing(World(5, min_replicas=2)) as world:
-        world.run(5.0)
+    with simulated(5, min_replicas=2) as world:
         partition(world, {ZERO, ONE})
         world.run(40.0)  # simulated agents that query simultaneously miss each other
         assert world.primary in {Member(0, ordinal) for ordinal in (2, 3, 4)}, world.logs()
-        world.assert_writes_resume()
 
 
 def test_long_partitioned_replicas_are_not_promoted() -> None:
     """Promoting them would lose writes that were replicated on the primary's side."""
-    with closing(World(4)) as world:
-        world.run(5.0)
+    with simulated(4) as world:
         partition(world, {ZERO, ONE})
         world.run(20.0)
         world.kill_server(ONE)
@@ -122,7 +115,6 @@ def test_long_partitioned_replicas_are_not_promoted() -> None:
         world.run(20.0)
         assert world.settled(), world.logs()
         assert set(world.acknowledged) <= set(world.servers[ZERO].log)
-        world.assert_writes_resume()
 
 
 def partition(world: World, side: set[Member]) -> None:

@@ -5,12 +5,11 @@ from __future__ import annotations
 from contextlib import closing
 from dataclasses import replace
 
-from tests.unit.agent.failover.lease.world import DURATION_S, ONE, ZERO, World
+from tests.unit.agent.failover.lease.world import DURATION_S, ONE, ZERO, World, simulated
 
 
 def test_single_member_needs_neither_agent_nor_api_server() -> None:
-    with closing(World(1)) as world:
-        world.run(5.0)
+    with simulated(1) as world:
         assert world.primary == ZERO
         world.freeze_agent(ZERO, 30.0)
         world.run(30.0)
@@ -19,13 +18,11 @@ def test_single_member_needs_neither_agent_nor_api_server() -> None:
         world.kill_server(ZERO)
         world.run(10.0)
         assert world.primary == ZERO, world.logs()
-        world.assert_writes_resume()
 
 
 def test_replacement_pod_does_not_wait_for_lease_expiry() -> None:
     """The new Pod has a different holder identity."""
-    with closing(World(1)) as world:
-        world.run(5.0)
+    with simulated(1) as world:
         world.pods[ZERO].controller.switchover_deadline = world.now + 5.0
         world.kill_server(ZERO)
         world.pods[ZERO].restart_at = float("inf")
@@ -34,13 +31,11 @@ def test_replacement_pod_does_not_wait_for_lease_expiry() -> None:
         world.run(3.0 + 2.0)
         assert world.primary == ZERO, world.logs()
         assert world.lease["spec"]["holderIdentity"] == world.pods[ZERO].me.identity("t")
-        world.assert_writes_resume()
 
 
 def test_single_member_resumes_after_releasing_lease_without_api() -> None:
     """A container restart also triggers a switchover, and the API server may be unreachable afterward."""
-    with closing(World(1)) as world:
-        world.run(5.0)
+    with simulated(1) as world:
         world.pods[ZERO].controller.switchover_deadline = world.now + 5.0
         world.kill_server(ZERO)
         world.pods[ZERO].restart_at = world.now + 2.0
@@ -49,7 +44,6 @@ def test_single_member_resumes_after_releasing_lease_without_api() -> None:
         world.cut_from_api.add(ZERO)
         world.run(3.0)
         assert world.primary == ZERO, world.logs()
-        world.assert_writes_resume()
 
 
 def test_adding_replica_enables_fencing_and_failover() -> None:

@@ -12,8 +12,8 @@ import itertools
 import random
 import shutil
 import tempfile
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Generator, Mapping, Sequence
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
@@ -695,6 +695,15 @@ class World:
         return "\n".join(
             f"{member}: {line}" for member, pod in self.pods.items() for line in pod.output.getvalue().splitlines()
         )
+
+
+@contextmanager
+def simulated(members: int, **options: Any) -> Generator[World]:
+    """Yield a `World` that has had the time to form. Whatever happens to it, writes must resume afterward."""
+    with closing(World(members, **options)) as world:
+        world.run(5.0)
+        yield world
+        world.assert_writes_resume()
 
 
 def over_the_wire(status: LeaseSection) -> LeaseSection:

@@ -47,10 +47,6 @@ class DnsCache:
         """Return the cached address of `host`, if any. Never blocks."""
         return self._resolved.get(host)
 
-    def address_of(self, host: str) -> str:
-        """Return the cached address of `host`, blocking on DNS if there is none. Raises OSError."""
-        return self.cached(host) or self.resolve(host)
-
     def refresh(self, host: str) -> None:
         """Resolve `host` again, unless another thread is doing so. Blocks on DNS, and never raises."""
         if host in self._resolving and host not in self.published:

@@ -13,8 +13,8 @@ import time
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 
-from valkeyctl.agent.dns import DnsCache, write_hosts
 from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.peers.dns import DnsCache, write_hosts
 from valkeyctl.agent.server.client import MalformedReplyError, connect_authenticated
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
