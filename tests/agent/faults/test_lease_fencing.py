@@ -66,6 +66,12 @@ def frozen_server(pods: GroupPods) -> Generator[None]:
 
 
 @contextmanager
+def frozen_server_and_agent(pods: GroupPods) -> Generator[None]:
+    with frozen_agent(pods), frozen_server(pods):
+        yield
+
+
+@contextmanager
 def lost_pod(pods: GroupPods) -> Generator[None]:
     pods.kill_pod(FIRST)
     yield
@@ -85,7 +91,14 @@ def isolated_agent(pods: GroupPods) -> Generator[None]:
 
 @pytest.mark.parametrize(
     "fault",
-    [killed_server, frozen_agent, frozen_server, lost_pod, pytest.param(isolated_agent, marks=pytest.mark.core)],
+    [
+        pytest.param(isolated_agent, marks=pytest.mark.core),
+        killed_server,
+        frozen_agent,
+        frozen_server,
+        frozen_server_and_agent,
+        lost_pod,
+    ],
 )
 def test_primary_stops_accepting_writes_before_it_is_replaced(version: str, fault: Callable[[GroupPods], Any]) -> None:
     with written_group(version) as (pods, history), fault(pods):
