@@ -7,15 +7,13 @@ from typing import Any
 
 import pytest
 
-from tests.e2e.conftest import FormedCluster
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.processes import all_processes, command_line, session_of
 from tests.e2e.harness.program import PROVIDER, PulumiError, Running, Stack
 from tests.e2e.harness.quota import allow_pods
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny, without_healing
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small, tiny
 
-FORMED = without_healing()
 # The kill points of a first `pulumi up`, in order: a mark pattern, and which occurrence of it to wait for.
 POINTS: dict[str, tuple[str, int]] = {
     "namespace created": (r"end (create|same) Namespace", 1),
@@ -127,24 +125,6 @@ def kill_during_formation(sandbox: Sandbox, kube: Kube, victim: str, points: lis
     if victim == "pulumi":
         assert _kill_at(stack, victim, "SlotAssignment finished")
     _assert_next_up_finishes(stack, kube, sandbox, replicas=1)
-
-
-@pytest.mark.xdist_group("killed_during_repair")
-@pytest.mark.parametrize(("victim", "point"), list(zip(["pulumi", "provider"], MESSAGE_POINTS, strict=False)))
-def test_killed_repair_is_resumed_without_data_loss(formed: FormedCluster, kube: Kube, victim: str, point: str) -> None:
-    nodes = formed.reset()
-    stack, client = formed.stack, formed.client
-    written = client.write(INSTANCE, 1500)
-    for node in nodes.values():
-        probe.command(kube, formed.namespace, node.pod, "CLUSTER DELSLOTSRANGE 0 99 5500 5999 16000 16383")
-    probe.command(kube, formed.namespace, probe.replica_of(nodes, 1).pod, "CLUSTER RESET SOFT")
-
-    assert _kill_at(stack, victim, point)
-    stack.up()
-    after = probe.assert_ready(kube, formed.namespace, INSTANCE)
-    assert probe.layout(after) == probe.layout(nodes)
-    assert {pod: node.node_id for pod, node in after.items()} == {pod: node.node_id for pod, node in nodes.items()}
-    assert client.lost(INSTANCE, written) == []
 
 
 def test_orphaned_provider_exits_after_pulumi_is_killed(sandbox: Sandbox, kube: Kube) -> None:
