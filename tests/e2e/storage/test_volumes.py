@@ -1,0 +1,120 @@
+"""A cluster with retained volumes: a mistyped StorageClass, lost PVCs and state, stale data, and a new deployment.
+
+The steps share one stack and run in order.
+"""
+
+import pytest
+
+from tests.e2e.harness import pod_processes, probe
+from tests.e2e.harness.cluster import Cluster
+from tests.e2e.harness.deployment import Deployment
+from tests.e2e.harness.kills import nth
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
+from tests.e2e.journeys import steps
+from tests.e2e.journeys.steps import RETAINED_VOLUMES, TIMEOUT_S, assert_refused
+
+pytestmark = pytest.mark.xdist_group("volumes")
+
+
+@pytest.fixture(scope="module")
+def deployment(module_sandbox: Sandbox, kube: Kube) -> Deployment[Cluster]:
+    """Deploy after a first attempt with a mistyped StorageClass. With `protect`, Pulumi can replace nothing."""
+    mistyped = {**RETAINED_VOLUMES, "storageClassName": "mistyped"}
+    stack = module_sandbox.stack(config=tiny(shards=2, persistence=mistyped, protect=True, timeoutSeconds=15))
+    refused = stack.run("up", "--yes", expect=None)
+    assert_refused(refused, "has no StorageClass 'mistyped' (available: ", "to an existing StorageClass")
+    stack.merge(INSTANCE, persistence=RETAINED_VOLUMES, timeoutSeconds=None)
+    stack.up()
+    deployment = Deployment(stack, (Cluster(kube, stack, module_sandbox.client(stack)),))
+    deployment.write(1500)
+    return deployment
+
+
+@pytest.fixture
+def cluster(deployment: Deployment[Cluster]) -> Cluster:
+    return deployment.instances[0]
+
+
+def claims(cluster: Cluster) -> dict[str, str]:
+    """Return the UID of each PVC, by the name of its Pod."""
+    found = cluster.kube.items("persistentvolumeclaims", cluster.stack.namespace)
+    return {claim["metadata"]["name"].removeprefix("data-"): claim["metadata"]["uid"] for claim in found}
+
+
+def node_ids(cluster: Cluster) -> dict[str, str]:
+    return {pod: node.node_id for pod, node in cluster.ready().items()}
+
+
+def test_deleted_pvc_is_recreated_and_resynced(deployment: Deployment[Cluster], cluster: Cluster, kube: Kube) -> None:
+    namespace, lost, before = deployment.stack.namespace, probe.primary_of(cluster.ready(), 0), claims(cluster)
+    with deployment.writing(wait=1):
+        kube.delete("persistentvolumeclaims", namespace, f"data-{lost.pod}")  # This completes once no Pod uses it.
+        kube.delete("pods", namespace, lost.pod)
+        eventually("the PVC is deleted", lambda: claims(cluster).get(lost.pod) != before[lost.pod], timeout_s=TIMEOUT_S)
+        deployment.apply(protect=None)
+    assert node_ids(cluster)[lost.pod] != lost.node_id, "an empty volume yields a new node ID"
+    deployment.assert_nothing_lost()
+
+
+def test_up_after_destroy_waits_for_terminating_pods(
+    deployment: Deployment[Cluster], cluster: Cluster, frozen_processes: list[pod_processes.Process]
+) -> None:
+    stack, before = deployment.stack, node_ids(cluster)
+    frozen_processes += pod_processes.find(stack.namespace, pod_processes.SERVER).values()
+    for server in frozen_processes:
+        server.freeze()
+    stack.destroy()
+    running = stack.start("up", "--yes", "--skip-preview")
+    running.until(nth(r"say Preflight.*terminating objects"))
+    for server in frozen_processes:
+        server.thaw()
+    stack.finish(running)
+    assert node_ids(cluster) == before
+    steps.restart_clients(deployment)
+    deployment.assert_nothing_lost()
+
+
+def test_scale_out_discards_the_stale_data_on_retained_volumes(cluster: Cluster, kube: Kube) -> None:
+    emptied, before, ids = Deployment(cluster.stack, (cluster,)), claims(cluster), node_ids(cluster)
+    emptied.apply(shards=1)
+    probe.command(kube, cluster.stack.namespace, probe.primary_of(cluster.ready(), 0).pod, "FLUSHALL")
+    emptied.write(500)
+    emptied.apply(shards=2)
+    assert claims(cluster) == before
+    assert [pod for pod, node_id in sorted(node_ids(cluster).items()) if node_id != ids[pod]] == sorted(ids)[2:]
+    assert cluster.client.count(INSTANCE) == 500
+    emptied.assert_nothing_lost()
+
+
+def test_new_deployment_without_a_shard_needs_consent(
+    deployment: Deployment[Cluster], cluster: Cluster, kube: Kube
+) -> None:
+    stack = deployment.stack
+    stack.destroy()
+    deployment.change(shards=1)
+    assert_refused(stack.run("preview", expect=None), "Set `shards: 2`")
+    for ordinal in range(2):
+        kube.delete("persistentvolumeclaims", stack.namespace, f"data-{INSTANCE}-s1-{ordinal}")
+    deployment.change(shards=2)
+    assert_refused(stack.up(expect=None), "allowDataLoss")
+    deployment.apply(allowDataLoss=True, persistence={**RETAINED_VOLUMES, "reclaimPolicy": "Delete"})
+    cluster.ready()
+
+
+def test_scale_in_deletes_volumes_that_are_not_retained(deployment: Deployment[Cluster], cluster: Cluster) -> None:
+    deployment.apply(shards=1, allowDataLoss=None)
+    eventually("the shard's PVCs are deleted", lambda: claims(cluster).keys() == cluster.pods().keys(), timeout_s=60)
+    assert len(claims(cluster)) == 2
+
+
+def test_stack_with_lost_state_adopts_the_instance(
+    deployment: Deployment[Cluster], cluster: Cluster, module_sandbox: Sandbox
+) -> None:
+    def objects() -> dict[str, str]:
+        return steps.object_uids(cluster.kube, cluster.stack.namespace, "secrets", "persistentvolumeclaims")
+
+    before, processes = objects(), steps.process_ids(deployment)
+    module_sandbox.stack(config=deployment.stack.spec(INSTANCE)).up()
+    cluster.ready()
+    assert (objects(), steps.process_ids(deployment)) == (before, processes)
