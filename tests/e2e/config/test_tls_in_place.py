@@ -13,9 +13,10 @@ from tests.e2e.harness.client import Client, sentinels, service
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox, tiny
-from tests.e2e.storage.test_pause import PAUSE_TIMEOUT_S, VOLUMES
 
 pytestmark = pytest.mark.timeout(900)
+PAUSE_TIMEOUT_S = 300
+VOLUMES = {"persistence": {"size": "64Mi"}}
 CONSENT = {"allowDowntime": True}
 TLS = {"networking": {"tls": {"certificate": {"secretName": SECRET}}}}
 SPECS = {
