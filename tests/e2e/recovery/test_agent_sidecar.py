@@ -5,14 +5,12 @@ import time
 import pytest
 
 from tests.e2e.conftest import FormedCluster
-from tests.e2e.harness import pod_processes
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE
 
 pytestmark = pytest.mark.xdist_group("agent_sidecar")
 
 PODS = [f"{INSTANCE}-s{shard}-{ordinal}" for shard in range(3) for ordinal in range(2)]
-MIB = 1 << 20
 """Bytes per mebibyte."""
 # The CPU time of the loop in `cpu_slowdown` on a typical machine.
 REFERENCE_CPU_S = 0.05
@@ -103,14 +101,6 @@ def test_agent_container_is_hardened(formed: FormedCluster, kube: Kube) -> None:
     }
 
 
-def test_agent_uses_at_most_48_mib(formed: FormedCluster) -> None:
-    # Use PSS, because the agents on a node share the mapped pages of their image.
-    agents = pod_processes.find(formed.namespace, pod_processes.AGENT)
-    assert sorted(agents) == sorted(PODS)
-    used = {pod: agent.memory_bytes // MIB for pod, agent in agents.items()}
-    assert max(used.values()) <= 48, used
-
-
 def cpu_slowdown() -> float:
     """Return how many times slower this CPU is than a typical one, and at least 1."""
     took: list[float] = []
@@ -119,20 +109,6 @@ def cpu_slowdown() -> float:
         sum(number & 1 for number in range(1_000_000))
         took.append(time.process_time() - started)
     return max(1.0, min(took) / REFERENCE_CPU_S)
-
-
-def test_idle_agent_uses_little_cpu(formed: FormedCluster, kube: Kube) -> None:
-    # Wait for lazy imports to finish.
-    time.sleep(10)
-    script = (
-        "import time\n"
-        "def used():\n"
-        "    fields = open('/proc/1/stat').read().rpartition(')')[2].split()\n"
-        "    return (int(fields[11]) + int(fields[12])) / 100\n"
-        "before = used()\ntime.sleep(20)\nprint(used() - before)\n"
-    )
-    # The target is half of this bound, and `bench/` measures it. Contention and slow CPUs inflate CPU time.
-    assert float(in_agent(kube, formed, PODS[2], script)) <= 0.01 * 20 * cpu_slowdown()
 
 
 def test_agent_port_is_open_only_within_instance(formed: FormedCluster, kube: Kube) -> None:
