@@ -5,8 +5,6 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-import pytest
-
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.processes import all_processes, command_line, session_of
@@ -42,8 +40,6 @@ POINTS_BY_VICTIM = {
     "pulumi": BEFORE_FORMATION,
     "provider": BEFORE_FORMATION[BEFORE_FORMATION.index("Preflight started") :],
 }
-MESSAGE_POINTS = [point for point in POINTS if point.startswith("SlotAssignment message")]
-DURING_FORMATION = ["SlotAssignment started", *MESSAGE_POINTS]
 
 
 def _nth(pattern: str, number: int) -> Callable[[str], bool]:
@@ -93,38 +89,12 @@ def _assert_next_up_finishes(stack: Stack, kube: Kube, sandbox: Sandbox, replica
     assert probe.spread(nodes) == [5461, 5461, 5462]
 
 
-def test_up_resumes_after_pulumi_kills_before_formation(sandbox: Sandbox, kube: Kube) -> None:
-    kill_before_formation(sandbox, kube, "pulumi")
-
-
 def kill_before_formation(sandbox: Sandbox, kube: Kube, victim: str) -> None:
     """Kill one update at each of the victim's points in `POINTS_BY_VICTIM`, then let one finish."""
     stack = sandbox.stack(config=small(replicas=0))
     reached = {point: _kill_at(stack, victim, point) for point in POINTS_BY_VICTIM[victim]}
     assert all(reached.values()), reached
     _assert_next_up_finishes(stack, kube, sandbox, replicas=0)
-
-
-@pytest.mark.parametrize(
-    ("victim", "points"),
-    [
-        pytest.param("provider", DURING_FORMATION[::2], id="provider at points 1, 3, 5"),
-        pytest.param("pulumi", DURING_FORMATION[1::2], id="pulumi at points 2, 4, last"),
-    ],
-)
-def test_up_resumes_after_kills_during_formation(sandbox: Sandbox, kube: Kube, victim: str, points: list[str]) -> None:
-    kill_during_formation(sandbox, kube, victim, points)
-
-
-def kill_during_formation(sandbox: Sandbox, kube: Kube, victim: str, points: list[str]) -> None:
-    """Kill one update at each point in `points`, during cluster formation, then let one finish."""
-    stack = sandbox.stack(config=small())
-    # Completed steps are not repeated, so a later update may finish before it reaches its kill point.
-    reached = [_kill_at(stack, victim, point) for point in points]
-    assert reached[0]
-    if victim == "pulumi":
-        assert _kill_at(stack, victim, "SlotAssignment finished")
-    _assert_next_up_finishes(stack, kube, sandbox, replicas=1)
 
 
 def test_orphaned_provider_exits_after_pulumi_is_killed(sandbox: Sandbox, kube: Kube) -> None:

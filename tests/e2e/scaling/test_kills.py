@@ -1,0 +1,95 @@
+"""SIGKILL of pulumi and of the dynamic provider in turn, at every step of creating, scaling and updating a cluster.
+
+The steps share one stack and run in order. After each series of kills, one update must finish the change.
+"""
+
+from itertools import cycle
+
+import pytest
+
+from tests.e2e.changes.steps import lossless
+from tests.e2e.harness import probe
+from tests.e2e.harness.cluster import Cluster
+from tests.e2e.harness.deployment import Deployment
+from tests.e2e.harness.events import WORK_MESSAGE
+from tests.e2e.harness.kills import PROVIDER, PULUMI, kill_at
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.program import Stack
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox
+from tests.e2e.journeys.steps import config_values
+
+pytestmark = pytest.mark.xdist_group("kills")
+
+MAX_KILLS = 8
+OBJECT = "(Service|ConfigMap|PodDisruptionBudget|NetworkPolicy)"
+#: The kill points of a first update, in order: the victim, a mark pattern, and which occurrence of it to wait for.
+BEFORE_FORMATION = [
+    (PULUMI, r"end create Namespace", 1),
+    (PROVIDER, r"start (create|same) Preflight", 1),
+    (PULUMI, r"end (create|same) Preflight", 1),
+    (PROVIDER, r"end (create|same) Password", 1),
+    (PULUMI, r"end (create|same) SystemPasswords", 1),
+    (PULUMI, rf"end (create|same) {OBJECT}", 3),
+    (PULUMI, r"start (create|same) StatefulSet", 1),
+    (PROVIDER, r"end (create|same) StatefulSet", 3),
+    (PULUMI, r"end (create|same) ShardGuard", 3),
+    (PROVIDER, r"start (create|same) SlotAssignment", 1),
+]
+MORE_MEMORY = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "72Mi"}}
+
+
+def kill_at_each_message(stack: Stack) -> int:
+    """Run `pulumi up` repeatedly, killing each run one SlotAssignment message later. Return the number of kills."""
+    kills, victims = 0, cycle((PULUMI, PROVIDER))
+    while kills < MAX_KILLS and kill_at(stack, WORK_MESSAGE, kills + 1, victim=next(victims)):
+        kills += 1
+    return kills
+
+
+@pytest.fixture(scope="module")
+def stack(module_sandbox: Sandbox) -> Stack:
+    return module_sandbox.stack()
+
+
+@pytest.fixture(scope="module")
+def deployment(module_sandbox: Sandbox, kube: Kube, stack: Stack) -> Deployment[Cluster]:
+    deployment = Deployment(stack, (Cluster(kube, stack, module_sandbox.client(stack)),))
+    deployment.write(1500)
+    return deployment
+
+
+def test_first_up(stack: Stack, kube: Kube) -> None:
+    for victim, pattern, number in BEFORE_FORMATION:
+        assert kill_at(stack, pattern, number, victim=victim), pattern
+    kill_at_each_message(stack)  # The agents may already have formed the cluster.
+    assert "Traceback" not in stack.up().output
+    assert probe.spread(probe.assert_ready(kube, stack.namespace, INSTANCE)) == [5461, 5461, 5462]
+
+
+def test_scale_out_with_a_rollout_and_a_new_setting(deployment: Deployment[Cluster], stack: Stack) -> None:
+    deployment.change(shards=4, resources=MORE_MEMORY, config={"hz": 20})
+    with lossless(deployment):
+        assert kill_at(stack, r"end update ConfigMap")
+        assert kill_at(stack, r"start create StatefulSet", victim=PROVIDER)
+        assert kill_at_each_message(stack) > 3
+        deployment.apply()
+    assert probe.spread(deployment.instances[0].ready()) == [4096] * 4
+    assert config_values(deployment, "hz") == {"20"}
+
+
+def test_scale_in_is_reverted_and_then_completed(deployment: Deployment[Cluster], stack: Stack, kube: Kube) -> None:
+    (cluster,) = deployment.instances
+    with deployment.writing(must_recover=True):
+        deployment.change(shards=3)
+        assert kill_at(stack, r"say SlotAssignment .*migrated")
+        deployment.apply(shards=4)
+        assert probe.spread(cluster.ready()) == [4096] * 4
+
+    with lossless(deployment):
+        deployment.change(shards=3)
+        assert kill_at(stack, WORK_MESSAGE, 2, victim=PROVIDER)
+        assert kill_at(stack, r"start delete ShardGuard", victim=PROVIDER)
+        assert kill_at(stack, r"start delete StatefulSet")
+        deployment.apply()
+    assert probe.spread(cluster.ready()) == [5461, 5461, 5462]
+    eventually("the shard is deleted", lambda: len(kube.items("statefulsets", stack.namespace)) == 3, timeout_s=120)
