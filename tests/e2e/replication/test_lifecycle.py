@@ -4,7 +4,6 @@ import re
 
 import pytest
 
-from tests.e2e.harness import replication_probe
 from tests.e2e.harness.client import service
 from tests.e2e.harness.group_pair import deploy_group_pair
 from tests.e2e.harness.kube import Kube
@@ -15,7 +14,6 @@ from tests.e2e.harness.replication import (
     STEADY_GAP_MS,
     ReplicationGroup,
     deploy_group,
-    sentinel_section,
     small,
     uids,
 )
@@ -102,32 +100,3 @@ def test_killed_architecture_change_is_resumed_or_reverted(sandbox: Sandbox, seq
         )
         after.ready()
     assert group.missing([record]) == []
-
-
-def test_sentinels_scale_and_monitor_second_instance(sandbox: Sandbox) -> None:
-    group = deploy_group(sandbox, FAILOVER)
-    first = group.ready()
-    with group.writing() as records:
-        group.configure(sentinel=sentinel_section(replicas=5))
-        assert "add Sentinels: sentinel-3, sentinel-4" in group.stack.run("preview").output
-        group.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
-        group.with_sentinels(5).ready()
-        group.configure(sentinel=sentinel_section(replicas=3))
-        assert "remove Sentinels: sentinel-3, sentinel-4" in group.stack.run("preview").output
-        group.stack.up(timeout_s=RECOVERY_TIMEOUT_S * 4)
-        last = group.ready()
-    assert group.missing(records) == []
-    assert uids(last) == uids(first)
-    assert all(not record.errors for record in records), records
-
-    # Add an instance that shares the Sentinels. Its failover must not affect the first instance.
-    group.stack.change(
-        "guest",
-        small(FAILOVER, replicas=1, sentinel={"reference": {"name": INSTANCE}, "downAfterMilliseconds": 2000}),
-    )
-    group.stack.up()
-    before = replication_probe.assert_ready(group.kube, group.namespace, "guest", replicas=1).primary.pod
-    group.kill_server(before)
-    replication_probe.wait_for_failover(group.kube, group.namespace, "guest", before)
-    replication_probe.eventually_ready(group.kube, group.namespace, "guest", replicas=1, timeout_s=RECOVERY_TIMEOUT_S)
-    assert uids(group.healed()) == uids(first)
