@@ -1,0 +1,64 @@
+"""First updates that cannot finish because of a quota, and updates of one instance that run at the same time."""
+
+import re
+
+from tests.e2e.harness import probe
+from tests.e2e.harness.kills import nth
+from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.processes import all_processes, command_line, session_of
+from tests.e2e.harness.program import PROVIDER, Running
+from tests.e2e.harness.quota import allow_pods, remove_quota
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
+from tests.e2e.journeys.steps import TIMEOUT_S, assert_refused
+
+
+def providers(running: Running) -> list[int]:
+    return [pid for pid in all_processes() if session_of(pid) == running.process.pid and PROVIDER in command_line(pid)]
+
+
+def test_quota_blocks_one_pod(sandbox: Sandbox, kube: Kube) -> None:
+    """The quota allows three of four Pods, so the first update keeps reconciling and holds the lock."""
+    namespace = sandbox.namespace
+    kube.create_namespace(namespace)
+    allow_pods(kube, namespace, 3)
+    stack, second = (sandbox.stack(config=tiny(shards=2)) for _ in range(2))
+    running = stack.start("up", "--yes", "--skip-preview")
+    running.until(nth(r"start create SlotAssignment"))
+
+    def serves() -> bool:
+        return probe.spread(probe.observe_reachable(kube, namespace, INSTANCE)) == [8192, 8192]
+
+    eventually("the three Pods cover all slots", serves, timeout_s=TIMEOUT_S, pause_s=1)
+    holder = (kube.get("leases", namespace, INSTANCE) or {})["spec"]["holderIdentity"]
+    assert_refused(second.up(expect=None), "is locked by", holder.partition(" ")[0])
+
+    assert providers(running)
+    running.kill()
+    eventually("the orphaned provider exits", lambda: not providers(running), timeout_s=15)
+    stack.cancel()
+    stack.merge(INSTANCE, timeoutSeconds=15)
+    assert_refused(stack.up(expect=None), "exceeded quota")
+
+    remove_quota(kube, namespace)
+    stack.merge(INSTANCE, timeoutSeconds=None)
+    stack.up()
+    probe.assert_ready(kube, namespace, INSTANCE, shards=2)
+
+    # Pulumi deletes a removed shard last, which would deadlock this update unless the shard frees its quota early.
+    allow_pods(kube, namespace, 4)
+    stack.merge(INSTANCE, shards=1, replicas=2)
+    assert f"{INSTANCE}-s1 to 0: its shard is drained" in stack.up().output
+    probe.assert_ready(kube, namespace, INSTANCE, shards=1, replicas=2)
+
+
+def test_racing_first_ups_form_one_cluster(sandbox: Sandbox, kube: Kube) -> None:
+    stacks = [sandbox.stack(config=tiny(shards=2, replicas=0)) for _ in range(2)]
+    runs = [stack.start("up", "--yes", "--skip-preview") for stack in stacks]
+    results = [stack.finish(run, expect=None) for stack, run in zip(stacks, runs, strict=True)]
+    assert 0 in [result.code for result in results], results[0].output + results[1].output
+    for result in results:
+        assert "Traceback" not in result.output
+        assert result.code == 0 or re.search(r"is locked by|held|holds|conflict|already exists|changed", result.output)
+    for stack in stacks:
+        stack.up()
+    assert probe.spread(probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=2, replicas=0)) == [8192, 8192]
