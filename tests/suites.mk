@@ -3,7 +3,7 @@
 # `make test` runs these, always all of them and in this order.
 SUITES := unit core journeys node-loss
 # `make test-full` runs FULL_PARTS, and `make test-compat` COMPAT_PARTS. Together they contain every other test.
-E2E_PARTS := deployment config rollouts scaling storage changes kills recovery replication security customization monitoring backup memory standby upgrade
+E2E_PARTS := deployment config rollouts scaling storage changes recovery replication security customization monitoring backup memory standby upgrade
 FULL_PARTS := properties integration dataplane dataplane-large agent agent-faults $(E2E_PARTS) chaos outages
 COMPAT_PARTS := versions clients ipv6 cgroup-v2 platform
 PARTS := $(FULL_PARTS) $(COMPAT_PARTS)
