@@ -1,58 +1,67 @@
-"""Deletion of the last copy's Pod during a rollout without volumes. The Pod must stay until its data is replicated."""
+"""Deletion of the last copy's Pod during a rollout without volumes. The Pod must stay until its data is replicated.
+
+The steps share one stack, with an instance for each failover mode.
+"""
 
 import re
-import time
 from typing import Any
 
 import pytest
 
+from tests.e2e.changes.steps import deploy
 from tests.e2e.harness import probe, replication
-from tests.e2e.harness.client import service
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.replication import FAILOVER, REPLICA
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
-from tests.e2e.rollouts.steps import MISSING_IMAGE, REPAIR_TIMEOUT_S, ROLLOUT_TIMEOUT_S
+from tests.e2e.harness.sandbox import Sandbox, tiny
+from tests.e2e.journeys.steps import MISSING_IMAGE
 
-VARIANTS = {
-    "cluster": tiny(),
-    "cluster on 8.1": tiny(version="8.1"),
-    "Lease failover": replication.small(REPLICA, replicas=1),
-    "manual failover": replication.small(REPLICA, replicas=1, automaticFailover=False),
-    "Sentinel failover": replication.small(FAILOVER, replicas=1),
+pytestmark = pytest.mark.xdist_group("primary-deletion")
+
+SPECS = {
+    "older": tiny(version="8.1"),
+    "newer": tiny(),
+    "lease": replication.small(REPLICA, replicas=1),
+    "manual": replication.small(REPLICA, replicas=1, automaticFailover=False),
+    "watched": replication.small(FAILOVER, replicas=1),
 }
 
 
-@pytest.mark.parametrize("variant", VARIANTS)
-def test_primary_deleted_during_rollout_loses_no_data(sandbox: Sandbox, kube: Kube, variant: str) -> None:
-    config: dict[str, Any] = VARIANTS[variant]
-    stack = sandbox.stack(config=config)
-    stack.up()
-    client = replication.client_of(sandbox, stack)
-    host = INSTANCE if config["architecture"] == "cluster" else service(f"{INSTANCE}-rw")
-    written = client.write(host, 1000)
+@pytest.fixture(scope="module")
+def deployment(module_sandbox: Sandbox) -> Deployment[Any]:
+    return deploy(module_sandbox, SPECS)
 
-    stack.configure({INSTANCE: {**config, "restart": "now"}})
+
+def test_primary_is_deleted_right_after_its_replica(deployment: Deployment[Any], kube: Kube) -> None:
+    stack, remaining = deployment.stack, set(SPECS)
+
+    def delete_primary(mark: str) -> bool:
+        replaced = re.match(r"say \w+Assignment (\w+): .*s0-([01]): replaced Pod", mark)
+        if replaced and replaced[1] in remaining:
+            remaining.remove(replaced[1])
+            kube.delete("pods", stack.namespace, f"{replaced[1]}-s0-{1 - int(replaced[2])}")
+        return not remaining
+
+    deployment.change(restart="now")
     # A cluster client that misses the new addresses of both servers never reconnects, so do not bound the gap.
-    with client.writing(host, max_gap_ms=None) as record:
+    with deployment.writing(every_ms=100, max_gap_ms=None):
         running = stack.start("up", "--yes", "--skip-preview")
-        mark = running.until(lambda mark: "replaced Pod" in mark)
-        (gone,) = re.findall(r"s0-([01]): replaced Pod", mark)
-        kube.delete("pods", sandbox.namespace, f"{INSTANCE}-s0-{1 - int(gone)}")
-        stack.finish(running, timeout_s=240)
-    assert client.lost(host, [*written, *record.acknowledged]) == []
+        running.until(delete_primary, timeout_s=ROLLOUT_TIMEOUT_S)
+        stack.finish(running, timeout_s=ROLLOUT_TIMEOUT_S)
+    deployment.assert_nothing_lost()
 
 
-def test_primary_deleted_during_stuck_rollout_loses_no_data(sandbox: Sandbox, kube: Kube) -> None:
-    stack = sandbox.stack(config=tiny())
-    stack.up()
-    client = sandbox.client(stack)
-    stack.configure({INSTANCE: tiny(image=MISSING_IMAGE)})
+def test_primary_is_deleted_during_a_stuck_rollout(deployment: Deployment[Any], kube: Kube) -> None:
+    stack, cluster = deployment.stack, deployment.instances[0]
+    # The other instances would delay the repair, and the primary waits only within its grace period.
+    stack.configure({cluster.name: stack.spec(cluster.name)})
+    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    stack.merge(cluster.name, version=None, image=MISSING_IMAGE)
     stack.up(expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
-    primary = probe.primary_of(probe.observe_reachable(kube, sandbox.namespace, INSTANCE), 0).pod
-    with client.writing(INSTANCE, max_gap_ms=None) as record:
-        time.sleep(1)
-        kube.delete("pods", sandbox.namespace, primary)
-        stack.configure({INSTANCE: tiny()})
-        stack.up(timeout_s=REPAIR_TIMEOUT_S)
-    assert client.lost(INSTANCE, record.acknowledged) == []
-    probe.assert_ready(kube, sandbox.namespace, INSTANCE, shards=1)
+    primary = probe.primary_of(probe.observe_reachable(kube, stack.namespace, cluster.name), 0).pod
+    with cluster.writing(max_gap_ms=None) as records:
+        kube.delete("pods", stack.namespace, primary)
+        stack.merge(cluster.name, version="8.1", image=None)
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    assert cluster.missing(records) == []
+    cluster.ready()
