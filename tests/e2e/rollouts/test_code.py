@@ -4,6 +4,7 @@ import shutil
 from base64 import b64encode
 from collections.abc import Generator
 from contextlib import contextmanager
+from typing import Any
 
 import pytest
 
@@ -14,8 +15,10 @@ from tests.e2e.harness.kube import KubeError, Object, eventually
 from tests.e2e.harness.program import Stack, sources
 from tests.e2e.harness.replication import FAILOVER, RECOVERY_TIMEOUT_S, REPLICA, small, wrap_deployed
 from tests.e2e.harness.sandbox import Sandbox, tiny
+from tests.e2e.journeys import backups
 
 pytestmark = pytest.mark.timeout(1500)
+SHARED = pytest.mark.xdist_group("code")
 
 PROBE, SENTINEL_PROBE = "valkey_components/scripts/probe.sh", "valkey_components/scripts/sentinel_probe.sh"
 AGENT = "valkeyctl/agent/main.py"
@@ -64,31 +67,32 @@ def editable_stack(sandbox: Sandbox) -> Stack:
     return stack
 
 
-def deploy_editable(sandbox: Sandbox) -> Deployment[Instance]:
-    """Deploy all topologies and both kinds of workloads to an `editable_stack`."""
-    stack = editable_stack(sandbox)
-    groups = {"cache": REPLICA, "orders": FAILOVER}
-    specs = {name: small(architecture, replicas=1) for name, architecture in groups.items()}
-    stack.configure({**specs, "sessions": tiny(workloadType="Deployment")})
+@pytest.fixture(scope="module")
+def deployment(module_sandbox: Sandbox) -> Deployment[Any]:
+    """All topologies and both kinds of workloads in an `editable_stack`. The steps that share it run in order."""
+    sandbox, stack = module_sandbox, editable_stack(module_sandbox)
+    backups.create_volume(sandbox.kube, sandbox.namespace)
+    groups = {"cache": small(REPLICA, replicas=1, backup=backups.SPEC), "orders": small(FAILOVER, replicas=1)}
+    stack.configure({**groups, "sessions": tiny(workloadType="Deployment")})
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-    wrapped = (wrap_deployed(sandbox, stack, architecture, 1, name=name) for name, architecture in groups.items())
-    deployment = Deployment[Instance](stack, (*wrapped, Cluster(sandbox.kube, stack, sandbox.client(stack))))
+    wrapped = (wrap_deployed(sandbox, stack, spec["architecture"], 1, name=name) for name, spec in groups.items())
+    deployment = Deployment[Any](stack, (*wrapped, Cluster(sandbox.kube, stack, sandbox.client(stack))))
     deployment.write(100)
     return deployment
 
 
-def test_a_recreated_config_map_runs_no_code_and_restarts_no_server(sandbox: Sandbox) -> None:
-    kube, namespace, stack = sandbox.kube, sandbox.namespace, sandbox.stack()
-    kube.create_namespace(namespace)
-    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "16Mi"}}}
-    kube.create("persistentvolumeclaims", namespace, {"metadata": {"name": "backups"}, "spec": claim})
-    backup = {"destination": {"pvc": {"claimName": "backups"}}}
-    stack.configure({"cache": small(REPLICA, backup=backup), "orders": small(FAILOVER, replicas=1)})
-    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-    cache = wrap_deployed(sandbox, stack, REPLICA, 2, name="cache")
-    deployment = Deployment(stack, (cache,))
-    deployment.write(100)
-    originals, before = code_maps(sandbox), runs(sandbox)
+@pytest.fixture(scope="module")
+def originals(deployment: Deployment[Any], module_sandbox: Sandbox) -> dict[str, Object]:
+    """The ConfigMaps with the code of the first update."""
+    return code_maps(module_sandbox)
+
+
+@SHARED
+def test_a_recreated_config_map_runs_no_code_and_restarts_no_server(
+    deployment: Deployment[Any], module_sandbox: Sandbox, originals: dict[str, Object]
+) -> None:
+    sandbox, stack, cache = module_sandbox, deployment.stack, deployment.instances[0]
+    kube, namespace, before = sandbox.kube, sandbox.namespace, runs(sandbox)
 
     kube.patch("configmaps", namespace, "cache-config", {"data": {"probe.sh": "exit 1"}})
     for name, original in originals.items():
@@ -133,15 +137,17 @@ def test_a_recreated_config_map_runs_no_code_and_restarts_no_server(sandbox: San
     deployment.assert_nothing_lost()
 
 
-def test_a_broken_release_costs_one_pod_and_reverting_repairs_it(sandbox: Sandbox) -> None:
-    deployment = deploy_editable(sandbox)
-    stack, before, originals = deployment.stack, runs(sandbox), set(code_maps(sandbox))
+@SHARED
+def test_a_broken_release_costs_one_pod_and_reverting_repairs_it(
+    deployment: Deployment[Any], module_sandbox: Sandbox, originals: dict[str, Object]
+) -> None:
+    sandbox, stack, before = module_sandbox, deployment.stack, runs(module_sandbox)
 
     with release(stack, "exit 1", PROBE, SENTINEL_PROBE):
         failed = stack.up("--continue-on-error", expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
     assert "container server restarted" in failed.output
     assert disturbed(sandbox, before) == ["cache-s0", "orders-sentinel", "sessions-s0"]
-    assert originals < set(code_maps(sandbox))
+    assert set(originals) < set(code_maps(sandbox))
 
     one_of_each = ["cache-s0", "orders-s0", "orders-sentinel", "sessions-s0"]
     with release(stack, "raise SystemExit('broken agent')", AGENT):
@@ -151,8 +157,33 @@ def test_a_broken_release_costs_one_pod_and_reverting_repairs_it(sandbox: Sandbo
 
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     assert disturbed(sandbox, before) == one_of_each
-    assert {name for name in code_maps(sandbox) if not name.startswith("sessions")} < originals
+    assert {name for name in code_maps(sandbox) if not name.startswith("sessions")} < set(originals)
     deployment.assert_nothing_lost()
+
+
+@SHARED
+def test_a_release_replaces_pods_only_if_their_code_changes(
+    deployment: Deployment[Any], module_sandbox: Sandbox, originals: dict[str, Object]
+) -> None:
+    sandbox, stack, before = module_sandbox, deployment.stack, runs(module_sandbox)
+
+    with (
+        release(stack, "# A comment.", PROBE, SENTINEL_PROBE, AGENT),
+        release(stack, "CHANGED = True", "valkeyctl/operations/update.py"),
+    ):
+        stack.run("preview", "--expect-no-changes")
+
+    with release(stack, "CHANGED=1", SENTINEL_PROBE, AGENT), deployment.writing():
+        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+    assert len(disturbed(sandbox, before)) == len(before)
+    # A Deployment keeps its previous ReplicaSet.
+    kept = {name.rpartition("-")[0] for name in originals.keys() & code_maps(sandbox)}
+    assert kept - {"cache-backup"} == {"sessions-agent"}
+    deployment.assert_nothing_lost()
+
+    # The client Pods keep the namespace from being deleted.
+    stack.destroy()
+    assert code_maps(sandbox) == {}
 
 
 def test_a_broken_release_is_reverted_although_no_pod_has_the_old_code(sandbox: Sandbox) -> None:
@@ -179,25 +210,3 @@ def test_a_broken_release_is_reverted_although_no_pod_has_the_old_code(sandbox: 
 
     stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
     deployment.assert_nothing_lost()
-
-
-def test_a_release_replaces_pods_only_if_their_code_changes(sandbox: Sandbox) -> None:
-    deployment = deploy_editable(sandbox)
-    stack, before, originals = deployment.stack, runs(sandbox), set(code_maps(sandbox))
-
-    with (
-        release(stack, "# A comment.", PROBE, SENTINEL_PROBE, AGENT),
-        release(stack, "CHANGED = True", "valkeyctl/operations/update.py"),
-    ):
-        stack.run("preview", "--expect-no-changes")
-
-    with release(stack, "CHANGED=1", SENTINEL_PROBE, AGENT), deployment.writing():
-        stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-    assert len(disturbed(sandbox, before)) == len(before)
-    # A Deployment keeps its previous ReplicaSet.
-    assert [name.rpartition("-")[0] for name in originals & set(code_maps(sandbox))] == ["sessions-agent"]
-    deployment.assert_nothing_lost()
-
-    # The client Pods keep the namespace from being deleted.
-    stack.destroy()
-    assert code_maps(sandbox) == {}
