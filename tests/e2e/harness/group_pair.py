@@ -1,6 +1,5 @@
 """A stack with a `replica` and a `failover` instance, so that one `pulumi up` tests both topologies."""
 
-import re
 from dataclasses import dataclass, replace
 from typing import Any
 
@@ -35,27 +34,9 @@ class GroupPair(Deployment[ReplicationGroup]):
         self.configure(**changes)
         return self.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
 
-    def assert_planned(self, pattern: str) -> None:
-        """Assert that `pulumi preview` logs a planned change that matches `pattern` for each instance."""
-        preview = self.stack.run("preview")
-        for group in self.instances:
-            planned = re.compile(rf"say (PrimaryAssignment|Preflight) {group.name}: to do: .*{pattern}")
-            assert any(planned.match(mark.text) for mark in preview.log.marks), preview.output
-            assert "update" in {
-                preview.changes().get(f"{kind} {group.name}") for kind in ("PrimaryAssignment", "Preflight")
-            }
-
     def with_replicas(self, replicas: int) -> "GroupPair":
         """Return a copy that expects `replicas` replicas in each instance."""
         return replace(self, instances=tuple(group.with_replicas(replicas) for group in self.instances))
-
-    def with_new_clients(self) -> "GroupPair":
-        """Return a copy with new client Pods, which mount the Secrets that the stack outputs name now."""
-        wrapped = (
-            wrap_deployed(group.sandbox, self.stack, group.architecture, group.replicas, name=group.name)
-            for group in self.instances
-        )
-        return replace(self, instances=tuple(wrapped))
 
     def ready(self) -> dict[str, GroupState]:
         """Assert that both instances are Ready now, and return their observed state by name."""

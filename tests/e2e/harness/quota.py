@@ -1,4 +1,4 @@
-"""ResourceQuotas that block the creation of Pods or Jobs."""
+"""ResourceQuotas that block the creation of Pods."""
 
 from tests.e2e.harness.kube import Kube, eventually
 
@@ -13,11 +13,6 @@ def allow_pods(kube: Kube, namespace: str, pods: int) -> None:
 def allow_cpu_requests(kube: Kube, namespace: str, amount: str) -> None:
     """Limit the CPU requests of all Pods in the namespace, and wait until the quota is enforced."""
     _allow(kube, namespace, {"requests.cpu": amount})
-
-
-def allow_no_jobs(kube: Kube, namespace: str) -> None:
-    """Forbid new Jobs in the namespace, and wait until the quota is enforced."""
-    _allow(kube, namespace, {"count/jobs.batch": "0"})
 
 
 def require_cpu_limits(kube: Kube, namespace: str) -> None:
