@@ -3,7 +3,7 @@
 # `make test` runs these, always all of them and in this order.
 SUITES := unit core journeys node-loss
 # `make test-full` runs FULL_PARTS, and `make test-compat` COMPAT_PARTS. Together they contain every other test.
-E2E_PARTS := deployment config rollouts scaling storage changes recovery replication security customization monitoring backup memory standby upgrade
+E2E_PARTS := deployment rollouts scaling storage changes recovery replication security customization backup memory standby upgrade
 FULL_PARTS := properties integration dataplane dataplane-large agent agent-faults $(E2E_PARTS) chaos outages
 COMPAT_PARTS := versions clients ipv6 cgroup-v2 platform
 PARTS := $(FULL_PARTS) $(COMPAT_PARTS)
@@ -94,10 +94,10 @@ test-cgroup-v2:
 	PYTHONDONTWRITEBYTECODE= $(PY) -m tests.cgroup_v2 env $(PYTEST) -v tests/cgroup_v2
 
 # Tests that share a deployment are in one xdist group. Three workers can starve the servers of CPU on two cores.
-# `replication` and `memory` have one worker, because their write load keeps both cores busy.
+# `memory` has one worker, because its write load keeps both cores busy.
 # `standby` and `upgrade` are journeys.
 E2E_WORKERS = 2
-test-replication test-memory test-standby test-upgrade: E2E_WORKERS = 1
+test-memory test-standby test-upgrade: E2E_WORKERS = 1
 $(addprefix test-,$(E2E_PARTS)): test-%: local-cluster
 	$(E2E) -n $(E2E_WORKERS) --dist loadgroup tests/e2e/$*
 

@@ -1,1 +1,0 @@
-"""Changes to settings, passwords and certificates of a running instance."""

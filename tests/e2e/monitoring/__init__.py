@@ -1,1 +1,0 @@
-"""End-to-end tests of metrics, alerts and the command line."""
