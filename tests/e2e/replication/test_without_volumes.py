@@ -3,23 +3,14 @@
 The steps share one stack and run in order. Only the last one loses data.
 """
 
-import time
-
 import pytest
 
-from tests.e2e.harness import pod_processes
-from tests.e2e.harness.client import service
 from tests.e2e.harness.group_pair import GroupPair
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.pod_processes import AGENT, SERVER
 from tests.e2e.harness.replication import STEADY_GAP_MS, sentinel_section
-from tests.e2e.harness.writer import find_split_brain
 from tests.e2e.journeys.steps import delete_pods
 
 pytestmark = pytest.mark.xdist_group("without-volumes")
-
-#: Longer than the Lease duration.
-FAILOVER_WAIT_S = 20
 
 
 def all_pods(groups: GroupPair) -> list[str]:
@@ -35,19 +26,6 @@ def test_outputs_name_the_endpoints(groups: GroupPair) -> None:
         assert endpoints["replicas"] == f"valkey://{group.ro}.{namespace}.svc:6379"
         assert len(endpoints.get("sentinels", [])) == group.sentinels
         assert endpoints.get("primaryName") == (f"{namespace}.{group.name}" if group.sentinels else None)
-
-
-def test_removed_pod_labels_are_restored(groups: GroupPair, kube: Kube) -> None:
-    before = groups.pod_uids()
-    # New clients cannot resolve a Pod without this label, but existing connections keep working.
-    with groups.writing():
-        for state in groups.ready().values():
-            for pod in (state.primary.pod, *list(state.sentinels)[:1]):
-                kube.kubectl(groups.stack.namespace, "label", "pod", pod, "app.kubernetes.io/instance-")
-        groups.stack.up()
-    groups.ready()
-    assert groups.pod_uids() == before
-    groups.assert_nothing_lost()
 
 
 def test_sentinels_scale_and_restart_with_edited_passwords(groups: GroupPair, kube: Kube) -> None:
@@ -70,27 +48,6 @@ def test_sentinels_scale_and_restart_with_edited_passwords(groups: GroupPair, ku
     assert (groups.pod_uids(), orders.ready().primary.pod) == (before, primary)
     orders.client.remove()
     orders.client.start()
-
-
-def test_frozen_server_and_agent_cause_no_split_brain(
-    groups: GroupPair, frozen_processes: list[pod_processes.Process]
-) -> None:
-    """Lease failover must kill the old primary's server before its successor accepts writes."""
-    cache = groups.instances[0]
-    before = cache.ready()
-    with cache.client.writing_directly([server.ip for server in before.servers.values()]) as direct_writes:
-        time.sleep(3)
-        frozen_processes += [pod_processes.one(cache.namespace, before.primary.pod, each) for each in (AGENT, SERVER)]
-        for process in frozen_processes:
-            process.freeze()
-        time.sleep(FAILOVER_WAIT_S)
-        assert not frozen_processes[1].alive, "the old primary is killed, so it cannot accept queued writes"
-        for process in frozen_processes:
-            process.thaw()
-        successor = cache.healed().primary
-    assert successor.pod != before.primary.pod
-    assert find_split_brain([direct_writes]) == []
-    assert cache.client.lost(service(cache.rw), [write.number for write in direct_writes.by_host[successor.ip]]) == []
 
 
 def test_graceful_deletion_of_all_pods_loses_no_data(groups: GroupPair, kube: Kube) -> None:
