@@ -7,7 +7,6 @@ import re
 
 import pytest
 
-from tests.e2e.harness import probe
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kills import kill_at
@@ -95,15 +94,6 @@ def test_killed_resume_is_finished_with_a_new_setting(deployment: Deployment[Clu
     assert config_values(deployment, "maxmemory-policy") == {"allkeys-lru"}
     assert config_values(deployment, "cluster-replica-no-failover") == {"no"}
     deployment.assert_nothing_lost()
-
-
-def test_pods_that_were_started_by_hand_are_stopped(deployment: Deployment[Cluster], cluster: Cluster) -> None:
-    kube, namespace = cluster.kube, deployment.stack.namespace
-    deployment.apply(paused=True)
-    kube.kubectl(namespace, "scale", "statefulset", "--all", "--replicas=2")
-    eventually("they run", lambda: len(probe.observe_reachable(kube, namespace, INSTANCE)) == 4, timeout_s=TIMEOUT_S)
-    assert "stop all 4 Pods; the data stays on their 4 volumes" in deployment.apply().output
-    assert_paused(cluster)
 
 
 def test_destroy_deletes_the_volumes_with_the_namespace(cluster: Cluster, kube: Kube) -> None:

@@ -1,4 +1,4 @@
-"""A cluster with retained volumes: a mistyped StorageClass, lost PVCs and state, stale data, and a new deployment.
+"""A cluster with retained volumes: a mistyped StorageClass, lost and expanded PVCs, stale data, and lost state.
 
 The steps share one stack and run in order.
 """
@@ -11,10 +11,12 @@ from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kills import nth
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
-from tests.e2e.journeys import steps
+from tests.e2e.journeys import commands, steps
 from tests.e2e.journeys.steps import RETAINED_VOLUMES, TIMEOUT_S, assert_refused
 
 pytestmark = pytest.mark.xdist_group("volumes")
+
+CLAIMS = "persistentvolumeclaims"
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +40,7 @@ def cluster(deployment: Deployment[Cluster]) -> Cluster:
 
 def claims(cluster: Cluster) -> dict[str, str]:
     """Return the UID of each PVC, by the name of its Pod."""
-    found = cluster.kube.items("persistentvolumeclaims", cluster.stack.namespace)
+    found = cluster.kube.items(CLAIMS, cluster.stack.namespace)
     return {claim["metadata"]["name"].removeprefix("data-"): claim["metadata"]["uid"] for claim in found}
 
 
@@ -46,12 +48,34 @@ def node_ids(cluster: Cluster) -> dict[str, str]:
     return {pod: node.node_id for pod, node in cluster.ready().items()}
 
 
-def test_deleted_pvc_is_recreated_and_resynced(deployment: Deployment[Cluster], cluster: Cluster, kube: Kube) -> None:
-    namespace, lost, before = deployment.stack.namespace, probe.primary_of(cluster.ready(), 0), claims(cluster)
+def test_volume_of_a_lost_node_is_discarded_by_the_suggested_command(
+    deployment: Deployment[Cluster], cluster: Cluster, kube: Kube, request: pytest.FixtureRequest
+) -> None:
+    """The primary's new PVC binds to a volume on a Kubernetes node that does not exist."""
+    stack, lost, volumes = deployment.stack, probe.primary_of(cluster.ready(), 0), "/api/v1/persistentvolumes"
+    on_lost_node = {"key": "kubernetes.io/hostname", "operator": "In", "values": ["lost-node"]}
+    spec = {
+        "accessModes": ["ReadWriteOnce"],
+        "capacity": {"storage": "64Mi"},
+        "claimRef": {"namespace": stack.namespace, "name": f"data-{lost.pod}"},
+        "local": {"path": "/lost"},
+        "nodeAffinity": {"required": {"nodeSelectorTerms": [{"matchExpressions": [on_lost_node]}]}},
+        "storageClassName": "local-path",
+    }
+    kube.request("POST", volumes, {"metadata": {"name": stack.namespace}, "spec": spec})
+    request.addfinalizer(lambda: kube.request("DELETE", f"{volumes}/{stack.namespace}"))
+    command = f"delete pvc/data-{lost.pod} pod/{lost.pod}"
     with deployment.writing(wait=1):
-        kube.delete("persistentvolumeclaims", namespace, f"data-{lost.pod}")  # This completes once no Pod uses it.
-        kube.delete("pods", namespace, lost.pod)
-        eventually("the PVC is deleted", lambda: claims(cluster).get(lost.pod) != before[lost.pod], timeout_s=TIMEOUT_S)
+        kube.delete(CLAIMS, stack.namespace, f"data-{lost.pod}")  # This completes once no Pod uses it.
+        kube.delete("pods", stack.namespace, lost.pod)
+        eventually(
+            "the status has the command",
+            lambda: command in " ".join(commands.status(stack, INSTANCE)["advice"]),
+            timeout_s=TIMEOUT_S,
+            pause_s=2,
+        )
+        kube.kubectl(stack.namespace, *command.split(), timeout_s=TIMEOUT_S)
+        cluster.healed()
         deployment.apply(protect=None)
     assert node_ids(cluster)[lost.pod] != lost.node_id, "an empty volume yields a new node ID"
     deployment.assert_nothing_lost()
@@ -95,7 +119,7 @@ def test_new_deployment_without_a_shard_needs_consent(
     deployment.change(shards=1)
     assert_refused(stack.run("preview", expect=None), "Set `shards: 2`")
     for ordinal in range(2):
-        kube.delete("persistentvolumeclaims", stack.namespace, f"data-{INSTANCE}-s1-{ordinal}")
+        kube.delete(CLAIMS, stack.namespace, f"data-{INSTANCE}-s1-{ordinal}")
     deployment.change(shards=2)
     assert_refused(stack.up(expect=None), "allowDataLoss")
     deployment.apply(allowDataLoss=True, persistence={**RETAINED_VOLUMES, "reclaimPolicy": "Delete"})
@@ -108,13 +132,25 @@ def test_scale_in_deletes_volumes_that_are_not_retained(deployment: Deployment[C
     assert len(claims(cluster)) == 2
 
 
-def test_stack_with_lost_state_adopts_the_instance(
-    deployment: Deployment[Cluster], cluster: Cluster, module_sandbox: Sandbox
+def test_stack_with_lost_state_adopts_the_instance_and_its_expanded_pvc(
+    deployment: Deployment[Cluster], cluster: Cluster, module_sandbox: Sandbox, kube: Kube
 ) -> None:
-    def objects() -> dict[str, str]:
-        return steps.object_uids(cluster.kube, cluster.stack.namespace, "secrets", "persistentvolumeclaims")
+    def identities() -> tuple[dict[str, str], ...]:
+        return steps.object_uids(kube, namespace, "secrets", CLAIMS), steps.process_ids(deployment)
 
-    before, processes = objects(), steps.process_ids(deployment)
-    module_sandbox.stack(config=deployment.stack.spec(INSTANCE)).up()
+    namespace, larger = deployment.stack.namespace, {"storage": "1Gi"}
+    before = identities()
+    kube.patch(CLAIMS, namespace, f"data-{INSTANCE}-s0-0", {"spec": {"resources": {"requests": larger}}})
+    # The local provisioner has no resizer, which would report the new capacity.
+    kube.patch(CLAIMS, namespace, f"data-{INSTANCE}-s0-0/status", {"status": {"capacity": larger}})
+    adopting = module_sandbox.stack(config=deployment.stack.spec(INSTANCE))
+    adopting.up()
+    # A new reclaim policy makes Pulumi apply each PVC.
+    adopting.merge(INSTANCE, persistence={**RETAINED_VOLUMES, "size": "128Mi"})
+    assert "resized 1 PVC from 64Mi to 128Mi" in adopting.up().output
+    assert [one["spec"]["resources"]["requests"]["storage"] for one in kube.items(CLAIMS, namespace)] == [
+        "1Gi",
+        "128Mi",
+    ]
     cluster.ready()
-    assert (objects(), steps.process_ids(deployment)) == (before, processes)
+    assert identities() == before
