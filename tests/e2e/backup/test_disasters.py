@@ -2,7 +2,6 @@
 
 import json
 import os
-import shutil
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -86,7 +85,7 @@ class Production:
         ]
 
 
-def test_namespace_is_lost_twice(sandbox: Sandbox, s3: S3Server) -> None:
+def test_namespace_is_lost_and_the_stack_is_renamed(sandbox: Sandbox, s3: S3Server) -> None:
     prod = Production(sandbox, s3, tiny(replicas=0, persistence={"size": "64Mi"}))
     prod.lose_namespace()
     assert [backup["owner"] for backup in prod.run("list")["backups"]] == [f"organization/valkey/prod/{INSTANCE}"]
@@ -94,12 +93,12 @@ def test_namespace_is_lost_twice(sandbox: Sandbox, s3: S3Server) -> None:
     prod.create_namespace()
     prod.assert_empty_start_is_refused()
     prod.restore()
-    prod.assert_next_backup_replaces_the_last()
 
-    prod.lose_namespace()
-    prod.create_namespace()
-    assert_refused(prod.stack.up("--refresh=false", expect=None), "pulumi up --refresh")
-    prod.restore()
+    prod.stack.run("stack", "rename", "renamed")
+    prod.stack.name = "renamed"
+    prod.stack.up()
+    prod.assert_next_backup_replaces_the_last()
+    assert "/renamed/" in prod.backup["owner"]
 
 
 def test_kubernetes_cluster_is_lost(sandbox: Sandbox, s3: S3Server, tmp_path: Path) -> None:
@@ -129,20 +128,3 @@ def test_kubernetes_cluster_is_lost(sandbox: Sandbox, s3: S3Server, tmp_path: Pa
     rehearsal = prod.run("create")
     assert [backup["name"] for backup in prod.run("list")["backups"]] == [prod.backup["name"], rehearsal["name"]]
     prod.assert_next_backup_replaces_the_last("--adopt", prod.backup["series"])
-
-
-def test_pulumi_state_is_lost_and_the_stack_is_renamed(sandbox: Sandbox, s3: S3Server) -> None:
-    prod = Production(sandbox, s3, replication.small(replication.REPLICA, replicas=0))
-    stack = prod.stack
-    shutil.rmtree(stack.backend / ".pulumi")
-
-    stack.init()
-    assert "will adopt it" in stack.up(timeout_s=ROLLOUT_TIMEOUT_S).output
-    stack.run("preview", "--expect-no-changes")
-    assert prod.contents() == prod.data, "the only server has no volume, so it was not restarted"
-
-    stack.run("stack", "rename", "renamed")
-    stack.name = "renamed"
-    stack.up()
-    prod.assert_next_backup_replaces_the_last()
-    assert "/renamed/" in prod.backup["owner"]

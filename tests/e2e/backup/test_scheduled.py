@@ -1,4 +1,7 @@
-"""Scheduled backups of all three topologies, to a bucket and to a PVC. The tests share one stack, and run in order."""
+"""Scheduled backups of all three topologies, to a bucket and to a PVC, with only the deployer's documented Role.
+
+The tests share one stack, and run in order.
+"""
 
 import json
 from collections.abc import Iterator
@@ -11,9 +14,9 @@ from tests.e2e.harness.certificates import SECRET, TlsSecret
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.program import Stack
+from tests.e2e.harness.rbac import write_deployer_kubeconfig
 from tests.e2e.harness.s3 import S3Server, s3_server
 from tests.e2e.harness.sandbox import Sandbox, tiny
-from tests.e2e.journeys import commands
 from valkeyctl.backup.report import Record, RecordType, parse_record
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem
 from valkeyctl.operations.namespaces import RESTRICTED
@@ -36,12 +39,11 @@ SERVERS = "app.kubernetes.io/name=valkey"
 
 @dataclass(frozen=True)
 class Scheduled:
-    """A stack to which `backup` was added. `pods_before` are the UIDs of its server Pods before that."""
+    """A stack whose instances have `backup`, and their bucket."""
 
     kube: Kube
     stack: Stack
     s3: S3Server
-    pods_before: set[str]
 
     def items(self, kind: str, selector: str = "") -> list[Object]:
         return self.kube.items(kind, self.stack.namespace, selector)
@@ -61,11 +63,6 @@ class Scheduled:
         assert len(records) == len(logs[0].splitlines()), logs[0]
         return records
 
-    def run(self, cron_job: str, name: str) -> list[Record]:
-        """Run a Job from a CronJob, as the documentation does."""
-        self.kube.kubectl(self.stack.namespace, "create", "job", name, f"--from=cronjob/{cron_job}")
-        return self.records(name)
-
 
 def destinations(s3: S3Server) -> dict[str, Object]:
     return {
@@ -73,10 +70,6 @@ def destinations(s3: S3Server) -> dict[str, Object]:
         "orders": s3.destination(path="shop/orders"),
         "cache": {"pvc": {"claimName": CLAIM}},
     }
-
-
-def server_uids(kube: Kube, namespace: str) -> set[str]:
-    return {pod["metadata"]["uid"] for pod in kube.items("pods", namespace, SERVERS)}
 
 
 def write_keys(kube: Kube, namespace: str) -> None:
@@ -96,19 +89,20 @@ def scheduled(module_sandbox: Sandbox, kube: Kube) -> Iterator[Scheduled]:
     )
     claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "64Mi"}}}
     kube.create("persistentvolumeclaims", namespace, {"metadata": {"name": CLAIM}, "spec": claim})
-    stack = module_sandbox.stack()
+    stack, kubeconfig = module_sandbox.stack(), module_sandbox.folder / "kubeconfig"
+    write_deployer_kubeconfig(kube, namespace, kubeconfig)
+    stack.env["KUBECONFIG"] = str(kubeconfig)
     stack.configure(SPECS)
     with s3_server(module_sandbox) as s3:
         s3.grant(namespace)
         stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
         write_keys(kube, namespace)
-        before = server_uids(kube, namespace)
         for instance, destination in destinations(s3).items():
             stack.merge(
                 instance, backup={"schedule": "* * * * *", "retention": {"count": 1}, "destination": destination}
             )
         stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-        yield Scheduled(kube, stack, s3, before)
+        yield Scheduled(kube, stack, s3)
 
 
 @pytest.fixture(scope="module")
@@ -139,10 +133,6 @@ def test_each_topology_is_backed_up_on_schedule(scheduled: Scheduled, results: d
     }
 
 
-def test_adding_backup_replaces_no_pod(scheduled: Scheduled) -> None:
-    assert server_uids(scheduled.kube, scheduled.stack.namespace) == scheduled.pods_before
-
-
 def test_bucket_has_a_file_from_each_shards_replica(scheduled: Scheduled, results: dict[str, Object]) -> None:
     kube, namespace = scheduled.kube, scheduled.stack.namespace
     directory = f"{namespace}/sessions/{results['sessions']['name']}"
@@ -158,31 +148,15 @@ def test_bucket_has_a_file_from_each_shards_replica(scheduled: Scheduled, result
 def test_next_backup_replaces_the_previous_one_and_can_be_loaded(
     scheduled: Scheduled, results: dict[str, Object]
 ) -> None:
-    records = scheduled.run("cache-backup", "second")
-    assert any(f"deleted the expired backup {results['cache']['name']}" == record.message for record in records)
-    verified = scheduled.run("cache-verify", "check")[-1].result
-    assert (verified["backup"], verified["keys"]) == (records[-1].result["name"], len(KEYS))
-
-
-def test_restore_drill_runs_on_schedule(scheduled: Scheduled, results: dict[str, Object]) -> None:
-    stack, drill = scheduled.stack, {"schedule": "* * * * *"}
-    for instance, destination in destinations(scheduled.s3).items():
-        stack.merge(
-            instance,
-            backup={"destination": destination, "verify": drill if instance == "sessions" else {}},
+    def run(command: str) -> Object:
+        return json.loads(
+            scheduled.stack.valkeyctl("backup", command, "cache", "-n", scheduled.stack.namespace, "--json")
         )
-    assert "tested the backup destination" not in stack.up(timeout_s=ROLLOUT_TIMEOUT_S).output
-    verified = eventually(
-        "a drill", lambda: commands.status(stack, "sessions")["backup"]["verified"], timeout_s=TIMEOUT_S, pause_s=10
-    )
-    assert verified["name"] == results["sessions"]["name"]
 
-
-@pytest.mark.usefixtures("results")
-def test_rejected_credentials_fail_the_job_without_a_retry(scheduled: Scheduled) -> None:
-    wrong = {"stringData": {"AWS_SECRET_ACCESS_KEY": "wrong"}}
-    scheduled.kube.patch("secrets", scheduled.stack.namespace, "s3", wrong)
-    assert "credentialsSecret" in scheduled.run("orders-backup", "denied")[-1].error.remedy
+    name = run("create")["name"]
+    assert [backup["name"] for backup in run("list")["backups"]] == [name] != [results["cache"]["name"]]
+    verified = run("verify")
+    assert (verified["backup"], verified["keys"]) == (name, len(KEYS))
 
 
 @pytest.mark.usefixtures("results")

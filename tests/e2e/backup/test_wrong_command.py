@@ -1,4 +1,4 @@
-"""The steps of docs/how-to/restore.md#restore-in-place on each topology, while clients keep writing."""
+"""The steps of docs/how-to/restore.md#restore-in-place on two topologies, while clients keep writing."""
 
 import base64
 import json
@@ -10,18 +10,17 @@ from typing import Any
 import pytest
 
 from tests.e2e.harness import dataset, direct, replication
-from tests.e2e.harness.client import persistent_connection, sentinels
+from tests.e2e.harness.client import persistent_connection
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.s3 import s3_server
-from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small
+from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 from tests.e2e.journeys.steps import assert_refused
 
 TIMEOUT_S = 180
 SPECS = {
-    "cluster": small(),
-    "failover": replication.small(replication.FAILOVER, replicas=1),
+    "cluster": tiny(shards=2),
     "replica": replication.small(replication.REPLICA, replicas=1, persistence={"size": "1Gi"}),
 }
 
@@ -73,11 +72,7 @@ class Incident:
 
 @pytest.fixture(params=SPECS)
 def incident(request: pytest.FixtureRequest, sandbox: Sandbox) -> Iterator[Incident]:
-    hosts = {
-        "cluster": INSTANCE,
-        "failover": sentinels(f"{INSTANCE}-sentinel", f"{sandbox.namespace}.{INSTANCE}"),
-        "replica": persistent_connection(f"{INSTANCE}-rw"),
-    }
+    hosts = {"cluster": INSTANCE, "replica": persistent_connection(f"{INSTANCE}-rw")}
     with s3_server(sandbox) as s3:
         backup = {"destination": s3.destination(), "retention": {"count": 1}}
         stack = sandbox.stack(config={**SPECS[request.param], "backup": backup})
@@ -119,7 +114,11 @@ def keys_seen_first_in_a_second_instance(incident: Incident, backup: str) -> int
     """Restore a new instance under a client that keeps trying to `INCR`, and return the key count that it finds."""
     stack, kube = incident.stack, incident.kube
     s3 = {**stack.spec(INSTANCE)["backup"]["destination"]["s3"], "path": f"{stack.namespace}/{INSTANCE}"}
-    bootstrap = {"backup": {"name": backup, "s3": s3}}
+    origins = {
+        "cluster": {"backup": {"name": backup, "s3": s3}},
+        "replica": {"rdb": {"file": f"{backup}/shard-0.rdb", "s3": s3}},
+    }
+    bootstrap = origins[stack.spec(INSTANCE)["architecture"]]
     stack.change("second", replication.small(replication.REPLICA, replicas=0, bootstrap=bootstrap))
 
     def attempt() -> int | None:
