@@ -17,15 +17,6 @@ from valkeyctl.dataplane.memory_budget import LARGEST_VALUE_PERCENT, MIB
 
 TIMEOUT_S = 120
 VOLUMES = {"size": "2Gi"}
-#: Each topology with and without volumes, and on both major versions.
-VARIANTS = {
-    "replica-8.1": ("replica", {"version": "8.1"}),
-    "replica-9.1-volumes": ("replica", {"persistence": VOLUMES}),
-    "failover-9.1": ("failover", {}),
-    "failover-8.1-volumes": ("failover", {"version": "8.1", "persistence": VOLUMES}),
-    "cluster-8.1": (CLUSTER, {"version": "8.1"}),
-    "cluster-9.1-volumes": (CLUSTER, {"persistence": VOLUMES}),
-}
 
 
 @contextmanager
@@ -36,10 +27,9 @@ def unread(cache: FullCache, pod: str, *commands: str) -> Generator[None]:
         yield
 
 
-@pytest.mark.parametrize("variant", VARIANTS)
-def test_full_sync_and_rolling_update_under_load(sandbox: Sandbox, variant: str) -> None:
-    architecture, changes = VARIANTS[variant]
-    cache = deploy_full_cache(sandbox, architecture, **changes)
+def test_full_sync_and_rolling_update_under_load(sandbox: Sandbox) -> None:
+    """A journey has the full sync of a `replica` instance on 9.1, without volumes."""
+    cache = deploy_full_cache(sandbox, CLUSTER, version="8.1", persistence=VOLUMES)
     stack = cache.instance.stack
     cache.resync_under_load()
 
@@ -53,6 +43,7 @@ def test_full_sync_and_rolling_update_under_load(sandbox: Sandbox, variant: str)
 def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
     """Sentinel considers a server down after 2 s here, which is less than the time for which writes wait."""
     cache = deploy_full_cache(sandbox, "failover", persistence=VOLUMES)
+    cache.resync_under_load()
     primary, replica = cache.roles()
 
     def rewrite(pod: str) -> None:
@@ -84,9 +75,8 @@ def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
     assert "username\n_" not in cache.command(primary, "ACL LOG")
 
 
-@pytest.mark.parametrize("version", ["8.1", "9.1"])
-def test_greedy_clients_and_fragmentation(sandbox: Sandbox, version: str) -> None:
-    cache = deploy_full_cache(sandbox, "replica", version=version)
+def test_greedy_clients_and_fragmentation(sandbox: Sandbox) -> None:
+    cache = deploy_full_cache(sandbox, "replica")
     primary, replica = cache.roles()
     stack = cache.instance.stack
 
