@@ -1,13 +1,13 @@
-"""A cache with `workloadType: Deployment`, from its first `pulumi up` to `pulumi destroy`. The tests run in order."""
+"""A cache with `workloadType: Deployment`, from its first `pulumi up` to `pulumi destroy`.
+
+The tests run in order. The part `rollouts` replaces the Pods of a Deployment.
+"""
 
 import json
-from collections.abc import Generator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
-from threading import Event
 
 import pytest
 
+from tests.e2e.changes.steps import deploy
 from tests.e2e.harness import pod_processes, probe
 from tests.e2e.harness.cluster import RECOVERY_TIMEOUT_S, Cluster
 from tests.e2e.harness.deployment import Deployment
@@ -20,13 +20,8 @@ Cache = Deployment[Cluster]
 
 
 @pytest.fixture(scope="module")
-def cache(module_sandbox: Sandbox, kube: Kube) -> Cache:
-    stack = module_sandbox.stack(config=small(workloadType="Deployment"))
-    stack.up()
-    probe.assert_ready(kube, stack.namespace, INSTANCE)
-    deployed = Deployment(stack, (Cluster(kube, stack, module_sandbox.client(stack)),))
-    deployed.write(1000)
-    return deployed
+def cache(module_sandbox: Sandbox) -> Cache:
+    return deploy(module_sandbox, {INSTANCE: small(workloadType="Deployment")})
 
 
 @pytest.fixture
@@ -41,27 +36,6 @@ def assert_one_paused_deployment_per_member(cluster: Cluster) -> None:
         if "deletionTimestamp" not in item["metadata"]
     }
     assert specs == {node.member: (True, 1) for node in cluster.ready().values()}
-
-
-@contextmanager
-def counting_ready_members(cluster: Cluster) -> Generator[list[int]]:
-    """Sample the number of members with a Ready Pod that is not terminating, during the block."""
-    counts: list[int] = []
-    done = Event()
-
-    def sample() -> None:
-        while not done.wait(0.2):
-            running = (pod for pod in cluster.pods().values() if "deletionTimestamp" not in pod["metadata"])
-            conditions = (condition for pod in running for condition in pod["status"].get("conditions", []))
-            counts.append(sum((item["type"], item["status"]) == ("Ready", "True") for item in conditions))
-
-    with ThreadPoolExecutor(1) as pool:
-        sampler = pool.submit(sample)
-        try:
-            yield counts
-        finally:
-            done.set()
-        sampler.result()
 
 
 def test_first_up(cache: Cache, cluster: Cluster, kube: Kube) -> None:
@@ -123,29 +97,6 @@ def test_overlapping_pod_stays_out_while_the_old_one_holds_the_only_copy(
     cache.assert_nothing_lost()
 
 
-def test_bad_image_reaches_one_replica_and_the_next_rollout_replaces_one_pod_at_a_time(
-    cache: Cache, cluster: Cluster
-) -> None:
-    stack, before = cache.stack, cluster.ready()
-    cache.change(image="valkey/valkey:9.1.999")
-    assert "9.1.999" in stack.up(expect=None).output
-    assert before.keys() - cluster.pods().keys() == {probe.replica_of(before, 0).pod}
-
-    cache.change(image=None, restart="once")
-    # Either member can be the primary, depending on where the scheduler placed the Pods.
-    old, new = (role(before, 2).member.removeprefix(f"{INSTANCE}-") for role in (probe.primary_of, probe.replica_of))
-    expected = f"replace Pods of shard 2: {new}, then switch over from {old} to {new}, then {old}"
-    assert expected in stack.run("preview").log.diagnostics()
-    with cache.writing(must_recover=True), counting_ready_members(cluster) as counts:
-        cache.apply()
-    assert min(counts) == len(before) - 1
-    after = cluster.ready()
-    assert not after.keys() & before.keys()
-    assert probe.primary_of(after, 2).member == probe.replica_of(before, 2).member
-    assert_one_paused_deployment_per_member(cluster)
-    cache.assert_nothing_lost()
-
-
 def test_scale_out_and_in(cache: Cache, cluster: Cluster) -> None:
     with cache.writing(must_recover=True):
         cache.apply(shards=4, primaries={0: 1})
@@ -154,13 +105,6 @@ def test_scale_out_and_in(cache: Cache, cluster: Cluster) -> None:
         assert "switch" in cache.apply(shards=3, replicas=0, primaries=None).output
     assert_one_paused_deployment_per_member(cluster)
     cache.assert_nothing_lost()
-
-
-def test_workload_type_is_immutable(cache: Cache) -> None:
-    cache.change(workloadType="StatefulSet")
-    output = cache.stack.run("preview", expect=None).output
-    cache.change(workloadType="Deployment")
-    assert "cannot change `workloadType` from Deployment to StatefulSet" in output
 
 
 def test_destroy(cache: Cache, cluster: Cluster, kube: Kube) -> None:

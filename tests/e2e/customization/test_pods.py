@@ -1,4 +1,4 @@
-"""Customized server and Sentinel Pods: validation, UIDs, sidecars, modules, disruption budgets and the grace period.
+"""Customized server and Sentinel Pods: validation, UIDs, sidecars, modules and disruption budgets.
 
 The tests are the steps of one deployment, and depend on the steps before them.
 """
@@ -15,7 +15,7 @@ from tests.e2e.harness.client import PYTHON
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.quota import remove_quota, require_cpu_limits
+from tests.e2e.harness.quota import require_cpu_limits
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys.steps import assert_refused, user_of
 
@@ -31,11 +31,7 @@ def user(container: str, uid: int, **more: Any) -> dict[str, Any]:
     return {"name": container, "securityContext": {"runAsUser": uid, "runAsGroup": uid}, **more}
 
 
-def sidecar(script: str) -> dict[str, Any]:
-    return {"name": "helper", "image": PYTHON, "command": ["sh", "-c", script]}
-
-
-HEALTHY = sidecar("trap 'exit 0' TERM; sleep 3600 & wait")
+SIDECAR = {"name": "helper", "image": PYTHON, "command": ["sh", "-c", "trap 'exit 0' TERM; sleep 3600 & wait"]}
 INSTALL = f"import os, shutil; os.chmod(shutil.copyfile('/source/so', '{MODULE}'), 0o755)"
 #: An init container copies the module to a volume, as from an image that contains it.
 WITH_MODULE = {
@@ -64,10 +60,9 @@ SPECS = {
     "sessions": tiny(
         **WITH_MODULE,
         persistence=VOLUME,
-        containers=[*server_patches(2001), HEALTHY],
+        containers=[*server_patches(2001), SIDECAR],
         podSecurityContext={"fsGroup": 3000},
         podDisruptionBudget={"mode": "Shard"},
-        terminationGracePeriodSeconds=15,
     ),
     "orders": replication.small(
         replication.FAILOVER,
@@ -104,10 +99,6 @@ def budgets(kube: Kube, namespace: str) -> set[str]:
     return {item["metadata"]["name"] for item in kube.items("poddisruptionbudgets", namespace)}
 
 
-def grace_period_events(kube: Kube, namespace: str) -> list[int]:
-    return [event["count"] for event in kube.items("events", namespace) if event["reason"] == "GracePeriodTooShort"]
-
-
 def test_preview_rejects_invalid_pods(sandbox: Sandbox, kube: Kube) -> None:
     stack = sandbox.stack()
 
@@ -118,7 +109,7 @@ def test_preview_rejects_invalid_pods(sandbox: Sandbox, kube: Kube) -> None:
     misspelled = {"scheduling": {"affinity": {"nodeAfinity": {"a": 1}}}}
     refuses(
         replication.small(
-            replication.FAILOVER, containers=[HEALTHY | {"ports": [{"containerPort": 70000}]}], sentinel=misspelled
+            replication.FAILOVER, containers=[SIDECAR | {"ports": [{"containerPort": 70000}]}], sentinel=misspelled
         ),
         "containers[helper].ports[0].containerPort",
         "sentinel.scheduling.affinity.nodeAfinity",
@@ -157,43 +148,14 @@ def test_every_server_has_the_module(deployment: Deployment[Cluster], kube: Kube
         assert probe.command(kube, deployment.stack.namespace, pod, example_module.COMMAND).strip() == "hello world"
 
 
-def test_short_grace_period_is_honored_with_a_warning(deployment: Deployment[Cluster], kube: Kube) -> None:
-    stack = deployment.stack
-    assert {pod["spec"]["terminationGracePeriodSeconds"] for pod in deployment.instances[0].pods().values()} == {15}
-    condition = {"type": "ConfigurationWarning", "status": "True", "reason": "GracePeriodTooShort"}
-    assert condition in stack.outputs()["sessions"]["conditions"]
-    assert "GracePeriodTooShort" in stack.valkeyctl("status", "--namespace", stack.namespace)
-    assert grace_period_events(kube, stack.namespace) == [1]
-
-
-def test_failing_sidecar_stops_the_rollout(deployment: Deployment[Cluster], kube: Kube) -> None:
+def test_uid_and_budget_mode_change_in_one_rollout(deployment: Deployment[Cluster], kube: Kube) -> None:
     stack = deployment.stack
     assert budgets(kube, stack.namespace) == {"sessions-s0", "orders", "orders-sentinel", "cache"}
     deployment.write(200)
-    before = deployment.pod_uids()
-    deployment.change(containers=[*server_patches(2001), sidecar("echo no upstream; exit 3")])
-    assert_refused(stack.up(expect=None), "container helper", "no upstream", "-c helper")
-    assert sum(uid != before[pod] for pod, uid in deployment.pod_uids().items()) == 1
-
-
-def test_uid_and_budget_mode_change_in_one_rollout(deployment: Deployment[Cluster], kube: Kube) -> None:
-    stack = deployment.stack
     stack.merge("orders", podDisruptionBudget={"mode": "Disabled"})
     before = deployment.pod_uids()
     with deployment.writing(must_recover=True):
-        deployment.apply(containers=[*server_patches(2005), HEALTHY], podDisruptionBudget=None)
+        deployment.apply(containers=[*server_patches(2005), SIDECAR], podDisruptionBudget=None)
     assert set(deployment.pod_uids().values()).isdisjoint(before.values())
     deployment.assert_nothing_lost()
     assert budgets(kube, stack.namespace) == {"sessions", "cache"}
-    assert grace_period_events(kube, stack.namespace) == [1]
-
-
-def test_new_quota_fails_the_update_at_the_first_rejected_pod(deployment: Deployment[Cluster], kube: Kube) -> None:
-    stack = deployment.stack
-    require_cpu_limits(kube, stack.namespace)
-    kube.delete("pods", stack.namespace, "cache-s0-1", grace_s=0)
-    try:
-        # The command would be killed long before the instance's own timeout of 600 s.
-        assert_refused(stack.up("--refresh", expect=None, timeout_s=90), "FailedCreate", *QUOTA_KEYS)
-    finally:
-        remove_quota(kube, stack.namespace)

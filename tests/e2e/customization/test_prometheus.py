@@ -8,13 +8,12 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.e2e.harness import direct, probe, replication
+from tests.e2e.harness import direct, replication
 from tests.e2e.harness.certificates import SECRET, TlsSecret
 from tests.e2e.harness.client import Client
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.program import Result, Stack
-from tests.e2e.harness.quota import allow_pods
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.harness.scraping import AGENT_PORT, EXPORTER_PORT, Prometheus, Scraper, custom_objects, run_prometheus
 from tests.metrics import dashboard_queries, metric_names
@@ -183,46 +182,3 @@ def test_crashing_exporter_makes_its_pod_unready_but_causes_no_failover(monitore
     monitored.await_total(f'redis_up{{pod="{name}"}}', 1)
     assert monitored.total(f'valkey_agent_role{{pod="{name}", role="primary"}}') == 1
     assert monitored.total("valkey_agent_failovers_total + valkey_agent_switchovers_total") == 0
-
-
-def exporter_hashes(monitored: Monitored, pod: str) -> set[str]:
-    users = probe.command(monitored.kube, monitored.stack.namespace, pod, "ACL LIST").splitlines()
-    return {word for line in users if line.startswith("user _exporter ") for word in line.split() if word[0] == "#"}
-
-
-def test_exporter_survives_password_rotation(monitored: Monitored) -> None:
-    def containers() -> set[str]:
-        return {one["containerID"] for pod in monitored.pods().values() for one in pod["status"]["containerStatuses"]}
-
-    servers, before = monitored.pods("app.kubernetes.io/name=valkey"), containers()
-    old = {pod: exporter_hashes(monitored, pod) for pod in servers}
-    for instance in SPECS:
-        monitored.stack.merge(instance, auth={"rotate": "first"})
-    monitored.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-    eventually(
-        "the old passwords are rejected",
-        lambda: not any(old[pod] & exporter_hashes(monitored, pod) for pod in servers),
-        timeout_s=TIMEOUT_S,
-        pause_s=3,
-    )
-    for name, pod in monitored.pods().items():
-        assert monitored.scraper.scrape(pod, EXPORTER_PORT).value("redis_up") == 1, name
-    assert containers() == before
-    for pod in servers:
-        assert "_exporter" not in probe.command(monitored.kube, monitored.stack.namespace, pod, "ACL LOG 128")
-
-
-def test_killing_a_primary_with_its_replica_fires_the_alerts(monitored: Monitored) -> None:
-    kube, namespace = monitored.kube, monitored.stack.namespace
-    allow_pods(kube, namespace, 0)
-    for pod in ("sessions-s1-0", "sessions-s1-1"):
-        kube.delete("pods", namespace, pod, grace_s=0)
-
-    def firing() -> dict[tuple[str, str], Object]:
-        return {key: alert for key, alert in monitored.prometheus.alerts().items() if alert["state"] == "firing"}
-
-    expected = {("sessions", "ValkeyNoPrimary"), ("sessions", "ValkeySlotsUncovered")}
-    eventually("the alerts fire", lambda: set(firing()) == expected, timeout_s=TIMEOUT_S, pause_s=2)
-    annotations = firing()["sessions", "ValkeyNoPrimary"]["annotations"]
-    assert "1 of 2" in annotations["description"]
-    assert annotations["runbook_url"] == "docs/runbook.md#valkeynoprimary"

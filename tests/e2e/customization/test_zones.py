@@ -1,4 +1,4 @@
-"""Reads from the client's zone: `availability-zone` on all topologies, and `trafficDistribution` with kube-proxy.
+"""Zones: pinning, `availability-zone` on all topologies, and `trafficDistribution` with kube-proxy.
 
 The steps share one stack and run in order. The local cluster has three nodes, each in a zone of its own.
 """
@@ -22,13 +22,14 @@ CACHE, ORDERS = "cache", "orders"
 ZONES = {f"node{number}": f"zone{number}" for number in (1, 2, 3)}
 #: Enough connections that random routing reaches both of two replicas.
 CONNECTIONS = 30
+SPREAD = {"spread": {"shard": {"mode": "Required"}}}
 
 
 def group(architecture: str, name: str, **changes: Any) -> dict[str, Any]:
     """Return the spec of a group with one member per node. A new Pod avoids the node of the Pod `<name>-client`."""
     avoid = {"labelSelector": {"matchLabels": {"app": f"{name}-client"}}, "topologyKey": "kubernetes.io/hostname"}
     scheduling = {
-        "node": {"spread": {"shard": {"mode": "Required"}}},
+        "node": SPREAD,
         "affinity": {"podAntiAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": [avoid]}},
     }
     networking = {"access": {"trafficDistribution": "PreferSameZone"}}
@@ -39,7 +40,8 @@ def group(architecture: str, name: str, **changes: Any) -> dict[str, Any]:
 def stack(module_sandbox: Sandbox, kube: Kube) -> Iterator[Stack]:
     stack = module_sandbox.stack()
     cache = group(REPLICA, CACHE, replicas=1, agent={"image": PYTHON, "admissionPolicy": True})
-    stack.configure({INSTANCE: tiny(version="8.1"), CACHE: cache, ORDERS: group(FAILOVER, ORDERS)})
+    pinned = tiny(version="8.1", scheduling={"node": SPREAD, "zone": {"pinning": {"zones": ["zone1", "zone3"]}}})
+    stack.configure({INSTANCE: pinned, CACHE: cache, ORDERS: group(FAILOVER, ORDERS)})
     try:
         stack.up(timeout_s=400)
         yield stack
@@ -70,6 +72,7 @@ def hints(kube: Kube, stack: Stack, instance: str) -> dict[str, list[str]]:
 def test_servers_report_their_zones_when_up_returns(stack: Stack, kube: Kube) -> None:
     nodes = server_nodes(kube, stack)
     assert len(nodes) == 7
+    assert {node for pod, node in nodes.items() if pod.startswith(INSTANCE)} == {"node1", "node3"}
     assert {pod: reported_zone(kube, stack, pod) for pod in nodes} == {pod: ZONES[nodes[pod]] for pod in nodes}
     assert "has no effect" not in stack.results[-1].output
 

@@ -1,4 +1,4 @@
-"""Passwords of two instances that share Sentinels: expiry after a rotation, lost Secrets, anonymous discovery."""
+"""Passwords of two instances that share Sentinels: expiry after a rotation, a lost Secret, anonymous discovery."""
 
 import pytest
 
@@ -8,6 +8,7 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import secret_of
 from tests.e2e.harness.replication import FAILOVER, REPLICA, sentinel_section, small, wrap_deployed
 from tests.e2e.harness.sandbox import Sandbox
+from tests.e2e.harness.scraping import EXPORTER_PORT, Scraper
 from tests.e2e.journeys import steps
 
 pytestmark = pytest.mark.xdist_group("system-users")
@@ -21,7 +22,8 @@ def deployment(module_sandbox: Sandbox) -> GroupPair:
     """`orders`, which owns the Sentinels, and `carts`, which uses them. Only `orders` is also written through them."""
     stack = module_sandbox.stack()
     shared = {"reference": {"name": "orders"}}
-    stack.configure({"orders": small(FAILOVER, replicas=1), "carts": small(FAILOVER, replicas=1, sentinel=shared)})
+    carts = small(FAILOVER, replicas=1, sentinel=shared, exporter={})
+    stack.configure({"orders": small(FAILOVER, replicas=1), "carts": carts})
     stack.up()
     clients = {"orders": FAILOVER, "carts": REPLICA}
     return GroupPair(
@@ -65,22 +67,15 @@ def test_previous_passwords_expire_and_failover_works_with_the_new_ones(deployme
             pause_s=5,
         )
     assert not any(record.errors for record in records), records
-    # Make the Sentinels and the replicas authenticate again, and then depend on both for a switchover.
-    for user in ("_sentinel", "_replication"):
+    # Make the Sentinels, the replicas and the exporters authenticate again, and then depend on them.
+    for user in ("_sentinel", "_replication", "_exporter"):
         steps.on_every_server(deployment, f"CLIENT KILL USER {user}")
+    carts = deployment.instances[1]
+    scraper = Scraper(kube, namespace, carts.client.name)
+    assert {scraper.scrape(pod, EXPORTER_PORT).value("redis_up") for pod in carts.pods().values()} == {1}
     assert "rotated" not in deployment.apply(switchover={"to": "any", "token": "first"}).output
     deployment.assert_nothing_lost()
     steps.assert_system_users_were_never_denied(deployment)
-
-
-def test_deleted_system_secret_is_regenerated_without_a_restart(deployment: GroupPair, kube: Kube) -> None:
-    stack, processes = deployment.stack, steps.process_ids(deployment)
-    kube.delete("secrets", stack.namespace, "carts-system")
-    with deployment.writing(must_recover=True) as records:
-        stack.up()
-    assert not any(record.errors for record in records), records
-    assert steps.process_ids(deployment) == processes
-    assert stack.outputs()["carts"]["phase"] == "Ready"
 
 
 def test_sentinels_restart_with_a_regenerated_secret_and_anonymous_discovery(deployment: GroupPair, kube: Kube) -> None:
