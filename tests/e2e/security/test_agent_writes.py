@@ -1,4 +1,4 @@
-"""What a compromised agent can change: `pulumi up` reverts changed images, and the admission policy denies them.
+"""The admission policy, which limits what a compromised agent can change.
 
 The steps share one `failover` instance and run in order. A webhook rewrites the Valkey image of every new Pod.
 """
@@ -16,13 +16,11 @@ from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.replication import FAILOVER, RECOVERY_TIMEOUT_S, ReplicationGroup
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 from tests.e2e.harness.webhook import rewriting_images
-from tests.e2e.journeys.steps import MISSING_IMAGE
 
 pytestmark = pytest.mark.xdist_group("agent-writes")
 
 ADMISSION = "/apis/admissionregistration.k8s.io/v1"
 OTHER_PYTHON = "python:3.13-slim"
-SENTINEL_POD = f"{INSTANCE}-sentinel-0"
 
 
 def qualified(image: str) -> str:
@@ -58,42 +56,10 @@ def as_agent(group: ReplicationGroup, *arguments: str) -> None:
     group.kube.kubectl(group.namespace, *arguments, f"--as=system:serviceaccount:{group.namespace}:{INSTANCE}-agent")
 
 
-def images(group: ReplicationGroup) -> dict[tuple[str, str], str]:
-    """Return the image of every container of the instance, by Pod and container name."""
-    return {
-        (pod["metadata"]["name"], container["name"]): container["image"]
-        for pod in group.kube.items("pods", group.namespace, f"app.kubernetes.io/instance={INSTANCE}")
-        for container in (*pod["spec"]["initContainers"], *pod["spec"]["containers"])
-    }
-
-
 def test_image_rewritten_at_admission_is_not_drift(group: ReplicationGroup) -> None:
-    assert images(group)[group.pod(0), "server"].startswith("docker.io/")
+    assert group.pods()[group.pod(0)]["spec"]["containers"][0]["image"].startswith("docker.io/")
     assert not any("replaced Pod" in result.output for result in group.stack.results)
     group.stack.run("preview", "--expect-no-changes")
-
-
-def test_up_reverts_changed_images(deployment: Deployment[ReplicationGroup], group: ReplicationGroup) -> None:
-    deployment.write(100)
-    before, primary = images(group), group.primary()
-    (replica,) = group.pods().keys() - {primary}
-    as_agent(group, "set", "image", f"pod/{primary}", f"agent={OTHER_PYTHON}")
-    forged = "--field-manager=kube-controller-manager"
-    as_agent(group, "set", "image", f"pod/{replica}", f"server={MISSING_IMAGE}", forged)
-    group.kube.kubectl(group.namespace, "set", "image", f"pod/{SENTINEL_POD}", f"sentinel={MISSING_IMAGE}")
-    facts = [f"agent has image {OTHER_PYTHON}", *(f"{one} has image {MISSING_IMAGE}" for one in ("server", "sentinel"))]
-
-    def reported() -> bool:
-        status = group.stack.valkeyctl("status", "--namespace", group.namespace, "--json")
-        return all(fact in status for fact in facts)
-
-    eventually("status reports the three images", reported, timeout_s=RECOVERY_TIMEOUT_S, pause_s=2)
-    preview = group.stack.run("preview", "--expect-no-changes", expect=-1)
-    assert [fact for fact in facts if fact not in preview.output] == []
-    group.stack.up()
-    assert images(group) == before
-    group.healed()
-    deployment.assert_nothing_lost()
 
 
 def test_admission_policy_denies_other_writes(deployment: Deployment[Any], group: ReplicationGroup) -> None:

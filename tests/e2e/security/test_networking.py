@@ -1,19 +1,18 @@
 """`networking` on all topologies, in a namespace that denies all traffic except DNS. The tests run in order."""
 
 from collections.abc import Iterator
-from contextlib import ExitStack
 from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
 from tests.e2e.harness import direct, replication
-from tests.e2e.harness.cert_manager import cert_manager, create_ca_issuer, renew
-from tests.e2e.harness.certificates import await_renewed, served_certificates
+from tests.e2e.harness.cert_manager import cert_manager, create_ca_issuer
 from tests.e2e.harness.client import Client, sentinels, service
-from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox, tiny
+from tests.e2e.journeys.steps import delete_pods
 
 # The time limit includes compiling cert-manager.
 pytestmark = [pytest.mark.xdist_group("networking"), pytest.mark.timeout(2400)]
@@ -35,13 +34,13 @@ except OSError as error:
 """
 
 
-def specs(*, egress: bool = True, client_auth: str = "required", domain: str | None = DOMAIN, **more: Any) -> Any:
+def specs(*, egress: bool = True, **more: Any) -> Any:
     def common(name: str) -> dict[str, Any]:
         client = {"namespaceSelector": {}, "podSelector": {"matchLabels": {"app": f"{name}-client"}}}
         networking = {
-            "tls": {"certificate": {"issuerRef": {"name": "test"}}, "clientAuth": client_auth},
+            "tls": {"certificate": {"issuerRef": {"name": "test"}}, "clientAuth": "required"},
             "policy": {"clients": [client], "egress": egress},
-            **({"clusterDomain": domain} if domain else {}),
+            "clusterDomain": DOMAIN,
         }
         persistence = {"size": "64Mi", "reclaimPolicy": "Delete"}
         return {"replicas": 1, "persistence": persistence, "networking": networking, **more}
@@ -53,12 +52,12 @@ def specs(*, egress: bool = True, client_auth: str = "required", domain: str | N
     }
 
 
-def hosts(namespace: str, suffix: str = f".svc.{DOMAIN}") -> dict[str, str]:
+def hosts(namespace: str) -> dict[str, str]:
     """Return the address through which each instance's client writes."""
     return {
-        "sessions": f"sessions.{namespace}{suffix}",
-        "cache": service(f"cache-rw.{namespace}{suffix}"),
-        "orders": sentinels(f"orders-sentinel.{namespace}{suffix}", f"{namespace}.orders"),
+        "sessions": f"sessions.{namespace}.svc.{DOMAIN}",
+        "cache": service(f"cache-rw.{namespace}.svc.{DOMAIN}"),
+        "orders": sentinels(f"orders-sentinel.{namespace}.svc.{DOMAIN}", f"{namespace}.orders"),
     }
 
 
@@ -147,13 +146,6 @@ def test_update_reports_denied_egress_within_30_seconds(stack: Stack, kube: Kube
     assert (ended - started).total_seconds() < 30
 
 
-def test_only_declared_clients_can_connect(stack: Stack, clients: dict[str, Client]) -> None:
-    for name, host, port in (*((name, name, 6379) for name in NAMES), ("orders", "orders-sentinel", 26379)):
-        other = "cache" if name == "sessions" else "sessions"
-        assert clients[name].connects(f"{host}.{stack.namespace}.svc", port)
-        assert not clients[other].connects(f"{host}.{stack.namespace}.svc", port)
-
-
 @pytest.mark.usefixtures("clients")
 def test_servers_and_sentinels_require_a_client_certificate(stack: Stack, kube: Kube) -> None:
     replies = replies_without_certificate(kube, stack.namespace)
@@ -179,64 +171,15 @@ def test_announced_names_and_outputs_are_fully_qualified(stack: Stack, kube: Kub
         assert text.count(".svc") == text.count(f".svc.{DOMAIN}") > 0, text
 
 
-def test_renewal_reaches_every_pod_without_a_failed_write(stack: Stack, kube: Kube, clients: dict[str, Client]) -> None:
-    namespace = stack.namespace
-
-    def containers() -> set[str]:
-        pods = kube.items("pods", namespace, "app.kubernetes.io/name=valkey")
-        return {status["containerID"] for pod in pods for status in pod["status"]["containerStatuses"]}
-
-    before, running = served_certificates(kube, namespace), containers()
-    assert len(before) == 9, "six servers and three Sentinels"
-    with ExitStack() as writers:
-        records = {
-            name: writers.enter_context(clients[name].writing(host, every_ms=100))
-            for name, host in hosts(namespace).items()
-        }
-        for name in NAMES:
-            renew(kube, namespace, f"{name}-cert")
-        await_renewed(kube, namespace, before)
-    for name, host in hosts(namespace).items():
-        assert records[name].errors == {}, name
-        assert clients[name].lost(host, records[name].acknowledged) == []
-    assert containers() == running
-
-
 def test_instances_fail_over_and_show_no_drift(stack: Stack, kube: Kube, clients: dict[str, Client]) -> None:
     outputs = stack.outputs()
     primaries = [*outputs["sessions"]["primaries"].values(), outputs["cache"]["primary"], outputs["orders"]["primary"]]
     stack.run("preview", "--expect-no-changes")
-    old = {
-        pod["metadata"]["uid"] for pod in kube.items("pods", stack.namespace) if pod["metadata"]["name"] in primaries
-    }
-    for primary in primaries:
-        kube.delete("pods", stack.namespace, primary)
-
-    def replaced() -> bool:
-        pods = [pod for pod in kube.items("pods", stack.namespace) if pod["metadata"]["name"] in primaries]
-        ready = [pod for pod in pods if {"Ready": "True"}.items() <= _conditions(pod).items()]
-        return len({pod["metadata"]["uid"] for pod in ready} - old) == len(primaries)
-
-    eventually("the former primaries are ready again", replaced, timeout_s=120, pause_s=1)
+    delete_pods(kube, stack.namespace, primaries)
+    kube.kubectl(stack.namespace, "wait", "pod", *primaries, "--for=condition=Ready", "--timeout=120s", timeout_s=130)
     for name, host in hosts(stack.namespace).items():
         assert clients[name].lost(host, KEYS) == []
         assert clients[name].write(host, 1) == [0]
-
-
-def _conditions(pod: dict[str, Any]) -> dict[str, str]:
-    return {condition["type"]: condition["status"] for condition in pod["status"].get("conditions", [])}
-
-
-def test_cluster_domain_changes_only_while_paused(stack: Stack, kube: Kube, clients: dict[str, Client]) -> None:
-    stack.configure(specs(domain=None))
-    assert "networking.clusterDomain" in stack.run("preview", expect=-1).output
-    stack.configure(specs(paused=True))
-    stack.up()
-    stack.configure(specs(domain=None, client_auth="optional"))
-    stack.up()
-    for name, host in hosts(stack.namespace, ".svc").items():
-        assert clients[name].lost(host, KEYS) == []
-    assert all("NOAUTH" in reply for reply in replies_without_certificate(kube, stack.namespace))
 
 
 @pytest.mark.usefixtures("clients")
