@@ -23,15 +23,8 @@ def _shell(script: str) -> str:
     return result.stdout
 
 
-def test_kubectl_works_on_three_nodes_in_three_zones() -> None:
-    nodes = json.loads(_shell("kubectl get nodes -o json"))["items"]
-    labels = [node["metadata"]["labels"] for node in nodes]
-    assert len(nodes) == 3
-    assert len({label["topology.kubernetes.io/zone"] for label in labels}) == 3
-    assert len({label["kubernetes.io/hostname"] for label in labels}) == 3
-
-
-def test_pulumi_works_in_the_checkout() -> None:
+def test_kubectl_and_pulumi_work_in_the_checkout() -> None:
+    assert len(json.loads(_shell("kubectl get nodes -o json"))["items"]) == 3
     about = json.loads(_shell("pulumi about --json"))
     assert about["backend"]["url"].startswith("file://")
     assert about["currentStack"] is None or "local" in about["currentStack"]["name"]

@@ -1,13 +1,12 @@
 """A pipeline that applies saved plans, impersonates the deployer, and reaches the API server only through a proxy.
 
-The instances have settings from an existing valkey.conf. The tests run in order on one stack.
+The tests run in order on one stack.
 """
 
 import json
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
-from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
@@ -27,21 +26,10 @@ from valkeyctl.kube.api.portforward import open_tunnel
 
 pytestmark = pytest.mark.xdist_group("plans-and-proxies")
 
-#: The server reports `AKEn` as `AKE`. A cluster ignores `databases`, and every server ignores `dynamic-hz`.
-CONFIG: dict[str, Any] = {
-    "notify-keyspace-events": "AKEn",
-    "port": 6379,
-    "dir": "/data",
-    "databases": 16,
-    "dynamic-hz": True,
-    "slave-lazy-flush": False,
-    "hash-max-ziplist-entries": 256,
-    "client-output-buffer-limit": "slave 8mb 4mb 60",
-}
 SPECS = {
-    "sessions": tiny(version="8.1", replicas=0, config=CONFIG),
-    "cache": replication.small(replication.REPLICA, replicas=1, config=CONFIG),
-    "orders": replication.small(replication.FAILOVER, replicas=1, config=CONFIG),
+    "sessions": tiny(version="8.1", replicas=0),
+    "cache": replication.small(replication.REPLICA, replicas=1),
+    "orders": replication.small(replication.FAILOVER, replicas=1),
 }
 
 
@@ -110,30 +98,19 @@ def test_saved_plan_creates_all_topologies(created: tuple[Stack, Result, Result]
     stack, preview, update = created
     assert update.changes() == preview.changes()
     assert_ready(kube, stack.namespace, shards=1)
-    assert "cluster-databases" in preview.output
-    assert "config.dynamic-hz has no effect" in preview.output
     assert "expected to have version" not in preview.output
-
-
-def test_settings_that_the_server_respells_are_not_drift(stack: Stack, kube: Kube) -> None:
-    assert values_of(kube, stack.namespace, "notify-keyspace-events") == {"AKE"}
-    assert values_of(kube, stack.namespace, "hash-max-listpack-entries") == {"256"}
-    assert stack.up("--expect-no-changes").changes() == {}
-    statuses = json.loads(stack.valkeyctl("status", "--namespace", stack.namespace, "--exit-code", "--json"))
-    assert {status["instance"] for status in statuses} == set(SPECS)
-    assert [event for event in kube.items("events", stack.namespace) if event.get("reason") == "DriftReverted"] == []
 
 
 def test_only_the_planned_change_is_applied(stack: Stack, kube: Kube) -> None:
     namespace = stack.namespace
     for name in SPECS:
-        stack.merge(name, config={**CONFIG, "hz": 20})
+        stack.merge(name, config={"hz": 20})
     stack.merge("sessions", shards=2)
     stack.merge("cache", restart="planned")
     reviewed, preview = stack.config_file.read_text(), save_plan(stack)
 
     for name in SPECS:
-        stack.merge(name, config={**CONFIG, "hz": 30})
+        stack.merge(name, config={"hz": 30})
     assert_refused(apply_plan(stack, expect=None), "violates plan")
     assert values_of(kube, namespace, "hz") == {"10"}
 

@@ -1,4 +1,4 @@
-"""Each environment's stack through the CI commands: deploy it, change it, and check the change against its profile."""
+"""The example stacks through the CI commands: deploy it, change it, and check the change against its profile."""
 
 import copy
 import json
@@ -18,7 +18,7 @@ from tests.e2e.harness.program import CONTEXT, Stack
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.journeys import backups
 from tests.unit.ci.test_examples import github_commands, gitlab_commands
-from tests.unit.policies.test_stacks import ENVIRONMENTS, Config, config_of
+from tests.unit.policies.test_stacks import Config, config_of
 
 #: The StorageClass of the local cluster.
 STORAGE_CLASS = "local-path"
@@ -110,7 +110,8 @@ def changed(config: Config, original: Config) -> Config:
     return result
 
 
-@pytest.mark.parametrize("name", ENVIRONMENTS)
+# A journey uses the staging profile.
+@pytest.mark.parametrize("name", ["dev", "prod"])
 def test_change_to_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kube, tmp_path: Path, name: str) -> None:
     environment = Environment(sandbox, name)
     environment.approve(STORAGE_CLASS)
@@ -135,7 +136,7 @@ def test_change_to_deployed_stack_passes_its_profile(sandbox: Sandbox, kube: Kub
     drifted = environment.ci("drift")
     assert drifted.code != 0, drifted.output
     if name == "dev":
-        # The other environments use images that the local cluster does not have.
+        # The production stack uses images that the local cluster does not have.
         back = environment.ci("up")
         assert back.code == 0, back.output
         assert kube.get("poddisruptionbudgets", sandbox.namespace, "sessions") is not None
