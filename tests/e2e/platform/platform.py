@@ -5,7 +5,6 @@ import os
 import subprocess
 import sys
 import time
-from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -54,17 +53,16 @@ class Namespace:
     kube: Kube
     name: str
 
-    def server(self, name: str, *, labels: Mapping[str, str] | None = None, **spec: Any) -> Object:
+    def server(self, name: str, **spec: Any) -> Object:
         """Create a Pod with a Valkey server on port 6379, without waiting for it. `spec` extends the Pod spec."""
         container: dict[str, Any] = {
             "name": "server",
             "image": SERVER_IMAGE,
-            "command": spec.pop("command", ["valkey-server", "--save", "", "--protected-mode", "no"]),
+            "command": ["valkey-server", "--save", "", "--protected-mode", "no"],
             "readinessProbe": {"tcpSocket": {"port": 6379}, "periodSeconds": 1},
-            "volumeMounts": spec.pop("volume_mounts", []),
         }
         pod = {
-            "metadata": {"name": name, "labels": {"app": name, **(labels or {})}},
+            "metadata": {"name": name},
             "spec": {"terminationGracePeriodSeconds": 1, "containers": [container], **spec},
         }
         return self.kube.create("pods", self.name, pod)
@@ -76,9 +74,9 @@ class Namespace:
     def address(self, name: str) -> str:
         return self.ready(name)["status"]["podIP"]
 
-    def reply(self, pod: str, host: str, *command: str, port: int = 6379) -> str:
+    def reply(self, pod: str, host: str, *command: str) -> str:
         """Send a command (default: PING) from `pod` to `host`. Return the reply, the error, or TIMED_OUT on timeout."""
-        cli = ["timeout", "2", "valkey-cli", "-h", host, "-p", str(port), *(command or ("PING",))]
+        cli = ["timeout", "2", "valkey-cli", "-h", host, *(command or ("PING",))]
         result = self.kube.execute_with_retry(self.name, pod, cli)
         return TIMED_OUT if result.code == 124 else result.out.strip() or result.err.partition("\n")[0]
 

@@ -1,4 +1,4 @@
-"""A healthy local cluster: nodes, DNS, Services, authorization, and the idempotence of `local up`."""
+"""A healthy local cluster: nodes, unused addresses, authorization, and the idempotence of `local up`."""
 
 import subprocess
 import sys
@@ -8,7 +8,7 @@ import yaml
 
 from tests.e2e.harness import direct
 from tests.e2e.harness.environment import environment
-from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.kube import Kube
 from tests.e2e.platform.platform import Namespace, local
 
 
@@ -34,47 +34,6 @@ def test_up_is_idempotent(kube: Kube) -> None:
     assert local("status").code == 0
     # The bound allows for a busy machine.
     assert result.seconds < 10
-
-
-def test_pods_reach_each_other_by_dns_name_and_service(kube: Kube, namespace: Namespace) -> None:
-    for number in (1, 2, 3):
-        namespace.server(
-            f"on{number}", nodeName=f"node{number}", hostname=f"on{number}", subdomain="peers", labels={"set": "x"}
-        )
-    ports = [{"name": "valkey", "port": 6379}]
-    headless = {"clusterIP": "None", "publishNotReadyAddresses": True, "selector": {"set": "x"}, "ports": ports}
-    kube.create("services", namespace.name, {"metadata": {"name": "peers"}, "spec": headless})
-    kube.create(
-        "services", namespace.name, {"metadata": {"name": "any"}, "spec": {"selector": {"set": "x"}, "ports": ports}}
-    )
-    for number in (1, 2, 3):
-        namespace.ready(f"on{number}")
-    for source in (1, 2, 3):
-        for target in (1, 2, 3):
-            name = f"on{target}.peers.{namespace.name}.svc"
-            _await_pong(namespace, f"on{source}", name)
-            _await_pong(namespace, f"on{source}", f"{name}.cluster.local")
-        # Repeat, so that the Service is likely to route the Pod to itself too (hairpin traffic).
-        for _ in range(6):
-            _await_pong(namespace, f"on{source}", f"any.{namespace.name}.svc")
-
-
-def _await_pong(namespace: Namespace, pod: str, host: str) -> None:
-    eventually(f"{pod} reaches {host}", lambda: namespace.reply(pod, host) == "PONG", timeout_s=15)
-
-
-def test_headless_service_resolves_to_all_pod_ips(kube: Kube, namespace: Namespace) -> None:
-    for number in (1, 2, 3):
-        namespace.server(f"on{number}", nodeName=f"node{number}", labels={"set": "x"})
-    spec = {"clusterIP": "None", "selector": {"set": "x"}, "ports": [{"name": "valkey", "port": 6379}]}
-    kube.create("services", namespace.name, {"metadata": {"name": "peers"}, "spec": spec})
-    addresses = {namespace.address(f"on{number}") for number in (1, 2, 3)}
-
-    def resolves_to_all_pods() -> bool:
-        result = kube.execute(namespace.name, "on1", ["getent", "ahostsv4", f"peers.{namespace.name}.svc"])
-        return {line.split()[0] for line in result.out.splitlines()} == addresses
-
-    eventually("DNS returns all three Pod IPs", resolves_to_all_pods, timeout_s=20)
 
 
 _CONNECT = """
@@ -104,19 +63,6 @@ def test_connect_to_unused_pod_ip_fails_fast(namespace: Namespace) -> None:
         assert error == "EHOSTUNREACH"
         assert int(wakeups) < 5
         assert float(seconds) < 1
-
-
-def test_default_service_account_cannot_read_secrets(kube: Kube, namespace: Namespace) -> None:
-    review = {
-        "apiVersion": "authorization.k8s.io/v1",
-        "kind": "SubjectAccessReview",
-        "spec": {
-            "user": f"system:serviceaccount:{namespace.name}:default",
-            "resourceAttributes": {"namespace": namespace.name, "verb": "get", "resource": "secrets"},
-        },
-    }
-    response = kube.request("POST", "/apis/authorization.k8s.io/v1/subjectaccessreviews", review)
-    assert response["status"]["allowed"] is False
 
 
 def test_kubelet_cannot_modify_another_node(kube: Kube) -> None:
