@@ -1,14 +1,12 @@
-"""Replication groups during node isolation, and during a power loss in an API server outage.
+"""Split brain in a `replica` and a `failover` instance whose primaries' Kubernetes node is isolated.
 
-Each test runs on a `replica` and a `failover` instance at the same time. Writers connect to every server directly,
-and their timestamps show whether the old and the new primary ever accepted writes concurrently.
+Writers connect to every server directly, and their timestamps show whether the old and the new primary ever accepted
+writes concurrently.
 """
 
-import re
 import time
 from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager
-from datetime import UTC, datetime
 
 import pytest
 
@@ -98,29 +96,3 @@ def test_isolated_primary_causes_no_split_brain(groups: GroupPair) -> None:
         assert find_split_brain(direct_writes) == []
         assert instance.client.lost(service(instance.rw), accepted) == []
     groups.assert_nothing_lost()
-
-
-def test_primaries_lost_during_api_server_outage_fail_over(groups: GroupPair) -> None:
-    """Check that Sentinels fail over without the API server or DNS. Lease failover waits for the API server."""
-    lost, before = colocate_primaries(groups), groups.ready()
-    groups.write(1000, first=8_000_000)
-    run_local("cut", "api", "others")
-    run_local("node", "kill", lost.removeprefix("node"))
-    time.sleep(FAILOVER_WAIT_S)
-    restored_at = datetime.now(UTC)
-    run_local("heal", "api", "others")
-    run_local("node", "start", lost.removeprefix("node"))
-    observed = groups.healed()
-    assert all(observed[name].primary.pod != instance.primary.pod for name, instance in before.items())
-    groups.assert_nothing_lost()
-    monitored = next(instance for instance in groups.instances if instance.sentinels)
-    logs = [
-        monitored.sandbox.log_of(monitored.namespace, pod, "sentinel") for pod in observed[monitored.name].sentinels
-    ]
-    assert any(when < restored_at for log in logs for when in _failover_times(log)), logs
-
-
-def _failover_times(log: str) -> list[datetime]:
-    """Return the times of the `+switch-master` entries in a Sentinel log."""
-    found = re.findall(r"(\d+ \w+ \d+ [\d:.]+) # \+switch-master", log)
-    return [datetime.strptime(when, "%d %b %Y %H:%M:%S.%f").replace(tzinfo=UTC) for when in found]

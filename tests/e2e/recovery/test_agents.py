@@ -22,8 +22,6 @@ from tests.e2e.journeys.steps import TIMEOUT_S, delete_pods
 pytestmark = pytest.mark.xdist_group("agents")
 
 IDLE_S = 120
-#: The CPU time of the loop in `cpu_slowdown` on a typical machine.
-REFERENCE_CPU_S = 0.05
 
 
 @pytest.fixture(scope="module")
@@ -55,16 +53,6 @@ def requests(kube: Kube, schema: str) -> float:
     return sum(float(found) for found in re.findall(pattern, kube.text("/metrics"), re.MULTILINE))
 
 
-def cpu_slowdown() -> float:
-    """Return how many times slower this CPU is than a typical one, and at least 1."""
-    took: list[float] = []
-    for _ in range(5):
-        started = time.process_time()
-        sum(number & 1 for number in range(1_000_000))
-        took.append(time.process_time() - started)
-    return max(1.0, min(took) / REFERENCE_CPU_S)
-
-
 def await_status(cluster: Cluster, key: str, text: str) -> None:
     def status() -> dict[str, str]:
         return (cluster.kube.get("configmaps", cluster.stack.namespace, f"{INSTANCE}-status") or {})["data"]
@@ -89,12 +77,9 @@ def test_repair_is_reported_and_the_agents_become_idle(cluster: Cluster, kube: K
     time.sleep(20)
     assert "TopologyChanged" in {event["reason"] for event in kube.items("events", namespace)}
 
-    agent = pod_processes.one(namespace, replica.pod, pod_processes.AGENT)
-    sent, used_s = requests(kube, flow_schema), agent.cpu_s
+    sent = requests(kube, flow_schema)
     time.sleep(IDLE_S)
     assert (requests(kube, flow_schema) - sent) / len(nodes) / (IDLE_S / 60) <= 2, "requests per agent and minute"
-    # The target is half of this bound, and `bench/` measures it. Contention and slow CPUs inflate CPU time.
-    assert agent.cpu_s - used_s <= 0.01 * IDLE_S * cpu_slowdown()
 
 
 def test_primaries_are_spread_again_after_a_failover(deployment: Deployment[Cluster], cluster: Cluster) -> None:

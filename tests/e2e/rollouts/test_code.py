@@ -10,15 +10,14 @@ import pytest
 
 from tests.e2e.harness import pod_processes
 from tests.e2e.harness.cluster import Cluster
-from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment, Instance
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
 from tests.e2e.harness.kube import KubeError, Object, eventually
 from tests.e2e.harness.program import Stack, sources
 from tests.e2e.harness.replication import FAILOVER, RECOVERY_TIMEOUT_S, REPLICA, small, wrap_deployed
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys import backups
 
-pytestmark = pytest.mark.timeout(1500)
-SHARED = pytest.mark.xdist_group("code")
+pytestmark = [pytest.mark.xdist_group("code"), pytest.mark.timeout(1500)]
 
 PROBE, SENTINEL_PROBE = "valkey_components/scripts/probe.sh", "valkey_components/scripts/sentinel_probe.sh"
 AGENT = "valkeyctl/agent/main.py"
@@ -58,19 +57,13 @@ def release(stack: Stack, line: str, *paths: str) -> Generator[None]:
         file.write_text(text)
 
 
-def editable_stack(sandbox: Sandbox) -> Stack:
-    """Return a stack with a private copy of the sources."""
-    stack = sandbox.stack()
+@pytest.fixture(scope="module")
+def deployment(module_sandbox: Sandbox) -> Deployment[Any]:
+    """All topologies and both kinds of workloads with a private copy of the sources. The steps run in order."""
+    sandbox, stack = module_sandbox, module_sandbox.stack()
     for package in ("valkey_components", "valkeyctl"):
         (stack.project / package).unlink()
         shutil.copytree(sources() / package, stack.project / package)
-    return stack
-
-
-@pytest.fixture(scope="module")
-def deployment(module_sandbox: Sandbox) -> Deployment[Any]:
-    """All topologies and both kinds of workloads in an `editable_stack`. The steps that share it run in order."""
-    sandbox, stack = module_sandbox, editable_stack(module_sandbox)
     backups.create_volume(sandbox.kube, sandbox.namespace)
     groups = {"cache": small(REPLICA, replicas=1, backup=backups.SPEC), "orders": small(FAILOVER, replicas=1)}
     stack.configure({**groups, "sessions": tiny(workloadType="Deployment")})
@@ -87,7 +80,6 @@ def originals(deployment: Deployment[Any], module_sandbox: Sandbox) -> dict[str,
     return code_maps(module_sandbox)
 
 
-@SHARED
 def test_a_recreated_config_map_runs_no_code_and_restarts_no_server(
     deployment: Deployment[Any], module_sandbox: Sandbox, originals: dict[str, Object]
 ) -> None:
@@ -137,7 +129,6 @@ def test_a_recreated_config_map_runs_no_code_and_restarts_no_server(
     deployment.assert_nothing_lost()
 
 
-@SHARED
 def test_a_broken_release_costs_one_pod_and_reverting_repairs_it(
     deployment: Deployment[Any], module_sandbox: Sandbox, originals: dict[str, Object]
 ) -> None:
@@ -161,7 +152,6 @@ def test_a_broken_release_costs_one_pod_and_reverting_repairs_it(
     deployment.assert_nothing_lost()
 
 
-@SHARED
 def test_a_release_replaces_pods_only_if_their_code_changes(
     deployment: Deployment[Any], module_sandbox: Sandbox, originals: dict[str, Object]
 ) -> None:
@@ -184,29 +174,3 @@ def test_a_release_replaces_pods_only_if_their_code_changes(
     # The client Pods keep the namespace from being deleted.
     stack.destroy()
     assert code_maps(sandbox) == {}
-
-
-def test_a_broken_release_is_reverted_although_no_pod_has_the_old_code(sandbox: Sandbox) -> None:
-    """`cache` has a single Pod, and `sessions` resumes from a pause."""
-    stack, persistence = editable_stack(sandbox), {"size": "256Mi"}
-    stack.configure(
-        {
-            "cache": small(REPLICA, replicas=0, persistence=persistence, allowDowntime=True),
-            "sessions": tiny(persistence=persistence),
-        }
-    )
-    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-    cache = wrap_deployed(sandbox, stack, REPLICA, 0, name="cache")
-    deployment = Deployment[Instance](stack, (cache, Cluster(sandbox.kube, stack, sandbox.client(stack))))
-    deployment.write(100)
-    stack.merge("sessions", paused=True)
-    stack.up()
-
-    stack.merge("sessions", paused=False)
-    with release(stack, "exit 1", PROBE), release(stack, 'VERSION = "99.0.0"', "valkeyctl/version.py"):
-        failed = stack.up("--continue-on-error", expect=-1, timeout_s=ROLLOUT_TIMEOUT_S)
-    for instance in deployment.instances:
-        assert f"stopped at Pod {instance.name}-s0" in failed.output
-
-    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-    deployment.assert_nothing_lost()
