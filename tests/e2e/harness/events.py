@@ -53,10 +53,6 @@ class EventLog:
         self.marks += new
         return new
 
-    def at(self, text: str) -> float:
-        """Return when a mark was first read, in seconds since the log was opened."""
-        return next(mark.seconds for mark in self.marks if mark.text == text)
-
     def operations(self) -> dict[str, str]:
         """Return the performed or planned operation per resource, e.g. `{"StatefulSet sessions-s0": "create"}`."""
         by_resource: dict[str, str] = {}

@@ -178,10 +178,8 @@ def deploy_group(sandbox: Sandbox, architecture: str, **changes: Any) -> Replica
 
 
 def wrap_deployed(
-    sandbox: Sandbox, stack: Stack, architecture: str, replicas: int, *, name: str = INSTANCE, sentinel_count: int = 3
+    sandbox: Sandbox, stack: Stack, architecture: str, replicas: int, *, name: str = INSTANCE
 ) -> ReplicationGroup:
-    """Wrap an already deployed instance and create its client Pod. `sentinel_count` applies only to `failover`."""
+    """Wrap an already deployed instance and create its client Pod."""
     client = client_of(sandbox, stack, instance=name, name=f"{name}-client")
-    return ReplicationGroup(
-        sandbox, stack, client, architecture, replicas, sentinel_count if architecture == FAILOVER else 0, name
-    )
+    return ReplicationGroup(sandbox, stack, client, architecture, replicas, 3 if architecture == FAILOVER else 0, name)

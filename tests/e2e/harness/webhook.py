@@ -5,7 +5,7 @@ import json
 import socket
 import threading
 from collections.abc import Callable, Generator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import contextmanager
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from typing import Any
@@ -18,21 +18,6 @@ from tests.e2e.harness.kube import Kube, Object
 
 _WEBHOOKS = "/apis/admissionregistration.k8s.io/v1/mutatingwebhookconfigurations"
 _NEW_PODS = {"apiGroups": [""], "operations": ["CREATE"], "resources": ["pods"]}
-
-
-def rewriting_images(
-    kube: Kube, namespace: str, folder: Path, rewrite: Callable[[str], str]
-) -> AbstractContextManager[None]:
-    """Apply `rewrite` to every image of the new Pods in `namespace` during the block."""
-
-    def patch(pod: Object) -> list[Object]:
-        return [
-            {"op": "replace", "path": f"/spec/{field}/{index}/image", "value": rewrite(container["image"])}
-            for field in ("initContainers", "containers")
-            for index, container in enumerate(pod["spec"].get(field, []))
-        ]
-
-    return patching_pods(kube, namespace, folder, patch)
 
 
 @contextmanager

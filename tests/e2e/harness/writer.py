@@ -146,11 +146,11 @@ def flooding(namespace: str, pod: str, host: str, rate: float) -> Generator[Floo
 
 @contextmanager
 def writing_directly(
-    namespace: str, pod: str, hosts: Iterable[str], *, every_ms: float = 20, end_s: float = END_S
+    namespace: str, pod: str, hosts: Iterable[str], *, every_ms: float = 20
 ) -> Generator[DirectWrites]:
     """Write to each of these servers directly during the block. The result is complete when the block has ended."""
     found, first = DirectWrites(), next(_FIRST)
-    with _run_detached(namespace, pod, ["direct", ",".join(hosts), str(first), str(every_ms)], [], end_s) as result:
+    with _run_detached(namespace, pod, ["direct", ",".join(hosts), str(first), str(every_ms)], [], END_S) as result:
         yield found
     found.by_host = {host: [AcceptedWrite(*write) for write in writes] for host, writes in result.items()}
 

@@ -15,7 +15,7 @@ from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.replication import FAILOVER, RECOVERY_TIMEOUT_S, ReplicationGroup
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
-from tests.e2e.harness.webhook import rewriting_images
+from tests.e2e.harness.webhook import patching_pods
 
 pytestmark = pytest.mark.xdist_group("agent-writes")
 
@@ -23,8 +23,11 @@ ADMISSION = "/apis/admissionregistration.k8s.io/v1"
 OTHER_PYTHON = "python:3.13-slim"
 
 
-def qualified(image: str) -> str:
-    return f"docker.io/{image}" if image.startswith("valkey/") else image
+def qualify_image(pod: Object) -> list[Object]:
+    """Return the patch that adds the registry to the Valkey image, as a registry mirror's webhook would."""
+    image = pod["spec"]["containers"][0]["image"]
+    patch = [{"op": "replace", "path": "/spec/containers/0/image", "value": f"docker.io/{image}"}]
+    return patch if image.startswith("valkey/") else []
 
 
 def policy_objects(kube: Kube, namespace: str) -> list[str]:
@@ -39,7 +42,7 @@ def policy_objects(kube: Kube, namespace: str) -> list[str]:
 
 @pytest.fixture(scope="module")
 def deployment(module_sandbox: Sandbox, kube: Kube) -> Iterator[Deployment[ReplicationGroup]]:
-    with rewriting_images(kube, module_sandbox.namespace, module_sandbox.folder / "webhook", qualified):
+    with patching_pods(kube, module_sandbox.namespace, module_sandbox.folder / "webhook", qualify_image):
         group = replication.deploy_group(module_sandbox, FAILOVER, replicas=1)
         yield Deployment(group.stack, (group,))
     for path in policy_objects(kube, module_sandbox.namespace):
