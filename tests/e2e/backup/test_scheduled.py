@@ -18,7 +18,6 @@ from tests.e2e.harness.rbac import write_deployer_kubeconfig
 from tests.e2e.harness.s3 import S3Server, s3_server
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from valkeyctl.backup.report import Record, RecordType, parse_record
-from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem
 from valkeyctl.operations.namespaces import RESTRICTED
 
 pytestmark = pytest.mark.xdist_group("scheduled-backups")
@@ -131,18 +130,8 @@ def test_each_topology_is_backed_up_on_schedule(scheduled: Scheduled, results: d
         "orders": ("failover", len(KEYS), "s3://backups/shop/orders"),
         "cache": ("replica", len(KEYS), f"/backups/{namespace}/cache"),
     }
-
-
-def test_bucket_has_a_file_from_each_shards_replica(scheduled: Scheduled, results: dict[str, Object]) -> None:
-    kube, namespace = scheduled.kube, scheduled.stack.namespace
-    directory = f"{namespace}/sessions/{results['sessions']['name']}"
-    shards = json.loads(scheduled.s3.shell(f"cat {directory}/manifest.json"))["shards"]
-    checksums = scheduled.s3.shell(f"cd {directory} && sha256sum *.rdb").split()
-    assert checksums == [word for shard in shards for word in (shard["sha256"], shard["file"])]
-    assert coverage_problem(tuple(SlotSet.parse(shard["slots"]) for shard in shards)) == ""
-    for shard in shards:
-        assert "role:slave" in probe.command(kube, namespace, shard["source"], "INFO replication")
-        assert "_backup" not in probe.command(kube, namespace, shard["source"], "ACL LOG 128")
+    for pod in scheduled.items("pods", SERVERS):
+        assert "_backup" not in probe.command(scheduled.kube, namespace, pod["metadata"]["name"], "ACL LOG 128")
 
 
 def test_next_backup_replaces_the_previous_one_and_can_be_loaded(

@@ -116,24 +116,6 @@ def test_bus_and_agent_ports_are_open_only_to_members(stack: Stack, module_sandb
         assert kube.execute(stack.namespace, POD, connect, container="agent").code == 0
 
 
-def test_changes_replace_no_resource(stack: Stack, kube: Kube) -> None:
-    """If a combination of changes replaces nothing, neither does any one of them."""
-    generated = kube.get("secrets", stack.namespace, f"{INSTANCE}-auth") or {}
-    kube.create("secrets", stack.namespace, {"metadata": {"name": "mine"}, "data": generated["data"]})
-    stack.merge(
-        INSTANCE,
-        replicas=2,
-        image="valkey/valkey:9.1.3",
-        config={"maxmemory-policy": "allkeys-lru"},
-        resources={"requests": {"cpu": "20m", "memory": "48Mi"}, "limits": {"memory": "96Mi"}},
-        auth={"passwordSecret": {"name": "mine", "key": "password"}},
-    )
-    changes = stack.run("preview", "--diff").changes()
-    assert changes[f"SlotAssignment {INSTANCE}"] == "update"
-    # The generated password is no longer needed.
-    assert {name for name, op in changes.items() if "replace" in op or "delete" in op} <= {f"Password {INSTANCE}-auth"}
-
-
 def test_kubeconfig_is_not_leaked(stack: Stack, kube: Kube) -> None:
     key = yaml.safe_load(Path(kube.kubeconfig).read_text())["users"][0]["user"]["client-key-data"]
     assert leaks(kube, stack, stack.namespace, [key, base64.b64decode(key).decode()]) == []

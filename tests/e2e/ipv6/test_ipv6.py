@@ -12,10 +12,10 @@ from urllib.parse import urlsplit
 import pytest
 import valkey
 
+from tests.e2e.changes.steps import deploy
 from tests.e2e.harness import pod_processes, probe, replication, users
 from tests.e2e.harness.client import service
-from tests.e2e.harness.cluster import Cluster
-from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
+from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import secret_of
 from tests.e2e.harness.outside import outside
@@ -40,12 +40,10 @@ def s3(module_sandbox: Sandbox) -> Iterator[S3Server]:
 
 @pytest.fixture(scope="module")
 def deployment(module_sandbox: Sandbox, kube: Kube, s3: S3Server) -> Deployment[Any]:
-    stack = module_sandbox.stack()
-    kube.create_namespace(stack.namespace)
-    s3.grant(stack.namespace)
-    kube.create(
-        "secrets", stack.namespace, {"metadata": {"name": users.SECRET}, "stringData": {"blue": users.PASSWORD}}
-    )
+    namespace = module_sandbox.namespace
+    kube.create_namespace(namespace)
+    s3.grant(namespace)
+    kube.create("secrets", namespace, {"metadata": {"name": users.SECRET}, "stringData": {"blue": users.PASSWORD}})
     common = {
         "version": "8.1",
         "exporter": {},
@@ -53,13 +51,7 @@ def deployment(module_sandbox: Sandbox, kube: Kube, s3: S3Server) -> Deployment[
         "users": [users.READER],
         "backup": {"destination": s3.destination()},
     }
-    stack.configure({name: spec | common for name, spec in SPECS.items()})
-    stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
-    groups = (
-        replication.wrap_deployed(module_sandbox, stack, SPECS[name]["architecture"], 1, name=name)
-        for name in ("cache", "orders")
-    )
-    return Deployment(stack, (Cluster(kube, stack, module_sandbox.client(stack)), *groups))
+    return deploy(module_sandbox, {name: spec | common for name, spec in SPECS.items()})
 
 
 def primaries(deployment: Deployment[Any]) -> list[str]:
