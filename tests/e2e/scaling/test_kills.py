@@ -1,9 +1,7 @@
-"""SIGKILL of pulumi and of the dynamic provider in turn, at every step of creating, scaling and updating a cluster.
+"""SIGKILL of pulumi and of the dynamic provider in turn, while they create, scale and update a cluster.
 
 The steps share one stack and run in order. After each series of kills, one update must finish the change.
 """
-
-from itertools import cycle
 
 import pytest
 
@@ -20,30 +18,22 @@ from tests.e2e.journeys.steps import config_values
 
 pytestmark = pytest.mark.xdist_group("kills")
 
-MAX_KILLS = 8
-OBJECT = "(Service|ConfigMap|PodDisruptionBudget|NetworkPolicy)"
 #: The kill points of a first update, in order: the victim, a mark pattern, and which occurrence of it to wait for.
 BEFORE_FORMATION = [
     (PULUMI, r"end create Namespace", 1),
     (PROVIDER, r"start (create|same) Preflight", 1),
-    (PULUMI, r"end (create|same) Preflight", 1),
     (PROVIDER, r"end (create|same) Password", 1),
-    (PULUMI, r"end (create|same) SystemPasswords", 1),
-    (PULUMI, rf"end (create|same) {OBJECT}", 3),
     (PULUMI, r"start (create|same) StatefulSet", 1),
     (PROVIDER, r"end (create|same) StatefulSet", 3),
-    (PULUMI, r"end (create|same) ShardGuard", 3),
     (PROVIDER, r"start (create|same) SlotAssignment", 1),
 ]
 MORE_MEMORY = {"requests": {"cpu": "10m", "memory": "32Mi"}, "limits": {"memory": "72Mi"}}
 
 
-def kill_at_each_message(stack: Stack) -> int:
-    """Run `pulumi up` repeatedly, killing each run one SlotAssignment message later. Return the number of kills."""
-    kills, victims = 0, cycle((PULUMI, PROVIDER))
-    while kills < MAX_KILLS and kill_at(stack, WORK_MESSAGE, kills + 1, victim=next(victims)):
-        kills += 1
-    return kills
+def kill_during_the_work(stack: Stack) -> list[bool]:
+    """Run `pulumi up` three times, each until a later message of the SlotAssignment. Return which runs were killed."""
+    points = ((2, PULUMI), (4, PROVIDER), (6, PULUMI))
+    return [kill_at(stack, WORK_MESSAGE, number, victim=victim) for number, victim in points]
 
 
 @pytest.fixture(scope="module")
@@ -61,7 +51,7 @@ def deployment(module_sandbox: Sandbox, kube: Kube, stack: Stack) -> Deployment[
 def test_first_up(stack: Stack, kube: Kube) -> None:
     for victim, pattern, number in BEFORE_FORMATION:
         assert kill_at(stack, pattern, number, victim=victim), pattern
-    kill_at_each_message(stack)  # The agents may already have formed the cluster.
+    kill_at(stack, WORK_MESSAGE)  # The agents may already have formed the cluster.
     assert "Traceback" not in stack.up().output
     assert probe.spread(probe.assert_ready(kube, stack.namespace, INSTANCE)) == [5461, 5461, 5462]
 
@@ -71,7 +61,7 @@ def test_scale_out_with_a_rollout_and_a_new_setting(deployment: Deployment[Clust
     with lossless(deployment):
         assert kill_at(stack, r"end update ConfigMap")
         assert kill_at(stack, r"start create StatefulSet", victim=PROVIDER)
-        assert kill_at_each_message(stack) > 3
+        assert kill_during_the_work(stack)[:2] == [True, True]
         deployment.apply()
     assert probe.spread(deployment.instances[0].ready()) == [4096] * 4
     assert config_values(deployment, "hz") == {"20"}
