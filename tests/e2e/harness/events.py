@@ -35,12 +35,16 @@ class EventLog:
     events: list[Event] = field(default_factory=list)
     marks: list[Mark] = field(default_factory=list)
     _position: int = 0
+    _first_line: bytes = b""
 
     def read(self) -> list[Mark]:
         """Read the complete lines added since the last call, and return the new marks."""
         if not self.path.exists():
             return []
         with self.path.open("rb") as file:
+            # After the preview of `pulumi up`, the update writes the file again from its start.
+            if (first_line := file.readline()) != self._first_line:
+                self._first_line, self._position = first_line, 0
             file.seek(self._position)
             data = file.read()
         complete = data.rfind(b"\n") + 1
