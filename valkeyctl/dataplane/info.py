@@ -30,7 +30,7 @@ def parse_info(reply: object) -> dict[str, str]:
     text = reply.decode(errors="replace") if isinstance(reply, bytes) else reply
     if not isinstance(text, str):
         raise ValueError("the reply to INFO is not a string")  # noqa: TRY004  (malformed input, not a type error)
-    pairs = (line.partition(":") for line in text.splitlines() if not line.startswith("#"))
+    pairs = (line.partition(":") for line in text.split("\n") if not line.startswith("#"))
     return {name: value.strip() for name, colon, value in pairs if colon}
 
 
