@@ -67,6 +67,9 @@ class _DirectConnection(ApiConnection):
     def connections(self, credential: object) -> Any:  # noqa: ARG002 - inherited signature
         return self
 
+    def open_socket(self, *_: object) -> Any:
+        raise ConnectionRefusedError
+
     def request(self, method: str, url: str, body: bytes | None, **_: object) -> urllib3.HTTPResponse:
         status, answer = self._fake.serve(method, url.removeprefix(self._fake.url), json.loads(body or "null"))
         return urllib3.HTTPResponse(json.dumps(answer).encode(), status=status)

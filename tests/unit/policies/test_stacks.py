@@ -234,6 +234,10 @@ def _shared_certificate(config: Config) -> None:
     config["valkey:instances"] = dict.fromkeys(("one", "other"), instance)
 
 
+def _without_tls(config: Config) -> None:
+    del config["valkey:instances"]["sessions"]["networking"]
+
+
 def _plain_password(config: Config) -> None:
     config["backup:password"] = "hunter2"
 
@@ -274,7 +278,7 @@ MISTAKES: dict[str, tuple[Callable[[Config], None], str, str, str]] = {
         "StorageClass scratch",
     ),
     "an open client port": (_set("networking.policy", None), "client-port-restricted", "NetworkPolicy", "(6379)"),
-    "no TLS": (_set("networking.tls", None), "tls", "StatefulSet", "TLS is disabled"),
+    "no TLS": (_without_tls, "tls", "StatefulSet", "TLS is disabled"),
     "a shared certificate": (_shared_certificate, "tls-secret-not-shared", "StatefulSet", "TLS Secret shared"),
     "no backup": (_set("backup", None), "backup-scheduled", "StatefulSet", "no backup destination"),
     "no backup schedule": (_set("backup.schedule", None), "backup-scheduled", "StatefulSet", "no backup schedule"),
