@@ -159,6 +159,10 @@ class SwitchoverDriver:
     def _await_discovery(self) -> None:
         """Wait for the ways other than the Service by which clients find the primary. Never raises."""
 
+    def _is_still_discoverable(self) -> bool:
+        """Return whether such a way still leads some clients to the old primary. Never raises."""
+        return False
+
     def _move_clients(self, offset: int, min_replicas: int) -> None:
         """Route clients to the target, and close the connections that still lead to the old primary."""
         others = [server for member, server in self.servers.items() if member not in (self.primary, self.target)]
@@ -178,7 +182,8 @@ class SwitchoverDriver:
                 return
             if elapsed_s >= rounds[0]:
                 rounds = tuple(after_s for after_s in rounds if after_s > elapsed_s)
-                if not close_clients(self.servers[self.primary]) and elapsed_s >= PROXY_SYNC_S:
+                is_last = elapsed_s >= PROXY_SYNC_S and not self._is_still_discoverable()
+                if not close_clients(self.servers[self.primary]) and is_last:
                     return
 
     def _needs_replica(self, offset: int, min_replicas: int) -> bool:

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import cast
 
 from valkeyctl.dataplane.errors import ReplyError, ReplyTimeoutError, ValkeyctlError
@@ -75,9 +76,15 @@ class SentinelSwitchoverDriver(SwitchoverDriver):
         The leader gives the target's address to clients before they do. Only its `SENTINEL MASTERS` takes longer, until
         it has seen all replicas follow.
         """
-        pending = [sentinel for member, sentinel in self.sentinels.items() if member != self.leader]
-        for sentinel in pending or [self.sentinels[self.leader]]:
-            with suppress(ValkeyctlError):
-                for _ in Poll("the Sentinels", self._remaining_s, _SENTINEL_POLL_S):
-                    if self._is_target(pairs(sentinel.call(("SENTINEL", "MASTER", self.name))[0])):
-                        break
+        for member in [member for member in self.sentinels if member != self.leader] or [self.leader]:
+            Poll("the Sentinels", self._remaining_s, _SENTINEL_POLL_S).until(partial(self._lists_target, member))
+
+    def _is_still_discoverable(self) -> bool:
+        return not self._lists_target(self.leader)
+
+    def _lists_target(self, sentinel: Member) -> bool:
+        """Return whether a Sentinel's `SENTINEL MASTERS` has the target, or else the Sentinel does not respond."""
+        try:
+            return self._is_target(pairs(self.sentinels[sentinel].call(("SENTINEL", "MASTER", self.name))[0]))
+        except ValkeyctlError:
+            return True

@@ -223,6 +223,12 @@ class SentinelState:
             and all(priority == 0 or priority > known.priority for priority in rivals)
         )
 
+    def has_outdated_priorities(self, member: Sentinel) -> bool:
+        """Return whether a Sentinel's next `INFO` will change the priority that it has recorded for a replica."""
+        excluded = (*self.unreachable_replicas(member), *self.rejected_by(member), *self.misdirected(member))
+        known = ((name, replica) for name, replica in self._known_replicas(member) if name not in excluded)
+        return any(replica.priority != self.servers[name].priority for name, replica in known)
+
     def unreachable_replicas(self, member: Sentinel) -> tuple[Member, ...]:
         """Return the responding replicas that a Sentinel knows but cannot reach, and so could not promote."""
         return tuple(name for name, replica in self._known_replicas(member) if replica.down or not replica.linked)

@@ -94,6 +94,8 @@ def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Prefe
             witnesses = tuple(member for member in healthy if member != leader)
             builder.add(SentinelFailover(primary.member, state.spec.name, wanted, target, leader, followers, witnesses))
             return preference
+        if state.has_outdated_priorities(leader):
+            break
     builder.symptom(wanted, "the Sentinels have read the replica priorities that select it")
     return preference
 

@@ -47,6 +47,21 @@ def test_isolated_sentinel_does_not_lead_switchover() -> None:
     )
 
 
+def test_switchover_waits_for_the_last_sentinel_to_read_the_priorities_unless_it_cannot() -> None:
+    world = formed(spec_of(requested_primary=member(2)))
+    for step in actions(world):
+        world.apply(step)
+    world.settle()
+
+    def leaders(**fields: object) -> list[object]:
+        outdated = with_cached_replica(world.view(), 1, priority=100, **fields).sentinels[sentinel(2)]
+        view = with_sentinel(world.view(), 2, lambda _: outdated)
+        return [step.sentinel for step in planned(view, world.spec) if isinstance(step, steps.SentinelFailover)]
+
+    assert leaders() == []
+    assert leaders(rejects=True) == [sentinel(1)]
+
+
 def test_no_switchover_to_lagging_replica() -> None:
     world = formed(spec_of(members=2, requested_primary=member(1)))
     assert planned(with_server(world.view(), 0, history=History("stream", 1 << 30)), world.spec) == ()
