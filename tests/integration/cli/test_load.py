@@ -79,7 +79,8 @@ def test_hot_shard_is_found_and_rebalanced(fake: FakeApi, version: str, tmp_path
 
         plan = json.loads(run("rebalance", "--json").stdout)
         assert plan["before"][0] > 0.95
-        reconcile(fleet, replace(fleet.spec, layout=tuple(map(SlotSet.parse, plan["slots"].values())), formed=True))
+        layout = tuple(map(SlotSet.parse, plan["slots"].values()))
+        reconcile(fleet, replace(fleet.spec, layout=layout, explicit=True, formed=True, allow_migration=True))
         used = [int(parse_info(fleet.execute(member, "INFO", "memory"))["used_memory_dataset"]) for member in primaries]
         assert [size / sum(used) for size in used] == pytest.approx(plan["after"], abs=0.04)
         assert max(used) < 1.15 * sum(used) / 3
