@@ -206,10 +206,12 @@ class LocalMember:
         """Return a new authenticated connection to the local server, which the caller may keep. Raises OSError."""
         return client.connect_authenticated(*self.environment.local_server, self.files.passwords(), SERVER_TIMEOUT_S)
 
-    def connect_to(self, address: str, port: int, timeout_s: float = SERVER_TIMEOUT_S) -> client.ServerConnection:
+    def connect_to(self, address: str, port: int) -> client.ServerConnection:
         """Return an authenticated connection to another server of the instance. Raises OSError."""
         passwords = self.files.passwords()
-        return client.connect_authenticated(address, port, passwords, timeout_s, tls=tls_handshake(self.environment))
+        return client.connect_authenticated(
+            address, port, passwords, SERVER_TIMEOUT_S, tls=tls_handshake(self.environment)
+        )
 
     def disk_error(self, state: ServerState) -> str:
         """Return the disk error for which the local server refuses writes in `state`, or "" if there is none."""

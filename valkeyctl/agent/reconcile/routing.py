@@ -22,14 +22,14 @@ from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.role_labels import RoleLabels
-from valkeyctl.agent.server.client import MalformedReplyError, ServerLink, info_fields
+from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, ServerLink, info_fields
 from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replicas, replication_state
+from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.clients import MAX_FENCE_S, PROXY_SYNC_S, Routing, close_clients, demote
 from valkeyctl.dataplane.replication.model import NO_PRIMARY, is_relay
-from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.dataplane.view import Role
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNotFoundError
@@ -306,24 +306,27 @@ class ClientRouter(Routing):
                     self._write(slices, DesiredEndpoints(rw=tuple(endpoints)))
         except ValkeyctlError as error:
             self._local.log.warning(SOURCE, f"cannot route clients to {successor}: {error.problem}")
-        with suppress(socket.gaierror):
-            Poll("kube-proxy", PROXY_SYNC_S, MIN_CHECK_S).until(self._service_has_moved)
+        with suppress(OSError, MalformedReplyError), self._local.connect() as local:
+            host = f"{primary_service_name(env.instance)}.{env.domain.partition('.')[2]}"
+            address = str(socket.getaddrinfo(host, None)[0][4][0])
+            Poll("kube-proxy", PROXY_SYNC_S, MIN_CHECK_S).until(lambda: self._leads_elsewhere(address, local))
 
-    def _service_has_moved(self) -> bool:
-        """Return whether a new connection to the primary Service reaches another primary than the fenced local one.
+    def _leads_elsewhere(self, address: str, local: ServerConnection) -> bool:
+        """Return whether a new connection to the Service's `address` reaches another server than the `local` one.
 
-        Raises socket.gaierror if the Service's name does not resolve.
+        Other agents can add endpoints to the Service, so it gets no password. `RESET` needs none, and is counted.
         """
+
+        def resets() -> str | None:
+            return info_fields(local.execute(("INFO", "commandstats"))[0]).get("cmdstat_reset")
+
         env = self._local.environment
-        host = f"{primary_service_name(env.instance)}.{env.domain.partition('.')[2]}"
         try:
-            with self._local.connect_to(host, env.client_port, ROUTE_TEST_TIMEOUT_S) as link:
-                server = ServerInfo(info_fields(link.execute(("INFO", "replication"))[0]))
-        except socket.gaierror:
-            raise
+            before = resets()
+            with ServerConnection(address, env.client_port, ROUTE_TEST_TIMEOUT_S, tls_handshake(env)) as link:
+                return link.execute(("RESET",)) == [b"RESET"] and resets() == before
         except (OSError, MalformedReplyError):  # Some networks do not route a Pod's connection back to itself.
             return False
-        return server.is_primary and not server.is_fenced
 
     def _endpoints_of(self, members: Sequence[Member]) -> list[Endpoint]:
         """Look up the members' endpoints in the API server. Skips Pods to which a scale-in has revoked access."""

@@ -6,7 +6,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, cast
-from unittest.mock import MagicMock, Mock
+from unittest.mock import MagicMock, Mock, patch
 
 import pytest
 
@@ -217,15 +217,22 @@ def test_switchover_target_routes_clients_once_old_primary_replicates_it(harness
     assert harness.rw() == (endpoint(ME if follows else OTHER).pod,)
 
 
-def test_switchover_waits_until_a_new_connection_reaches_the_successor(harness: Harness) -> None:
-    fenced = b"role:master\r\nconnected_slaves:0\r\nmaster_failover_state:waiting-for-sync"
-    link = MagicMock()
-    link.__enter__().execute.side_effect = [[fenced], TimeoutError, [b"role:master"], [b"not needed"]]
-    local = harness.local
-    local.connect_to = Mock(return_value=link)
-    ClientRouter(local, ReplicationGroup(local, harness), cast("FailoverMode", FakeLeaseMode())).route_to(OTHER, 60)
+def test_switchover_waits_until_a_connection_without_a_password_reaches_the_successor(harness: Harness) -> None:
+    local, service = harness.local, MagicMock()
+    local.connect = MagicMock()
+    # The first `RESET` arrives here, the second times out, and the third arrives elsewhere.
+    local.connect().__enter__().execute.side_effect = [[b"cmdstat_reset:calls=%d" % n] for n in (0, 1, 1, 1, 1)]
+    sent = service.return_value.__enter__().execute
+    sent.side_effect = [[b"RESET"], TimeoutError, [b"RESET"]]
+    router = ClientRouter(local, ReplicationGroup(local, harness), cast("FailoverMode", FakeLeaseMode()))
+    with (
+        patch("valkeyctl.agent.reconcile.routing.ServerConnection", service),
+        patch("valkeyctl.agent.reconcile.routing.socket") as resolver,
+    ):
+        router.route_to(OTHER, 60)
     assert harness.rw() == (endpoint(OTHER).pod,)
-    assert [call.args[0] for call in local.connect_to.call_args_list] == ["t-rw.n.svc"] * 3
+    resolver.getaddrinfo.assert_called_once_with("t-rw.n.svc", None)
+    assert [call.args for call in sent.call_args_list] == [(("RESET",),)] * 3
 
 
 def test_manual_mode_writes_endpoints_only_if_already_routed_here(harness: Harness) -> None:
