@@ -33,7 +33,7 @@ from valkeyctl.operations.updater import DriftQuery, Observation, Topology, heal
 #: Seconds before the retry in `read_drift`.
 RETRY_DELAY_S = 1.0
 #: Total seconds that `read_drift_with_timeout` may take.
-BRIEF_TIMEOUT_S = 5.0
+BRIEF_TIMEOUT_S = 15.0
 
 
 def read_drift(topology: Topology, query: DriftQuery, *, was_ready: bool = False) -> Observation:
@@ -50,10 +50,11 @@ def read_drift(topology: Topology, query: DriftQuery, *, was_ready: bool = False
 
 
 def read_drift_with_timeout(topology: Topology, query: DriftQuery) -> Observation:
-    """Like `read_drift`, but give up after `BRIEF_TIMEOUT_S` seconds. For results that are only informational."""
+    """Like `read_drift`, but give up after `BRIEF_TIMEOUT_S` seconds. For an update that runs anyway."""
 
     def timed_out(_: None) -> Observation:
-        return Observation(up_to_date=False, problem=f"not all members responded within {BRIEF_TIMEOUT_S:g} s")
+        problem = f"not all members responded within {BRIEF_TIMEOUT_S:g} s"
+        return Observation(up_to_date=False, problem=problem, promotion=f"a repair may promote a replica: {problem}")
 
     results = fan_out(
         (None,), lambda _: _compare(topology, query), max_parallel=1, timeout_s=BRIEF_TIMEOUT_S, on_timeout=timed_out
@@ -85,8 +86,11 @@ def _compare(topology: Topology, query: DriftQuery) -> Observation:
         return Observation(up_to_date=False, problem=str(error), outputs=outputs)
     if status is not None and status.incomplete_bootstrap and observation.outputs.get("phase") == Phase.READY:
         outputs = {**observation.outputs, "phase": str(Phase.INITIALIZING)}
-        todo = [] if topology.desired.bootstrap else [PlanLine(describe_withdrawal(status.incomplete_bootstrap))]
-        observation = replace(observation, up_to_date=False, todo=(*observation.todo, *todo), outputs=outputs)
+        observation = replace(observation, up_to_date=False, outputs=outputs)
+    if status and status.incomplete_bootstrap and not (topology.desired.bootstrap or topology.desired.paused):
+        # Unlike the steps, these lines are also shown with a changed spec, which `allowDataLoss` is.
+        lines = (*observation.promotion.splitlines(), describe_withdrawal(status.incomplete_bootstrap))
+        observation = replace(observation, promotion="\n".join(lines))
     if not query.spec_changed and (stale := describe_drift(topology.desired, api)):
         observation = replace(observation, up_to_date=False, todo=(*observation.todo, *map(PlanLine, stale)))
     return replace(observation, published=published)

@@ -24,7 +24,13 @@ from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.ownership import ObjectRef, find_objects
 from valkeyctl.kube.pods.discovery import member_of
 from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig, read_desired_state
-from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, read_status, write_bootstrap, write_status
+from valkeyctl.kube.records.status import (
+    InstanceStatus,
+    keep_bootstrap_progress,
+    mark_destroying,
+    read_status,
+    write_status,
+)
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.output.engine import Engine
@@ -95,10 +101,8 @@ def wait_for_pods_to_stop(ref: InstanceRef, engine: Engine, *, timeout_s: float 
     The Pods' preStop hooks read the mark, and then skip the switchover.
     """
     api = kube_client(ref, retry_s=WRITE_RETRY_S)
+    keep_bootstrap_progress(api, ref.namespace, ref.instance)
     status = read_status(api, ref.namespace, ref.instance)
-    if status is not None and status.incomplete_bootstrap:
-        # The Jobs' ConfigMap is deleted next, and retained PVCs must record that their data is partial.
-        write_bootstrap(api, ref.namespace, ref.instance, status.bootstrap)
     if status is None or not status.destroying:
         return
     deadline, remaining = Deadline.after(timeout_s), 0

@@ -39,6 +39,7 @@ from valkeyctl.kube.records.desired_state import DesiredState, write_desired_sta
 from valkeyctl.kube.records.status import (
     FailureDetails,
     InstanceStatus,
+    keep_bootstrap_progress,
     read_status,
     record_kubernetes_cluster,
     write_finished,
@@ -356,6 +357,7 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
             write(replace(status, phase=str(Phase.DEGRADED), failure=error.problem, failed_process=status.observer))
         recorder.phase(str(Phase.DEGRADED), error.problem, warning=True)
         raise
+    keep_bootstrap_progress(api, ref.namespace, ref.instance)
     release = _publish(topology.desired, api, formed=context.formed, rolled_out=True)
     status, roles = topology.finish_pause(context, status)
     condition = paused_condition(())

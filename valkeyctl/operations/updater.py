@@ -76,7 +76,7 @@ class Observation:
         problem: Why the instance could not be observed, or "".
         rollout: Descriptions of the Pod replacements and switchovers that an update would perform, in order.
         data_loss: The data loss that blocks an update unless `allowDataLoss` is set.
-        promotion: The preview lines for the promotions that `todo` does not show, or that may lose data.
+        promotion: The preview lines that even a changed spec does not hide, for steps that promote or may lose data.
         outputs: The resource's outputs.
         tolerance: The condition `FaultTolerant`, if it applies. It is no output, because it changes without drift.
     """

@@ -448,10 +448,13 @@ def test_removing_the_key_serves_a_partial_copy_only_with_consent(
     stage: Stage, origin: Servers, during_copy: DuringCopy, capsys: Capture
 ) -> None:
     fail_halfway(stage, origin, during_copy)
-    del stage.env.more["bootstrap"]
+    stage.env.outs = stage.env.inputs()
+    del stage.env.more["bootstrap"], stage.env.fake.objects[JOB_STATUS]  # Pulumi deletes it, even in a pause.
     with pytest.raises(ValkeyctlError, match="allowDataLoss"):
         stage.env.create()
     assert stage.is_locked
+    stage.env.changes(allow_data_loss=True)
+    assert "serve a partial copy" in capsys.readouterr().err
     assert stage.env.create(allow_data_loss=True)["phase"] == "Ready"
     assert not stage.is_locked
     assert "keeps an incomplete copy" in capsys.readouterr().err

@@ -3,6 +3,7 @@
 import copy
 from collections.abc import Callable
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
@@ -26,8 +27,9 @@ from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import NodeView, Role, View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiUnreachableError
-from valkeyctl.kube.records.desired_state import KEY, desired_state_path, write_desired_state
+from valkeyctl.kube.records.desired_state import KEY, SourceConfig, desired_state_path, write_desired_state
 from valkeyctl.kube.records.status import InstanceStatus, mark_destroying, write_finished, write_status
+from valkeyctl.operations.live_instance import find_group
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.scale_in.replicas import departing_members
 from valkeyctl.operations.scale_in.shards import (
@@ -289,6 +291,17 @@ def test_only_a_published_temporary_replica_needs_no_switchover(api: Api, fake: 
     assert departing_members(instance_ref(fake), 0) == [Member(0, 1)]
     write_desired_state(api, "valkey", state)
     assert not departing_members(instance_ref(fake), 0)
+
+
+def test_only_a_published_source_needs_no_switchover(api: Api, fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("valkeyctl.operations.live_instance.dialer_of", Mock())
+    state = group_state("o", "sessions", "replica", 1)
+    forged = state.with_source(SourceConfig(host="east"))
+    write_status(api, "valkey", "sessions", "o", InstanceStatus("Ready", formed=True, desired=forged))
+    write_desired_state(api, "valkey", state)
+    fake.put(f"{SETS}/sessions-s0", workload(0))
+    assert (group := find_group(instance_ref(fake)))
+    assert not group.spec.has_source
 
 
 def test_deletion_is_allowed_while_instance_is_destroyed(fake: FakeApi) -> None:

@@ -220,7 +220,10 @@ class BootstrapPhase:
                 self._write(canceled(record))
                 write_lockout(*self._scope, locked=False)
                 return "The data is unchanged, and clients have access."
-        return recovery_options(record) if record.state is BootstrapState.STARTED else ""
+        if record.state is not BootstrapState.STARTED:
+            return ""
+        self._write(record)  # No Job can withdraw this.
+        return recovery_options(record)
 
     def _stop_jobs(self) -> None:
         for name in (self._job, self._backup_job):
