@@ -91,6 +91,20 @@ def test_single_member_recovers_after_the_sentinels_have_found_no_replica() -> N
         eventually(lambda: pods.settled(FIRST) and pods.has_keys(FIRST, keys), pods, 90)
 
 
+def test_primary_lost_during_api_server_outage_is_replaced() -> None:
+    """The Sentinels need no API server. The Services follow once it is back."""
+    with sentinel_group("9.1") as (pods, sentinels):
+        keys = pods.fill()
+        pods.fake.fault = lambda _method, _path: 503
+        pods.kill_pod(FIRST)
+        eventually(lambda: pods.primaries() == [sentinels.agreed_primary()], pods, 90)
+        (successor,) = pods.primaries()
+        eventually(lambda: pods.execute(successor, "SET", "during", "the outage"), pods)
+        pods.fake.fault = lambda _method, _path: None
+        eventually(lambda: pods.settled(successor), pods, 90)
+        assert pods.has_keys(successor, {**keys, "during": "the outage"})
+
+
 def test_manually_promoted_replica_is_demoted(version: str) -> None:
     with sentinel_group(version) as (pods, sentinels):
         keys = pods.fill()
@@ -133,6 +147,18 @@ def test_old_sentinel_password_stays_valid_until_sentinels_restart() -> None:
         sentinels.restart_with_password("changed")
         eventually(lambda: not any(accepts(member, KEY) for member in ALL), pods)
         assert all(accepts(member, "changed") for member in ALL)
+
+
+def test_routing_follows_failover_while_sentinels_use_old_password() -> None:
+    """The Secret has changed, but no `pulumi up` has restarted the Sentinels with the new password yet."""
+    with sentinel_group("9.1") as (pods, _):
+        keys = pods.fill()
+        mount_sentinel_secret(pods, "changed")
+        eventually(lambda: all("added the new Sentinel password" in pod.log() for pod in pods.pods.values()), pods)
+        pods.kill_pod(FIRST)
+        # The lost Pod's own agent cannot remove its primary label, so another agent must.
+        eventually(lambda: pods.settled() and _labeled(pods, pods.primaries()[0]), pods, 90)
+        assert pods.has_keys(pods.primaries()[0], keys)
 
 
 def test_sentinels_connected_to_wrong_server_are_reconnected() -> None:

@@ -30,6 +30,29 @@ def test_primary_stops_writes_if_one_failsafe_grant_is_missing(world: World) -> 
     assert set(world.acknowledged) <= set(world.servers[world.primary].log)
 
 
+def test_primary_lost_during_api_outage_is_replaced_once_the_api_server_returns(world: World) -> None:
+    world.cut_from_api |= {ZERO, ONE, TWO}
+    world.run(30.0)
+    world.pods[ZERO].dead_until = world.now + 300
+    world.kill_server(ZERO)
+    world.run(45.0)
+    assert world.primary is None, world.logs()
+    world.cut_from_api.clear()
+    world.run(DURATION_S + 5.0)
+    assert world.primary in (ONE, TWO), world.logs()
+
+
+def test_isolated_replica_causes_no_failover(world: World) -> None:
+    world.longest_gap_s = 0.0
+    world.cut_from_api.add(ONE)
+    world.cut_off(ONE)
+    world.run(3 * DURATION_S)
+    world.heal()
+    world.run(10.0)
+    assert (world.primary, world.longest_gap_s) == (ZERO, 0.0), world.logs()
+    assert world.settled(), world.logs()
+
+
 def test_primary_partitioned_from_replicas_releases_lease(world: World) -> None:
     """`min-replicas-to-write` blocks its writes, so it must not keep renewing the Lease."""
     world.longest_gap_s, cut_at = 0.0, world.acknowledged[-1]
