@@ -34,7 +34,7 @@ from valkeyctl.backup.retention import (
     has_shrunk,
     hold_before_drop,
 )
-from valkeyctl.backup.storage import DirectoryStorage, StorageDeniedError, StorageError
+from valkeyctl.backup.storage import DirectoryStorage, NotFoundError, StorageDeniedError, StorageError
 
 NOW = datetime(2026, 11, 30, 3, tzinfo=UTC)
 DATA = b"REDIS0011 and the rest"
@@ -259,6 +259,14 @@ def test_denied_manifest_stops_neither_backups_nor_retention(
     expire(storage, Retention(count=1), newest)
     assert {path.name for path in Path(storage.location).iterdir()} == {denied.name, newest.name}
     assert find_backup(storage, "latest") == newest
+
+
+def test_missing_backup_error_names_the_existing_ones(storage: DirectoryStorage) -> None:
+    with pytest.raises(NotFoundError, match="no complete backup"):
+        find_backup(storage, "latest")
+    existing = store(storage, 0)
+    with pytest.raises(NotFoundError, match=existing.name):
+        find_backup(storage, "yesterday")
 
 
 @pytest.mark.parametrize(("content", "cause"), [(DATA[:-1], "truncated"), (DATA.upper(), "checksum")])

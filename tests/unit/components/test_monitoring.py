@@ -53,6 +53,15 @@ def test_exporter_gets_its_settings(failover: Program, workload: str) -> None:
     assert container["securityContext"].items() >= expected.items()
 
 
+@pytest.mark.parametrize("workload", ["sessions-s0", "sessions-sentinel"])
+def test_exporter_has_no_probe_and_only_its_own_password(failover: Program, workload: str) -> None:
+    _, container = failover.template(workload)["spec"]["containers"]
+    assert not [field for field in container if field.endswith("Probe")]
+    sources = [variable.get("valueFrom", {}) for variable in container["env"]]
+    assert [source["secretKeyRef"]["key"] for source in sources if "secretKeyRef" in source] == ["_exporter"]
+    assert {mount["name"] for mount in container.get("volumeMounts", ())} <= {"exporter", "tls"}
+
+
 @pytest.mark.parametrize("scrapers", [None, [], [{"podSelector": {"matchLabels": {"app": "prometheus"}}}]])
 def test_network_policies_admit_scrapers_to_the_metrics_ports_only(scrapers: list[Any] | None) -> None:
     program = declare("failover", networking={"policy": {"clients": [], "scrapers": scrapers}})

@@ -20,13 +20,14 @@ from tests.unit.kube.pod_builders import (
     workload,
 )
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.view import Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiBusyError
 from valkeyctl.kube.labels import INSTANCE_LABEL, SHARD_LABEL, STILL_SERVING_ANNOTATION, bus_port
 from valkeyctl.kube.pods.diagnosis import describe_pod_problems, pod_conditions, pod_remarks, suggest_fixes
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.orphans import mark_orphans
-from valkeyctl.kube.pods.state import pod_state_of, read_pod_states
+from valkeyctl.kube.pods.state import mark_lost_nodes, pod_state_of, read_pod_states
 
 MEMBERS = [Member(shard, ordinal) for shard in range(2) for ordinal in range(2)]
 
@@ -239,6 +240,25 @@ def test_no_label_fix_if_relabeling_would_not_help(
     store(fake, manifest)
     (state,) = read_pod_states(discovery, [Member(0, 1)])
     assert (state.phase, state.reason) == ("Absent", "")
+
+
+def node(name: str, ready: str, message: str = "") -> Object:
+    condition = {"type": "Ready", "status": ready, "message": message, "lastTransitionTime": "2026-01-01T00:00:00Z"}
+    return {"metadata": {"name": name}, "status": {"conditions": [condition]}}
+
+
+def test_not_ready_node_overrides_pod_status() -> None:
+    healthy, gone = pod(0), pod(1)
+    gone["metadata"]["deletionTimestamp"] = "2026-01-01T00:05:00Z"
+    states = [pod_state_of(Member(0, 0), healthy, workload(0)), pod_state_of(Member(1, 0), gone, workload(1))]
+    marked = mark_lost_nodes(
+        states, [node("node1", "True"), node("node2", "Unknown", "Kubelet stopped posting status.")]
+    )
+    message = "node node2 is NotReady since 2026-01-01T00:00:00Z: Kubelet stopped posting status"
+    assert describe_pod_problems(marked) == [f"sessions-s1-0: NodeNotReady ({message})"]
+    assert "node node2" in suggest_fixes(marked)[0]
+    started = {c.type: c for c in pod_conditions(marked)}["PodsStarted"]
+    assert (started.status, started.reason) == (Status.FALSE, "NodeNotReady")
 
 
 def test_lost_node_is_inferred_from_pod_conditions() -> None:

@@ -40,6 +40,11 @@ def test_job_has_deadline_ttl_and_no_retries(fake: FakeApi) -> None:
     assert {method for method, path in fake.seen if path.startswith(JOBS)} == {"POST", "DELETE"}, "as RBAC allows"
 
 
+def test_dry_run_is_skipped_without_permission_to_create_jobs(fake: FakeApi) -> None:
+    fake.fault = lambda method, path: 403 if method == "POST" and path.startswith(JOBS) else None
+    assert "jobs" in dry_run(fake).skip_reason
+
+
 def pending(*containers: Any, **more: Any) -> Object:
     return {"phase": "Pending", "containerStatuses": list(containers), **more}
 

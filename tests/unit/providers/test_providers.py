@@ -312,6 +312,20 @@ def test_cluster_that_never_formed_can_be_recreated_with_any_shards(fake: FakeAp
     assert not parse_status(fake.objects[STATUS]).formed
 
 
+def test_recreated_cluster_must_include_pvcs_of_last_primaries(fake: FakeApi) -> None:
+    """Without these PVCs, stale replicas would take over, or no election could succeed."""
+    claim = f"{NAMESPACE}/persistentvolumeclaims/data-sessions-s2-1"
+    fake.put(claim, {"metadata": {"annotations": {OWNER_ANNOTATION: OWNER, RECLAIM_ANNOTATION: "Retain"}}})
+    primaries = {"s0": "sessions-s0-0", "s2": "sessions-s2-1"}
+    destroy_cluster(fake, InstanceStatus("Ready", formed=True, layout=LAYOUT, primaries=primaries))
+    (failure,) = PreflightProvider().check({}, cluster_inputs(fake, 4, replicas=0.0)).failures
+    assert "s2-1 was the primary" in failure.reason
+    assert "Set `replicas: 1`" in failure.reason
+    assert PreflightProvider().check({}, cluster_inputs(fake, 4, replicas=1.0)).failures == []
+    fake.remove(claim)
+    assert PreflightProvider().check({}, cluster_inputs(fake, 4, replicas=0.0)).failures == []
+
+
 def test_recreated_group_must_include_pvc_of_last_primary(fake: FakeApi) -> None:
     claims = [f"data-sessions-s0-{ordinal}" for ordinal in range(2)]
     retained_state = json.dumps({"formed": "true", "primaries": json.dumps({"s0": "sessions-s0-1"})})

@@ -84,6 +84,14 @@ def test_second_change_keeps_all_passwords_in_use() -> None:
     assert harness.after(125) == Passwords(NEWER, (), NEWER)
 
 
+def test_reverted_change_restores_old_password() -> None:
+    harness = Harness(pending=[])
+    harness.rotation.change(NEW)
+    harness.rotation.change(OLD)
+    assert harness.rotation.applied == Passwords(OLD, (NEW,), OLD)
+    assert harness.after(125) == Passwords(OLD, (), OLD)
+
+
 def test_rejected_change_is_retried_on_next_secret_update() -> None:
     harness = Harness(rejects=True)
     harness.rotation.change(NEW)
