@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import threading
+import time
 from dataclasses import replace
 
 import pytest
 
 from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
+from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import PORT
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, parse_layout
@@ -51,6 +54,30 @@ def test_no_keys_are_lost_when_target_is_killed_before_owning_a_slot(version: st
         cluster_helpers.run(pods, AFTER)
         assert sum(_size(pods, Member(shard, 0)) for shard in range(3)) == len(keys)
         assert _size(pods, TARGET) == _size(pods, REPLICA) == len(keys)
+
+
+@each_version
+def test_no_keys_are_lost_when_target_is_killed_mid_migration(version: str) -> None:
+    """The source has deleted the migrated keys. The target's replica has them, and must take over."""
+    with Pods(BEFORE, version, {}) as pods:
+        pods.start()
+        cluster_helpers.run(pods)
+        keys = [cluster_helpers.key_in(MOVED, number) for number in range(400)]
+        with pods.client(SOURCE) as client:
+            for key in keys:
+                client.set(key, key + "x" * 100_000)
+            assert client.wait(1, 20_000) == 1
+        migration = threading.Thread(target=cluster_helpers.run, args=(pods, AFTER))
+        migration.start()
+        while int(str(pods.execute(TARGET, "DBSIZE"))) <= len(keys) // len(MOVED):
+            assert migration.is_alive()
+            time.sleep(0.001)
+        pods.pods[TARGET].kill_server()
+        migration.join()
+        cluster_helpers.run(pods, AFTER)
+        for shard in range(3):
+            eventually(lambda shard=shard: _size(pods, Member(shard, 0)) == _size(pods, Member(shard, 1)), pods)
+        assert sum(_size(pods, Member(shard, 0)) for shard in range(3)) == len(keys)
 
 
 def _node_id(pods: Pods, member: Member) -> str:
