@@ -14,7 +14,7 @@ from typing import cast
 import pytest
 
 from tests.agent import cluster
-from tests.agent.group_pods import FIRST, INSTANCE, SECOND
+from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD, Pod, Pods, eventually
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
 from tests.dataplane.servers import PORT
@@ -75,6 +75,14 @@ def test_busy_group_primary_is_restarted_after_the_failover(version: str, topolo
         eventually(lambda: pods.pods[FIRST].log().count("starting the server") > 1, pods)
         eventually(lambda: pods.settled() and pods.has_keys(FIRST, keys), pods)
         assert pods.primaries() != [FIRST]
+
+
+def test_read_only_script_on_a_replica_is_killed_without_a_restart(version: str) -> None:
+    with formed_group(version, MANUAL) as (pods, _):
+        before = cluster.run_id(pods, THIRD)
+        run_script(pods.pods[THIRD], READ_FOREVER, "unused")
+        eventually(lambda: "killed a read-only script" in pods.pods[THIRD].log() and pods.settled(FIRST), pods)
+        assert cluster.run_id(pods, THIRD) == before
 
 
 def test_busy_only_copy_outlives_its_lease_duration(version: str) -> None:

@@ -96,6 +96,22 @@ def test_users_are_added_changed_and_removed_live(env: SyncEnv) -> None:
     assert env.events() == [], "a change of the spec is not drift"
 
 
+def test_disabling_a_user_closes_its_connections(env: SyncEnv) -> None:
+    pod = env.pod
+    # Authenticate the observer first: until AUTH, a connection belongs to `default` and would be closed too.
+    with connect_admin(pod) as admin, connect(pod, "app", "one"), connect(pod, "default", env.password.decode()):
+
+        def connected_users() -> set[str]:
+            clients: Any = admin.client_list()
+            return {client["user"] for client in clients}
+
+        assert connected_users() >= {"app", "default"}
+        write_users(env, replace(APP, enabled=False), replace(DEFAULT, enabled=False))
+        eventually(lambda: connected_users().isdisjoint({"app", "default"}), lambda: env.logs)
+    assert not accepts(pod, "app", "one")
+    assert not accepts(pod, "default", env.password.decode())
+
+
 @pytest.mark.core
 def test_lockout_lasts_until_it_is_ended_explicitly(env: SyncEnv) -> None:
     def declare(**data: str) -> None:

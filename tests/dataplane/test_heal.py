@@ -10,6 +10,7 @@ from tests.core import core_on, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet, eventually
 from tests.operation import ProgressLog
+from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.view import View
 
@@ -55,6 +56,21 @@ def test_manual_commands_are_reverted_without_consent(version: str) -> None:
             assert cluster_helpers.layout_of(view) == dict(enumerate(SPEC.layout))
             assert cluster_helpers.primaries(view) == {shard: Member(shard, 0) for shard in range(3)}
             assert cluster_helpers.read(fleet, list(keys)) == keys
+
+
+def test_blocked_shard_does_not_prevent_repair_of_others(version: str) -> None:
+    """Shard 0 is blocked on data loss, and the misattached replica of shard 2 is still repaired."""
+    spec = cluster_helpers.spec_of(4, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True)
+    with Fleet(spec, version) as fleet:
+        before, _ = formed(fleet)
+        fleet.stop(Member(0, 0), Member(0, 1))
+        fleet.start(Member(0, 0), Member(0, 1))
+        fleet.execute(Member(2, 1), "CLUSTER", "REPLICATE", before.nodes[Member(1, 0)].node_id)
+        with pytest.raises(errors.BlockedError, match="shard 0") as caught:
+            cluster_helpers.run(fleet)
+        view = caught.value.view
+        assert view is not None
+        assert view.nodes[Member(2, 1)].primary_id == view.nodes[Member(2, 0)].node_id
 
 
 def test_repair_resumes_after_any_step(version: str) -> None:
