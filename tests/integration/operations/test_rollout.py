@@ -35,6 +35,7 @@ from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 
 GOOD, BAD, FIXED = "r1", "bad", "r3"
+NO_IMAGE = ("ImagePullBackOff", 'image "valkey:9.9" not found')
 BAD_CONFIG = ("CrashLoopBackOff", "back-off restarting failed container; exited with 1 Error: FATAL CONFIG FILE ERROR")
 
 
@@ -120,6 +121,35 @@ def test_outdated_pods_are_a_change_with_equal_inputs(env: RolloutEnv) -> None:
     assert SlotAssignmentProvider().diff("id", {**env.outs, "workload_revision": "r2"}, news).changes is True
     env.update(workload_revision="r2")
     assert SlotAssignmentProvider().diff("id", env.outs, news).changes is False
+
+
+def test_stuck_rollout_stops_at_first_pod_and_fixed_template_recovers(
+    env: RolloutEnv, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    reason, message = NO_IMAGE
+    env.sets.broken = lambda revision: NO_IMAGE if revision == BAD else ("", "")
+    monkeypatch.setitem(pod_watch.STUCK_POD_TIMEOUT_S, reason, 0.5)
+    monkeypatch.setattr(pod_watch, "POD_CHECK_INTERVAL_S", 0.2)
+    env.sets.declare(BAD)
+    with pytest.raises(UpdateFailedError) as raised:
+        env.update(workload_revision=BAD)
+    output = str(raised.value)
+    assert "Pods cannot start: sessions-s0-1" in output, "the stuck Pod fails the update, not the timeout"
+    assert f"sessions-s0-1: {reason} ({message})" in output
+    assert "will fail to start if they restart before this is fixed: s0-0 (only reachable copy)" in output
+    assert "s1-0 (primary)" in output
+    assert list(env.sets.revisions().values()).count(BAD) == 1, "the rollout stops at the first Pod"
+
+    # Another Pod is lost meanwhile, and comes back stuck as well.
+    env.fake.remove(f"{PODS}/sessions-s1-1")
+    while env.sets.revisions().get("sessions-s1-1") != BAD:
+        pass
+    env.sets.declare(FIXED)
+    outs = env.update(workload_revision=FIXED)
+    assert outs["phase"] == "Ready"
+    assert set(env.sets.revisions().values()) == {FIXED}
+    first = [line for line in env.rollout_steps() if "was not running" in line]
+    assert first == [f"{member}: replaced Pod that was not running ({reason})" for member in ("s0-1", "s1-1")]
 
 
 def test_crash_looping_pod_is_replaced_after_config_fix(env: RolloutEnv) -> None:
