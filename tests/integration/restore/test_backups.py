@@ -66,6 +66,16 @@ def test_backup_of_a_cluster_is_restored_into_more_shards_and_into_a_replication
         assert contents_of(group.replicas[0]) == group.contents() == expected
 
 
+def test_named_backup_is_restored_instead_of_the_latest(
+    pod: JobPod, scratch: ScratchServer, origin: Servers, target: Servers
+) -> None:
+    store_backup(target, pod.storage)
+    store_backup(origin, pod.storage, "20261201-030000-0000")
+    assert pod.run("restore", "--backup", "latest", into=target, scratch=scratch).result["copiedKeys"] == FILLED
+    named = pod.run("restore", "--backup", BACKUP, into=target, scratch=scratch).result
+    assert (named["warnings"], target.contents()) == (["the origin has no keys"], {})
+
+
 def test_databases_and_field_expiration_times_arrive_in_a_cluster_that_supports_them(
     pod: JobPod, scratch: ScratchServer, origin: Servers
 ) -> None:

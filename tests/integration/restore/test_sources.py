@@ -136,6 +136,15 @@ def test_source_that_is_being_written_gives_a_warning(
     assert untouched.items() <= target.contents().items()
 
 
+def test_keys_that_expire_during_the_copy_are_not_missing(
+    pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
+) -> None:
+    origin.write(*(("SET", f"brief:{number}", 1, "PX", 2000) for number in range(2000)))
+    during_copy(lambda: wait_until(lambda: origin.on_all(("KEYS", "brief:*")) == [[]]))
+    assert pod.run("restore", *source(origin), into=target).result["warnings"] == []
+    assert target.contents() == origin.contents()
+
+
 def test_first_ttl_that_is_set_during_the_copy_is_not_dropped(
     pod: JobPod, origin: Servers, target: Servers, during_copy: DuringCopy
 ) -> None:
