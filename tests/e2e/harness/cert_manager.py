@@ -3,6 +3,7 @@
 import subprocess
 from collections.abc import Generator
 from contextlib import ExitStack, contextmanager
+from datetime import UTC, datetime
 
 import yaml
 
@@ -44,3 +45,12 @@ def create_ca_issuer(kube: Kube, namespace: str, name: str) -> None:
     ):
         body = {"apiVersion": _API, "kind": kind, "metadata": {"name": object_name}, "spec": spec}
         kube.request("POST", f"/apis/{_API}/namespaces/{namespace}/{kind.lower()}s", body)
+
+
+def renew(kube: Kube, namespace: str, name: str) -> None:
+    """Request the renewal of a Certificate, as `cmctl renew` does."""
+    now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    issuing = {"type": "Issuing", "status": "True", "reason": "ManuallyTriggered", "lastTransitionTime": now}
+    patch = [{"op": "add", "path": "/status/conditions/-", "value": issuing}]
+    path = f"/apis/{_API}/namespaces/{namespace}/certificates/{name}/status"
+    kube.request("PATCH", path, patch, "application/json-patch+json")

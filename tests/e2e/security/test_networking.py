@@ -1,13 +1,15 @@
 """`networking` on all topologies, in a namespace that denies all traffic except DNS. The tests run in order."""
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 from datetime import UTC, datetime
 from typing import Any
 
 import pytest
 
 from tests.e2e.harness import direct, replication
-from tests.e2e.harness.cert_manager import cert_manager, create_ca_issuer
+from tests.e2e.harness.cert_manager import cert_manager, create_ca_issuer, renew
+from tests.e2e.harness.certificates import await_renewed, served_certificates
 from tests.e2e.harness.client import Client, sentinels, service
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
@@ -169,6 +171,29 @@ def test_announced_names_and_outputs_are_fully_qualified(stack: Stack, kube: Kub
             announced.append(session.execute(*command))
     for text in announced:
         assert text.count(".svc") == text.count(f".svc.{DOMAIN}") > 0, text
+
+
+def test_renewal_reaches_every_pod_without_a_failed_write(stack: Stack, kube: Kube, clients: dict[str, Client]) -> None:
+    namespace = stack.namespace
+
+    def containers() -> set[str]:
+        pods = kube.items("pods", namespace, "app.kubernetes.io/name=valkey")
+        return {status["containerID"] for pod in pods for status in pod["status"]["containerStatuses"]}
+
+    before, running = served_certificates(kube, namespace), containers()
+    assert len(before) == 9, "six servers and three Sentinels"
+    with ExitStack() as writers:
+        records = {
+            name: writers.enter_context(clients[name].writing(host, every_ms=100))
+            for name, host in hosts(namespace).items()
+        }
+        for name in NAMES:
+            renew(kube, namespace, f"{name}-cert")
+        await_renewed(kube, namespace, before)
+    for name, host in hosts(namespace).items():
+        assert records[name].errors == {}, name
+        assert clients[name].lost(host, records[name].acknowledged) == []
+    assert containers() == running
 
 
 def test_instances_fail_over_and_show_no_drift(stack: Stack, kube: Kube, clients: dict[str, Client]) -> None:
