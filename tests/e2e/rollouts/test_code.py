@@ -1,9 +1,6 @@
 """Code reaches Pods only through a rollout: changed ConfigMaps, broken releases, and the deletion of old versions."""
 
-import shutil
 from base64 import b64encode
-from collections.abc import Generator
-from contextlib import contextmanager
 from typing import Any
 
 import pytest
@@ -12,14 +9,14 @@ from tests.e2e.harness import pod_processes
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
 from tests.e2e.harness.kube import KubeError, Object, eventually
-from tests.e2e.harness.program import Stack, sources
+from tests.e2e.harness.releases import PROBE, copy_sources, release
 from tests.e2e.harness.replication import FAILOVER, RECOVERY_TIMEOUT_S, REPLICA, small, wrap_deployed
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys import backups
 
 pytestmark = [pytest.mark.xdist_group("code"), pytest.mark.timeout(1500)]
 
-PROBE, SENTINEL_PROBE = "valkey_components/scripts/probe.sh", "valkey_components/scripts/sentinel_probe.sh"
+SENTINEL_PROBE = "valkey_components/scripts/sentinel_probe.sh"
 AGENT = "valkeyctl/agent/main.py"
 
 
@@ -46,24 +43,11 @@ def disturbed(sandbox: Sandbox, before: dict[str, tuple[str, int]]) -> list[str]
     return sorted("-".join(name.split("-")[:2]) for name, _ in before.items() - runs(sandbox).items())
 
 
-@contextmanager
-def release(stack: Stack, line: str, *paths: str) -> Generator[None]:
-    """Add `line` to the start of scripts, or to the end of modules, during the block."""
-    originals = {stack.project / path: (stack.project / path).read_text() for path in paths}
-    for file, text in originals.items():
-        file.write_text(f"{line}\n{text}" if file.suffix == ".sh" else f"{text}{line}\n")
-    yield
-    for file, text in originals.items():
-        file.write_text(text)
-
-
 @pytest.fixture(scope="module")
 def deployment(module_sandbox: Sandbox) -> Deployment[Any]:
     """All topologies and both kinds of workloads with a private copy of the sources. The steps run in order."""
     sandbox, stack = module_sandbox, module_sandbox.stack()
-    for package in ("valkey_components", "valkeyctl"):
-        (stack.project / package).unlink()
-        shutil.copytree(sources() / package, stack.project / package)
+    copy_sources(stack)
     backups.create_volume(sandbox.kube, sandbox.namespace)
     groups = {"cache": small(REPLICA, replicas=1, backup=backups.SPEC), "orders": small(FAILOVER, replicas=1)}
     stack.configure({**groups, "sessions": tiny(workloadType="Deployment")})

@@ -8,9 +8,10 @@ import re
 import pytest
 
 from tests.e2e.harness.cluster import Cluster
-from tests.e2e.harness.deployment import Deployment
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment
 from tests.e2e.harness.kills import kill_at
 from tests.e2e.harness.kube import Kube, eventually
+from tests.e2e.harness.releases import PROBE, copy_sources, release
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
 from tests.e2e.journeys import commands
 from tests.e2e.journeys.steps import TIMEOUT_S, assert_refused, config_values
@@ -22,6 +23,7 @@ pytestmark = pytest.mark.xdist_group("paused")
 def deployment(module_sandbox: Sandbox, kube: Kube) -> Deployment[Cluster]:
     volumes = {"size": "64Mi", "reclaimPolicy": "Delete"}
     stack = module_sandbox.stack(config=tiny(version="8.1", shards=2, persistence=volumes, paused=True))
+    copy_sources(stack)
     stack.up()
     return Deployment(stack, (Cluster(kube, stack, module_sandbox.client(stack)),))
 
@@ -93,6 +95,16 @@ def test_killed_resume_is_finished_with_a_new_setting(deployment: Deployment[Clu
     cluster.ready()
     assert config_values(deployment, "maxmemory-policy") == {"allkeys-lru"}
     assert config_values(deployment, "cluster-replica-no-failover") == {"no"}
+    deployment.assert_nothing_lost()
+
+
+def test_broken_release_is_reverted_although_no_pod_has_the_old_code(deployment: Deployment[Cluster]) -> None:
+    stack = deployment.stack
+    deployment.apply(paused=True)
+    deployment.change(paused=None)
+    with release(stack, "exit 1", PROBE), release(stack, 'VERSION = "99.0.0"', "valkeyctl/version.py"):
+        assert f"stopped at Pod {INSTANCE}-s" in stack.up(expect=-1, timeout_s=ROLLOUT_TIMEOUT_S).output
+    deployment.apply()
     deployment.assert_nothing_lost()
 
 
