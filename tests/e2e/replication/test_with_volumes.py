@@ -3,15 +3,19 @@
 The steps share one stack and run in order.
 """
 
+import re
+import shlex
 from dataclasses import replace
 
 import pytest
 
+from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.group_pair import GroupPair, deploy_group_pair
 from tests.e2e.harness.kills import kill_at
 from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.replication import IN_FLIGHT, STEADY_GAP_MS
 from tests.e2e.harness.sandbox import Sandbox
+from tests.e2e.journeys.commands import status
 from tests.e2e.journeys.steps import TIMEOUT_S, object_uids
 
 pytestmark = pytest.mark.xdist_group("with-volumes")
@@ -22,8 +26,23 @@ VOLUMES = {"persistence": {"size": "64Mi", "reclaimPolicy": "Delete"}, "config":
 
 @pytest.fixture(scope="module")
 def groups(module_sandbox: Sandbox) -> GroupPair:
-    """Both instances, which have their two replicas from the first step on."""
+    """Both instances, which have their two replicas from the second step on."""
     return deploy_group_pair(module_sandbox, replicas=0, **VOLUMES).with_replicas(2)
+
+
+def test_damaged_only_copy_is_repaired_with_the_command_that_up_and_status_give(groups: GroupPair, kube: Kube) -> None:
+    single = groups.instances[0].with_replicas(0)
+    groups.write(50)
+    damage = 'for file in /data/appendonlydir/*.incr.aof; do head -c 64 /dev/zero >>"$file"; done'
+    assert kube.execute(single.namespace, single.pod(0), ["sh", "-c", damage], container="server").code == 0
+    single.delete([single.pod(0)])
+    output = groups.stack.up(expect=-1, timeout_s=ROLLOUT_TIMEOUT_S).output
+    command = re.search(r"`kubectl -n \S+ (exec [^`]*repair\.sh truncate)`", output)
+    assert command is not None, output
+    assert any(command[0] in line for line in status(groups.stack, single.name)["advice"])
+    kube.kubectl(single.namespace, *shlex.split(command[1]))
+    single.healed()
+    groups.assert_nothing_lost()
 
 
 def test_first_replicas_are_added_without_a_failed_write(groups: GroupPair) -> None:

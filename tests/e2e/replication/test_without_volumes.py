@@ -3,14 +3,23 @@
 The steps share one stack and run in order. Only the last one loses data.
 """
 
+import shlex
+
 import pytest
 
+from tests.e2e.harness import probe
 from tests.e2e.harness.group_pair import GroupPair
-from tests.e2e.harness.kube import Kube
+from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.replication import STEADY_GAP_MS, sentinel_section
-from tests.e2e.journeys.steps import delete_pods
+from tests.e2e.journeys.commands import status
+from tests.e2e.journeys.steps import TIMEOUT_S, delete_pods
 
 pytestmark = pytest.mark.xdist_group("without-volumes")
+
+HOLD_CONNECTIONS = (
+    "import socket, sys, time; held = [socket.create_connection((sys.argv[1], 6379)) for _ in range(150)]; "
+    "time.sleep(600)"
+)
 
 
 def all_pods(groups: GroupPair) -> list[str]:
@@ -26,6 +35,26 @@ def test_outputs_name_the_endpoints(groups: GroupPair) -> None:
         assert endpoints["replicas"] == f"valkey://{group.ro}.{namespace}.svc:6379"
         assert len(endpoints.get("sentinels", [])) == group.sentinels
         assert endpoints.get("primaryName") == (f"{namespace}.{group.name}" if group.sentinels else None)
+
+
+def test_maxclients_is_raised_while_clients_hold_every_connection(groups: GroupPair, kube: Kube) -> None:
+    stack, cache = groups.stack, groups.instances[0]
+    cache.deploy(config={"maxclients": 100})
+    before = cache.ready().primary
+    hold = f"python -c {shlex.quote(HOLD_CONNECTIONS)} {cache.rw} >/dev/null 2>&1 &"
+    assert kube.execute(stack.namespace, cache.client.name, ["sh", "-c", hold], container="client").code == 0
+    eventually(
+        "status names the cause",
+        lambda: any("`config.maxclients`" in line for line in status(stack, cache.name)["advice"]),
+        timeout_s=TIMEOUT_S,
+    )
+    assert "allowDataLoss" not in cache.deploy(config={"maxclients": 10_000}).output
+    assert cache.ready().primary.uid == before.uid
+    clients = probe.parse_info(probe.command(kube, stack.namespace, before.pod, "INFO clients"))
+    assert clients["maxclients"] == "10000"
+    assert int(clients["connected_clients"]) > 80, "the client's connections are still open"
+    cache.client.remove()
+    cache.client.start()
 
 
 def test_sentinels_scale_and_restart_with_edited_passwords(groups: GroupPair, kube: Kube) -> None:
