@@ -17,6 +17,7 @@ from tests.e2e.harness.program import Stack
 from tests.e2e.harness.rbac import write_deployer_kubeconfig
 from tests.e2e.harness.s3 import S3Server, s3_server
 from tests.e2e.harness.sandbox import Sandbox, tiny
+from tests.e2e.journeys import commands
 from valkeyctl.backup.report import Record, RecordType, parse_record
 from valkeyctl.operations.namespaces import RESTRICTED
 
@@ -146,6 +147,28 @@ def test_next_backup_replaces_the_previous_one_and_can_be_loaded(
     assert [backup["name"] for backup in run("list")["backups"]] == [name] != [results["cache"]["name"]]
     verified = run("verify")
     assert (verified["backup"], verified["keys"]) == (name, len(KEYS))
+
+
+def test_restore_drill_runs_on_schedule(scheduled: Scheduled, results: dict[str, Object]) -> None:
+    stack, drill = scheduled.stack, {"schedule": "* * * * *"}
+    for instance, destination in destinations(scheduled.s3).items():
+        stack.merge(
+            instance,
+            backup={"destination": destination, "verify": drill if instance == "sessions" else {}},
+        )
+    assert "tested the backup destination" not in stack.up(timeout_s=ROLLOUT_TIMEOUT_S).output
+    verified = eventually(
+        "a drill", lambda: commands.status(stack, "sessions")["backup"]["verified"], timeout_s=TIMEOUT_S, pause_s=10
+    )
+    assert verified["name"] == results["sessions"]["name"]
+
+
+@pytest.mark.usefixtures("results")
+def test_rejected_credentials_fail_the_job_without_a_retry(scheduled: Scheduled) -> None:
+    wrong = {"stringData": {"AWS_SECRET_ACCESS_KEY": "wrong"}}
+    scheduled.kube.patch("secrets", scheduled.stack.namespace, "s3", wrong)
+    scheduled.kube.kubectl(scheduled.stack.namespace, "create", "job", "denied", "--from=cronjob/orders-backup")
+    assert "credentialsSecret" in scheduled.records("denied")[-1].error.remedy
 
 
 @pytest.mark.usefixtures("results")

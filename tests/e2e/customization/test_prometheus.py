@@ -1,12 +1,14 @@
 """A real Prometheus with the instances' PodMonitors and rules. The tests share one deployment, and run in order."""
 
 import json
+import os
+import signal
 from collections.abc import Iterator
 from dataclasses import dataclass
 
 import pytest
 
-from tests.e2e.harness import replication
+from tests.e2e.harness import direct, replication
 from tests.e2e.harness.certificates import SECRET, TlsSecret
 from tests.e2e.harness.client import Client
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
@@ -156,3 +158,27 @@ def test_only_scrapers_reach_the_metrics_ports_and_nothing_else(monitored: Monit
     # This endpoint would send the exporter's password to any target.
     with pytest.raises(OSError, match="404"):
         monitored.scraper.get(server, EXPORTER_PORT, "/scrape?target=127.0.0.1:1")
+
+
+def test_crashing_exporter_makes_its_pod_unready_but_causes_no_failover(monitored: Monitored) -> None:
+    (name,) = monitored.pods("app.kubernetes.io/instance=orders,valkeyctl/role=primary")
+
+    def crash_until_backoff() -> bool:
+        pod = monitored.pods()[name]
+        if any(
+            one["state"].get("waiting", {}).get("reason") == "CrashLoopBackOff"
+            for one in pod["status"]["containerStatuses"]
+        ):
+            return {"type": "Ready", "status": "False"}.items() <= next(
+                one for one in pod["status"]["conditions"] if one["type"] == "Ready"
+            ).items()
+        if pid := direct.pids_by_pod("/redis_exporter").get(pod["metadata"]["uid"]):
+            os.kill(pid, signal.SIGKILL)
+        return False
+
+    eventually("the exporter is in CrashLoopBackOff", crash_until_backoff, timeout_s=TIMEOUT_S)
+    routed = monitored.kube.get("endpointslices", monitored.stack.namespace, "orders-rw") or {}
+    assert [(one["targetRef"]["name"], one["conditions"]["ready"]) for one in routed["endpoints"]] == [(name, True)]
+    monitored.await_total(f'redis_up{{pod="{name}"}}', 1)
+    assert monitored.total(f'valkey_agent_role{{pod="{name}", role="primary"}}') == 1
+    assert monitored.total("valkey_agent_failovers_total + valkey_agent_switchovers_total") == 0
