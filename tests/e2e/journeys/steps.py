@@ -10,6 +10,7 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.leaks import leaks, passwords, secret_of
 from tests.e2e.harness.program import Result, Stack
 from tests.e2e.harness.scraping import AGENT_PORT, EXPORTER_PORT, Scraper
+from valkeyctl.dataplane.auth.acl import password_hash
 
 #: For anything that Kubernetes or the agents do on their own while other journeys share the CPUs.
 TIMEOUT_S = 120
@@ -273,7 +274,9 @@ def change_password(deployment: Deployment[Any]) -> None:
     )
     # Replicas have to authenticate again, with the new password. The caller checks that they do.
     on_every_server(deployment, "CLIENT KILL TYPE replica")
-    assert leaks(kube, stack, stack.namespace, [*old_passwords, *rotated, NEW_PASSWORD]) == []
+    of_users = [users.PASSWORD, users.SECOND_PASSWORD]
+    of_users += [password_hash(password.encode()) for password in of_users]
+    assert leaks(kube, stack, stack.namespace, [*old_passwords, *rotated, NEW_PASSWORD, *of_users]) == []
 
 
 def deploy_missing_image(deployment: Deployment[Any], kube: Kube) -> None:
