@@ -18,8 +18,7 @@ PROGRAMS = CHECKOUT / "tests" / "clients"
 RESULTS = PROGRAMS / "results.json"
 
 EVENTS = ("rollout", "drain", "scale-out", "scale-in", "crash")
-TARGETS = {"replica": "`replica`", "failover": "`failover`", "sentinel": "Sentinel", "cluster": "`cluster`"}
-TARGETS["hostnames"] = "`cluster` with `hostnames`"
+TARGETS = {"sentinel": "Sentinel", "hostnames": "`cluster` with `hostnames`"}
 LANGUAGES = {".py": "python", ".js": "js", ".go": "go", ".java": "java"}
 _SNIPPET = re.compile(r"(?:#|//) begin (\S+)\n(.*?)\s*(?:#|//) end\n", re.DOTALL)
 
@@ -44,8 +43,9 @@ def _table() -> Iterator[str]:
     previous = ""
     for row in json.loads(RESULTS.read_text()):
         name = row["library"]
-        label = f"{name[:-1]} with `SETTINGS`" if name.endswith("+") else f"{name} {row['version']}"
-        cells = (label if name != previous else "", TARGETS[row["target"]], *(_cell(row[event]) for event in EVENTS))
+        target = TARGETS.get(row["target"], f"`{row['target']}`")
+        label = f"{name[:-1]} with the settings below" if name.endswith("+") else f"{name} {row['version']}"
+        cells = (label if name != previous else "", target, *(_cell(row[event]) for event in EVENTS))
         yield f"| {' | '.join(cells)} |"
         previous = name
 

@@ -3,8 +3,7 @@
 import threading
 from typing import Any
 
-import redis.backoff
-import redis.retry
+import redis
 import valkey
 from loops import LIBRARY, PAUSE_S, TARGETS, Target
 from valkey.backoff import ExponentialBackoff
@@ -36,8 +35,8 @@ CLUSTER_SETTINGS = {"socket_timeout": 5, "dynamic_startup_nodes": False, "cluste
 
 
 # begin redis-py
-def connect_redis(secret: dict[str, str], **options: Any) -> Any:
-    options |= {"username": secret["username"], "password": secret["password"]}
+def connect_redis(secret: dict[str, str]) -> Any:
+    options = {"username": secret["username"], "password": secret["password"]}
     if "cluster.nodes" in secret:
         return redis.RedisCluster(secret["host"], int(secret["port"]), **options)
     if "sentinel.nodes" in secret:
@@ -46,11 +45,6 @@ def connect_redis(secret: dict[str, str], **options: Any) -> Any:
         return sentinel.master_for(secret["sentinel.master"], **options)
     return redis.Redis(secret["host"], int(secret["port"]), **options)
     # end
-
-
-# begin redis-py+
-REDIS_SETTINGS = {"retry": redis.retry.Retry(redis.backoff.ExponentialBackoff(cap=1), 10)}
-# end
 
 
 def start(target: Target, client: Any) -> None:
@@ -68,8 +62,8 @@ def start(target: Target, client: Any) -> None:
 
 
 for each in TARGETS:
-    if LIBRARY.startswith("redis-py"):
-        start(each, connect_redis(each.secret, **(REDIS_SETTINGS if LIBRARY.endswith("+") else {})))
+    if LIBRARY == "redis-py":
+        start(each, connect_redis(each.secret))
     else:
         settings = CLUSTER_SETTINGS if "cluster.nodes" in each.secret else SETTINGS
         start(each, connect_valkey(each.secret, **(settings if LIBRARY.endswith("+") else {})))

@@ -28,7 +28,7 @@ from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
-from valkeyctl.dataplane.replication.clients import MAX_FENCE_S, PROXY_SYNC_S, Routing, close_clients, demote
+from valkeyctl.dataplane.replication.clients import MAX_FENCE_S, Routing, close_clients, demote
 from valkeyctl.dataplane.replication.model import NO_PRIMARY, is_relay
 from valkeyctl.dataplane.view import Role
 from valkeyctl.dataplane.wait import Poll
@@ -293,11 +293,11 @@ class ClientRouter(Routing):
 
     def route_to(self, primary: Member, timeout_s: float, /) -> None:
         """Move the primary Service from this Pod to `primary`, and wait until kube-proxy has followed. Thread-safe."""
-        writer = threading.Thread(target=self._move_service, args=(primary,), name="switchover", daemon=True)
+        writer = threading.Thread(target=self._move_service, args=(primary, timeout_s), name="switchover", daemon=True)
         writer.start()
         writer.join(timeout_s)
 
-    def _move_service(self, successor: Member) -> None:
+    def _move_service(self, successor: Member, timeout_s: float) -> None:
         env = self._local.environment
         try:
             slices = read_endpoints(self._local.api(), env.namespace, env.instance)
@@ -309,7 +309,7 @@ class ClientRouter(Routing):
         with suppress(OSError, MalformedReplyError), self._local.connect() as local:
             host = f"{primary_service_name(env.instance)}.{env.domain.partition('.')[2]}"
             address = str(socket.getaddrinfo(host, None)[0][4][0])
-            Poll("kube-proxy", PROXY_SYNC_S, MIN_CHECK_S).until(lambda: self._leads_elsewhere(address, local))
+            Poll("kube-proxy", timeout_s, MIN_CHECK_S).until(lambda: self._leads_elsewhere(address, local))
 
     def _leads_elsewhere(self, address: str, local: ServerConnection) -> bool:
         """Return whether a new connection to the Service's `address` reaches another server than the `local` one.

@@ -14,8 +14,6 @@ if TYPE_CHECKING:
 
 MAX_FENCE_S = 5.0
 """Seconds after which a fenced primary counts as abandoned by its switchover, and is demoted."""
-PROXY_SYNC_S = 1.2
-"""Seconds within which kube-proxy applies a change of a Service. Its default `minSyncPeriod` is 1 s."""
 
 
 class Server(Protocol):

@@ -27,7 +27,6 @@ from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.clients import (
     MAX_FENCE_S,
     NO_ROUTING,
-    PROXY_SYNC_S,
     Routing,
     Server,
     close_clients,
@@ -49,6 +48,8 @@ FENCE_S = MAX_FENCE_S - 1.0
 """Seconds for steps 3 and 4, so that they end before the fence counts as abandoned."""
 ROUTE_S, ATTACH_S = 2.0, 0.3
 """Seconds to wait for the primary Service to move, and for the replicas that `min-replicas-to-write` requires."""
+PROXY_SYNC_S = 1.2
+"""Seconds within which kube-proxy applies a change of a Service. Its default `minSyncPeriod` is 1 s."""
 ROUNDS_S = (0.02, 0.4, PROXY_SYNC_S, 2.0, 3.0)
 """Seconds from the change of the route to each closing of the clients. A repetition that finds none is the last."""
 POLL_S, WATCH_S = 0.005, 0.025

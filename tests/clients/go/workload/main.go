@@ -15,8 +15,8 @@ import (
 )
 
 // begin go-redis
-func connect(secret map[string]string, options redis.UniversalOptions) redis.UniversalClient {
-	options.Username, options.Password = secret["username"], secret["password"]
+func connect(secret map[string]string) redis.UniversalClient {
+	options := &redis.UniversalOptions{Username: secret["username"], Password: secret["password"]}
 	options.Addrs = []string{secret["host"] + ":" + secret["port"]}
 	if secret["cluster.nodes"] != "" {
 		return redis.NewClusterClient(options.Cluster())
@@ -25,13 +25,8 @@ func connect(secret map[string]string, options redis.UniversalOptions) redis.Uni
 		options.Addrs = strings.Split(secret["sentinel.nodes"], ",")
 		options.MasterName, options.SentinelPassword = secret["sentinel.master"], secret["sentinel.password"]
 	}
-	return redis.NewUniversalClient(&options)
+	return redis.NewUniversalClient(options)
 }
-
-// end
-
-// begin go-redis+
-var settings = redis.UniversalOptions{MaxRetries: 10, MaxRedirects: 10, DialTimeout: time.Second}
 
 // end
 
@@ -62,12 +57,9 @@ func repeat(target, loop string, pause time.Duration, step func(number int64) er
 func main() {
 	const pause = 100 * time.Millisecond
 	ctx := context.Background()
-	if !strings.HasSuffix(os.Args[1], "+") {
-		settings = redis.UniversalOptions{}
-	}
 	for _, folder := range os.Args[2:] {
 		target := filepath.Base(folder)
-		key, client := os.Args[1]+":"+target, connect(readSecret(folder), settings)
+		key, client := os.Args[1]+":"+target, connect(readSecret(folder))
 		subscription := client.Subscribe(ctx, key)
 		go repeat(target, "write", pause, func(number int64) error {
 			return client.SAdd(ctx, fmt.Sprint(key, ":written:", number%16), number).Err()
