@@ -197,7 +197,7 @@ def test_rehearsal_under_the_same_names_deletes_nothing_until_it_adopts_the_seri
         for name in ("east", "west")
     }
 
-    job_statuses: dict[str, Any] = {name: {"metadata": {}} for name in statuses}
+    job_statuses: dict[str, Any] = {name: {"metadata": {"uid": f"jobs-{name}"}} for name in statuses}
 
     def run_in(cluster: str, *arguments: str) -> Record:
         path = f"/api/v1/namespaces/{NAMESPACE}/configmaps/{INSTANCE}-status"

@@ -340,10 +340,10 @@ def test_report_of_another_job_does_not_change_what_was_previewed(
     origin.write(("SET", "newer", "value"))
     store_backup(origin, damaged.pod.storage, NEWER_BACKUP)
     monkeypatch.setattr(lifecycle, "write_bootstrap", write_and_forge)
-    if state == "Verified":
-        with pytest.raises(ValkeyctlError, match="did nothing"):
+    if refusal := {"Started": "cannot be backed up", "Verified": "did nothing"}.get(state):
+        with pytest.raises(ValkeyctlError, match=refusal):
             damaged.env.update()
-        assert (damaged.keys, damaged.is_locked) == (1, False)
+        assert (damaged.keys, damaged.is_locked) == (1, state == "Started")
     else:
         damaged.env.update()
         assert (damaged.keys, len(damaged.safety_backups), damaged.state) == (FILLED + 1, 1, "Complete")
