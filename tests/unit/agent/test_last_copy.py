@@ -111,6 +111,11 @@ def test_primary_waits_until_replica_is_in_sync(kubernetes: FakeKubernetes, host
     assert kubernetes.still_serving == [True, False]
 
 
+def test_demoted_primary_waits_until_it_has_a_successor(kubernetes: FakeKubernetes) -> None:
+    down, up = ((*REPLICA, f"master_link_status:{status}") for status in ("down", "up"))
+    assert count_polls(kubernetes, NO_REPLICAS, down, down, up) == 4
+
+
 def test_wait_continues_while_server_is_briefly_unresponsive(kubernetes: FakeKubernetes) -> None:
     assert count_polls(kubernetes, NO_REPLICAS, (), (), with_replica("10.0.0.2")) == 4
 

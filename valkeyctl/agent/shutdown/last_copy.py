@@ -97,7 +97,9 @@ class LastCopyGuard:
         first = self._await_switchover(self._await_response())
         # The time limit is `ShardPods.wait_s`, which may change with each query.
         for state in self._states(first, Poll("an in-sync replica", math.inf, LAST_COPY_POLL_S)):
-            if not state.serving or state.is_replica or not state.has_keys:
+            # A primary that is demoted without a successor, as by losing its Lease, still has the last copy.
+            is_relieved = state.is_replica and (first.is_replica or state.link_up)
+            if not state.serving or is_relieved or not state.has_keys:
                 break
             now = time.monotonic()
             if now - queried_at >= QUERY_S:
