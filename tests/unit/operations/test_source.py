@@ -22,7 +22,7 @@ from valkeyctl.dataplane.replication.conditions import report
 from valkeyctl.dataplane.replication.model import History, ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Replicate
-from valkeyctl.dataplane.view import Phase, ReplicaLink, Role
+from valkeyctl.dataplane.view import Absent, Phase, ReplicaLink, Role
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.records.desired_state import ReplicationSection, SourceConfig, write_desired_state
 from valkeyctl.kube.records.source import SourceRecord
@@ -179,6 +179,8 @@ def test_preview_of_a_forced_promotion_shows_the_last_contact(fake: FakeApi) -> 
     loss, risk = preview(fake, live, allow_data_loss=True)
     assert all(fact in loss for fact in ("!accept DATA LOSS", "2m ago", "up to 7m ago"))
     assert "NOT fenced" in risk
+    silent = replace(live.view, outcomes={**live.view.outcomes, B: Absent(B)})
+    assert preview(fake, replace(live, view=silent))[0].startswith("!promote the standby once")
 
 
 def test_preview_shows_the_member_that_a_promotion_abandons() -> None:

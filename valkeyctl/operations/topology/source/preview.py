@@ -137,6 +137,8 @@ def _describe_promotion(desired: AssignmentInputs, source: SourceConfig, live: L
         yield f"{source.address} is NOT fenced: if it runs or returns, both sites accept writes", True
     elif not live.view.missing:
         raise promotion_error(source, obstacle, live.record)
+    else:
+        yield f"promote the standby once that is safe, which it is not now: {obstacle}", True
 
 
 def _describe_cutover(desired: AssignmentInputs, source: SourceConfig, live: LiveSource) -> Lines:
