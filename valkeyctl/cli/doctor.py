@@ -156,10 +156,7 @@ def _is_allowed(api: Api, namespace: str, resource: str, verb: str) -> bool:
     """Return whether the current user may use `verb`, according to a SelfSubjectAccessReview, which stores nothing."""
     qualified, _, subresource = resource.partition("/")
     plural, _, group = qualified.partition(".")
-    attributes = {"namespace": namespace, "group": group, "resource": plural, "subresource": subresource, "verb": verb}
-    version = "authorization.k8s.io/v1"
-    review = {"apiVersion": version, "kind": "SelfSubjectAccessReview", "spec": {"resourceAttributes": attributes}}
-    return bool(api.create(path_of(version, "selfsubjectaccessreviews"), review)["status"]["allowed"])
+    return api.is_allowed(namespace=namespace, group=group, resource=plural, subresource=subresource, verb=verb)
 
 
 def _storage_class(api: Api, name: str) -> Iterator[Finding]:

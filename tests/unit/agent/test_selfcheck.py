@@ -93,6 +93,7 @@ def failing(method: str, path: str, status: int) -> Callable[[Agent], None]:
         (Agent.revoke_token, Problem.TOKEN, Problem.TOKEN),
         (failing("PUT", "sessions-primary", 403), Problem.PERMISSION, Problem.PERMISSION),
         (failing("PUT", "sessions-rw", 403), Problem.PERMISSION, Problem.PERMISSION),
+        (lambda agent: agent.fake.denied_verbs.add("create"), Problem.PERMISSION, Problem.PERMISSION),
         (failing("GET", POD, 500), Problem.API, Problem.API),
         (lambda agent: agent.peers.query.return_value.clear(), Problem.PEER, ""),
         (lambda agent: setattr(agent.mode, "failover_problem", lambda: "no majority"), Problem.SENTINELS, ""),

@@ -78,6 +78,7 @@ class FakeApi:
         self.headers: list[dict[str, str]] = []
         self.fault: Fault = lambda _method, _path: None
         self.revoked_tokens: set[str] = set()
+        self.denied_verbs: set[str] = set()
         self.finalizers: set[str] = set()
         self.budget: Callable[[str], str] = lambda _path: ""
         self.admission: Callable[[Object, Object], str] = lambda _known, _changed: ""
@@ -271,6 +272,8 @@ class FakeApi:
         with self._lock:
             if method == "POST" and parts.path.endswith("/eviction"):
                 return self._evict(parts.path.removesuffix("/eviction"), body or {})
+            if body and parts.path.endswith("/selfsubjectaccessreviews"):
+                return 201, {"status": {"allowed": body["spec"]["resourceAttributes"]["verb"] not in self.denied_verbs}}
             created = self._create_by_name(method, parts.path, query, body or {})
             return created or self._discover(parts.path) or self._dispatch(method, parts.path, query, body)
 

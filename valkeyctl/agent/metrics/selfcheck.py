@@ -96,6 +96,8 @@ class SelfCheck:
         try:
             api = self._local.api().with_timeout(API_TIMEOUT_S)
             self._try_requests(api)
+            if denied := self._denied_verbs(api):
+                yield Problem.PERMISSION, f"the Role lacks {', '.join(denied)} on EndpointSlices"
             if silent := self._unreachable_peers(api):
                 port = self._env.agent_port
                 yield Problem.PEER, f"no valid response from {', '.join(map(str, silent))} on port {port}"
@@ -125,6 +127,14 @@ class SelfCheck:
             with suppress(ApiNotFoundError, ApiConflictError):
                 api.replace(f"{path}?dryRun=All", api.get(path))
         env.discovery(api, [Member(0, 0)]).pods()  # Not this Pod, to which a scale-in may have revoked access.
+
+    def _denied_verbs(self, api: Api) -> list[str]:
+        """Return the missing verbs for finding the slice of `-rw`, and for recreating it after its Pod was deleted."""
+        env = self._env
+        slices = {"namespace": env.namespace, "group": "discovery.k8s.io", "resource": "endpointslices"}
+        name = primary_service_name(env.instance)
+        needed = {} if env.architecture == CLUSTER else {"list": "", "create": name, "patch": name}
+        return [verb for verb, name in needed.items() if not api.is_allowed(verb=verb, name=name, **slices)]
 
     def _unreachable_peers(self, api: Api) -> list[Member]:
         """Return the shard's members whose Pod is Ready, but whose agent gives no signed response. Raises KubeError."""

@@ -151,6 +151,11 @@ class Api:
         """Create an object in a collection. Raises ApiConflictError if it already exists."""
         return self._send("POST", path, self._completed(body))
 
+    def is_allowed(self, **attributes: str) -> bool:
+        """Return whether this user may send a request with these `ResourceAttributes`. Stores nothing."""
+        review = {"spec": {"resourceAttributes": attributes}}
+        return bool(self.create("/apis/authorization.k8s.io/v1/selfsubjectaccessreviews", review)["status"]["allowed"])
+
     def replace(self, path: str, body: Object) -> Object:
         """Replace an object. Raises ApiConflictError if `body` has an outdated `metadata.resourceVersion`."""
         return self._send("PUT", path, body)

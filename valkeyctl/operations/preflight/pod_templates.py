@@ -134,11 +134,8 @@ def _may_create(api: Api, **attributes: str) -> bool:
 
     Admission and RBAC both refuse a request with the status 403. Raises ApiUnreachableError.
     """
-    review = {"spec": {"resourceAttributes": {"verb": "create", **attributes}}}
     with suppress(ApiError):
-        return bool(
-            api.create(path_of("authorization.k8s.io/v1", "selfsubjectaccessreviews"), review)["status"]["allowed"]
-        )
+        return api.is_allowed(verb="create", **attributes)
     return False
 
 
