@@ -263,6 +263,11 @@ def test_planned_change_shows_no_client_a_change_of_role(results: Sequence[Resul
     assert not [result for result in planned if any(sign in str(result.errors).lower() for sign in signs)]
 
 
+def test_planned_change_leaves_no_client_waiting_at_a_deleted_pod(results: Sequence[Result]) -> None:
+    """That would last 25 s or more. The benchmarks measure the gap itself."""
+    assert not [result for result in results if result.event != "crash" and result.gap_ms > 20_000]
+
+
 def test_sentinels_accept_the_password_of_applications_also_after_it_changes(instances: Instances) -> None:
     kube, namespace, secret = instances.kube, instances.namespace, instances.secrets()[SENTINEL]
 

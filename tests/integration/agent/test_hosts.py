@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -20,6 +21,7 @@ from valkeyctl.agent.peers.dns import NO_ADDRESS, DnsCache
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.model import Address
 from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.api.errors import ApiUnreachableError
 from valkeyctl.kube.endpointslices import slice_path
 from valkeyctl.kube.labels import SERVICE_LABEL
 
@@ -87,6 +89,15 @@ def test_server_follows_the_pods_and_uses_dns_during_an_api_outage(agent: Agent)
     agent.await_peer("10.0.0.2")
     agent.publish("sessions-headless", {"sessions-s0-1": "fd00::2"}, "IPv6")
     agent.await_peer(None)
+
+
+def test_agent_withdraws_the_former_address_of_its_pod(
+    monkeypatch: pytest.MonkeyPatch, request: pytest.FixtureRequest
+) -> None:
+    withdraw = Mock(side_effect=[ApiUnreachableError("timed out"), None])
+    monkeypatch.setattr(hosts, "withdraw_former_address", withdraw)
+    request.getfixturevalue("agent")
+    wait_until(lambda: withdraw.call_count == 2)
 
 
 def test_sentinel_that_starts_later_gets_the_addresses(agent: Agent, tmp_path: Path) -> None:
