@@ -136,6 +136,14 @@ def test_empty_replica_is_not_promoted_while_another_has_data() -> None:
     assert actions(change(view, B, keys=0, history=empty, link=NEVER, link_down_s=None)) == (Promote(C),)
 
 
+def test_empty_members_wait_for_an_unresponsive_one_unless_data_loss_is_allowed() -> None:
+    view = unreachable(formed().view(), A, for_s=9999.0)
+    for member in (B, C):
+        view = change(view, member, keys=0, history=History(f"{member}", 0), link=NEVER, link_down_s=None)
+    assert "it may have data" in waits(view)
+    assert actions(view, replace(SPEC, accept_data_loss=True)) == (Promote(B, data_lost=True),)
+
+
 def test_higher_offset_wins_over_more_keys() -> None:
     """All keys have expired, but a replica that was disconnected earlier still holds them."""
     view = gone(formed().view(), A)
