@@ -50,7 +50,8 @@ class Instances:
 
     def roll_out(self) -> None:
         before = self._uids("app.kubernetes.io/name=valkey")
-        self._apply({name: {"restart": "once"} for name in SPECS})
+        for names in ((REPLICA, FAILOVER), CLUSTERS):  # All four at once would starve the servers on two cores.
+            self._apply({name: {"restart": "once"} for name in names})
         assert before.isdisjoint(self._uids())
 
     def drain(self) -> None:
