@@ -169,7 +169,7 @@ def rebalance(
     *,
     by: Annotated[Literal["memory", "cpu", "keys"], typer.Option(help="What to even out.")] = "memory",
     shards: Annotated[
-        int | None, typer.Option(min=3, max=MAX_SHARDS, help="Plan for this number of shards instead.")
+        int | None, typer.Option(min=1, max=MAX_SHARDS, help="Plan for this number of shards instead.")
     ] = None,
     duration: Annotated[
         int, typer.Option(parser=parse_duration, metavar="DURATION", help="How long to sample for --by cpu.")

@@ -84,13 +84,16 @@ def test_single_hot_slot_is_named() -> None:
     assert all(planned(measured, "cpu", 5))
 
 
-def test_slot_with_a_huge_key_stays() -> None:
+def test_slot_with_a_huge_key_stays_unless_it_migrates_atomically() -> None:
     measured = with_cpu({10: 1, 20: 1, 30: 1})
     huge = SlotSize(0.1 * MAXMEMORY, int(0.1 * MAXMEMORY))
     measured = replace(measured, sizes={**measured.sizes, 10: huge, 30: huge})
     assert 10 in (kept := planned(measured, "cpu", 3)[0])
     assert (20 in kept, 30 in kept) == (False, True)
     assert "10 (about 100 MB)" in propose(measured, "sessions", "cpu", 3).notes[0]
+    atomic = propose(replace(measured, is_atomic=True), "sessions", "cpu", 3)
+    assert max(atomic.after) < 0.34
+    assert "may refuse" in atomic.notes[0]
 
 
 def test_plan_respects_memory_unless_the_policy_evicts() -> None:
@@ -103,6 +106,7 @@ def test_plan_respects_memory_unless_the_policy_evicts() -> None:
     cache = propose(with_cpu(busy, full=1, policy="allkeys-lru"), "sessions", "cpu", 3)
     assert max(cache.after) < 0.36
     assert "will evict" in cache.notes[0]
+    assert propose(with_cpu(busy, full=1, policy="allkeys-lru"), "sessions", "keys", 1).slots == {"0": "0-16383"}
     with pytest.raises(ValkeyctlError, match="does not fit into 3 shards"):
         propose(cluster(4, [3 * MAXMEMORY / SLOTS] * SLOTS, [0] * SLOTS), "sessions", "keys", 3)
 

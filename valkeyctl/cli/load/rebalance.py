@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -14,7 +15,7 @@ from valkeyctl.cli.load.sample import SLOT_STATS_SETTING, Sample, SlotSize, meas
 from valkeyctl.dataplane.cluster.slots.layout import SLOTS, Layout, SlotSet, coverage_problem, moved, union
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.dataplane.info import Memory
+from valkeyctl.dataplane.info import Memory, server_version, supports_atomic_migration
 from valkeyctl.dataplane.model import Endpoint, Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
@@ -38,6 +39,7 @@ class Measurement:
         cores: The CPU usage of the slot's commands, if it was measured.
         sizes: The sample of each slot that has keys.
         command_cores: The CPU usage of all commands on the primaries, including those that count for no slot.
+        is_atomic: Whether the primaries migrate slots atomically, which can move a collection of any size.
     """
 
     layout: Layout
@@ -46,6 +48,7 @@ class Measurement:
     cores: Sequence[float]
     sizes: Mapping[int, SlotSize]
     command_cores: float = 0.0
+    is_atomic: bool = False
 
 
 @dataclass(frozen=True)
@@ -87,6 +90,7 @@ def measure(
                 where=instance,
                 remedy=f"Set {SLOT_STATS_SETTING}, and run `pulumi up`. That restarts no server.",
             )
+        pool.close()  # Idle connections may time out. The next request reconnects.
         time.sleep(cpu_s)
         last = take_sample(pool, primaries, cluster=True)
         if _layout(last, instance, len(layout)) != layout:
@@ -110,6 +114,7 @@ def measure(
         [cores.get(slot, 0.0) for slot in range(SLOTS)],
         sizes,
         sum(last.servers[member].command_cores(first.servers[member]) for member in primaries),
+        all(supports_atomic_migration(server_version(last.servers[member].info)) for member in primaries),
     )
 
 
@@ -142,14 +147,15 @@ def propose(measured: Measurement, instance: str, by: str, shards: int) -> Propo
     load: Sequence[float] = {"memory": sizes, "cpu": measured.cores, "keys": measured.keys}[by]
     large = {
         slot: measured.sizes[slot].largest
-        for shard, slots in enumerate(before[:shards])
+        for shard, slots in enumerate(before)
         for slot in slots
         if slot in measured.sizes
-        and measured.sizes[slot].largest > min(_LARGE_KEY_BYTES, _LARGE_KEY_SHARE * memory[shard].limit or float("inf"))
+        and measured.sizes[slot].largest > min(_LARGE_KEY_BYTES, _LARGE_KEY_SHARE * memory[shard].limit or math.inf)
     }
+    pinned = {} if measured.is_atomic else large
     is_idle = max(totals(before, load)) < _NEGLIGIBLE[by]
     load = [1.0] * SLOTS if is_idle else load
-    usage = Usage(before, load, (sizes, by_count), [_room(one) for one in memory], SlotSet.of(large))
+    usage = Usage(before, load, (sizes, by_count), [_room(one) for one in memory], SlotSet.of(pinned))
     after = before if is_idle and shards == len(before) else balance(usage, shards)
     if after is None:
         raise ValkeyctlError(
@@ -159,11 +165,15 @@ def propose(measured: Measurement, instance: str, by: str, shards: int) -> Propo
             remedy="Keep more shards, or first raise `resources.limits.memory` with `pulumi up`.",
         )
     notes = [f"The load is too low to compare {_NAMES[by]}, so the shares are those of the slots."] if is_idle else []
-    notes += [] if is_idle else _limits(usage, after, large, instance, by)
+    notes += [] if is_idle else _limits(usage, after, pinned, instance, by)
     notes += _memory_notes(measured, memory, sizes, after, instance)
     if measured.command_cores > max(2 * sum(measured.cores), _UNEXPLAINED_CORES):
         notes.append("Most CPU time counts for no slot, like that of scripts without `#!lua`. The plan ignores it.")
+    if by == "cpu" and min(totals(after, sizes)[len(before) :], default=math.inf) < sum(sizes) / shards / 10:
+        notes.append("A new shard would get almost no data. To relieve memory, use `--by memory`.")
     slots = moved(before, after)
+    if risky := [f"{slot} ({format_bytes(size)})" for slot, size in large.items() if slot in slots]:
+        notes.append(f"`pulumi up` may refuse to migrate a large key in these slots: {join_names(risky, 3)}.")
     return Proposal(
         by,
         *([total / sum(load) for total in totals(layout, load)] for layout in (before, after)),
@@ -194,8 +204,8 @@ def _sizes(measured: Measurement) -> tuple[list[float], list[float]]:
 
 def _room(memory: Memory) -> float:
     """Return the bytes by which a shard may grow. A cache is full by design, and makes room by evicting."""
-    kept = memory.used - (memory.data if memory.policy.startswith("allkeys-") else 0)
-    return FULL * memory.limit - kept if memory.limit else float("inf")
+    is_bounded = memory.limit and not memory.policy.startswith("allkeys-")
+    return FULL * memory.limit - memory.used if is_bounded else math.inf
 
 
 def _limits(usage: Usage, after: Layout, large: Mapping[int, int], instance: str, by: str) -> Iterator[str]:
@@ -257,7 +267,7 @@ def print_proposal(proposal: Proposal, instance: str) -> None:
     for note in proposal.notes:
         console.print(Text(note, "yellow"))
     if proposal.slots is None:
-        console.print(f"No change is proposed: moving slots would relieve it by less than {MIN_GAIN:.0%}.")
+        console.print("No change is proposed" + ("." if proposal.notes else f": the gain is below {MIN_GAIN:.0%}."))
         return
     moving = f"{pluralize(proposal.moved_keys, 'key')}, {format_bytes(proposal.moved_bytes)}"
     console.print(f"{pluralize(proposal.moved_slots, 'slot')} would move ({moving}).\n")
