@@ -83,7 +83,8 @@ def _keyword(node: ast.expr) -> str:
 
 
 def test_every_command_in_the_source_is_granted() -> None:
-    assert set(commands_in_source()) - GRANTED == set(), "add the command to a list in valkeyctl/dataplane/auth/acl.py"
+    needed = set(commands_in_source()) - {"reset"}  # It is sent without authentication.
+    assert needed - GRANTED == set(), "add the command to a list in valkeyctl/dataplane/auth/acl.py"
 
 
 def test_every_granted_command_is_used() -> None:
