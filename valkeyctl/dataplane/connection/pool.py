@@ -139,6 +139,13 @@ class ConnectionPool:
 
         return fan_out(endpoints, one, max_parallel=self._max_parallel, timeout_s=self._timeout_s, on_timeout=late)
 
+    def disconnect(self, members: Iterable[Member]) -> None:
+        """Close the idle connections to `members`, so that the next call to each opens a new one."""
+        with self._lock:
+            sessions = [self._idle.pop(member) for member in members if member in self._idle]
+        for session in sessions:
+            session.close()
+
     def close(self) -> None:
         """Close all connections, including those of the child pools."""
         with self._lock:

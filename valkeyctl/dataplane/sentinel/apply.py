@@ -172,6 +172,7 @@ class MonitorReconciler(reconcile.Reconciler[SentinelsView, Action]):
             name=step.name,
             leader=step.sentinel,
             sentinels={one: PooledServer(self._to_sentinels, self._sentinels.endpoints[one]) for one in voters},
+            pool=self._to_servers,
         ).run()
 
     def summarize(self, view: SentinelsView) -> str:

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import cast
 
+from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ReplyError, ReplyTimeoutError, ValkeyctlError
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.clients import Server
@@ -26,18 +27,21 @@ The leader promotes within 300 ms, and notices that at its next `INFO`, which it
 for both, so that `INFO` should come just after the promotion.
 """
 _SENTINEL_POLL_S = 0.02
+_SELECTING = ("wait_start", "select_slave", "send_slaveof_noone")
+"""The values of `failover-state` before the leader has sent the promotion."""
 
 
 @dataclass(kw_only=True)
 class SentinelSwitchoverDriver(SwitchoverDriver):
     """A switchover in which the Sentinel `leader`, one of `sentinels`, fails over the monitored `name`.
 
-    The replica priorities must already make the leader select the target.
+    The replica priorities must already make the leader select the target. `pool` has the connections to `servers`.
     """
 
     name: str
     leader: Member
     sentinels: Mapping[Member, Server]
+    pool: ConnectionPool
 
     def run(self, catch_up_s: float = CATCH_UP_S) -> None:
         """Wait for the moment that makes the write gap shortest, and switch over as `SwitchoverDriver.run` does."""
@@ -60,6 +64,12 @@ class SentinelSwitchoverDriver(SwitchoverDriver):
             self.may_have_promoted = "INPROG" in error.problem
             if not self.may_have_promoted:
                 raise
+        with suppress(ValkeyctlError):
+            Poll("the selection", self._remaining_s, POLL_S).until(
+                lambda: self._monitored(self.leader).get("failover-state") not in _SELECTING
+            )
+        # The leader closes the replicas' connections, which a port-forward reports only a second later.
+        self.pool.disconnect(self.servers.keys() - {self.primary})
         if not Poll("the promotion", self._remaining_s, POLL_S).until(self._can_follow_target):
             raise ReplyTimeoutError(f"{self.leader} did not promote {self.target} in time")
 
@@ -85,6 +95,9 @@ class SentinelSwitchoverDriver(SwitchoverDriver):
     def _lists_target(self, sentinel: Member) -> bool:
         """Return whether a Sentinel's `SENTINEL MASTERS` has the target, or else the Sentinel does not respond."""
         try:
-            return self._is_target(pairs(self.sentinels[sentinel].call(("SENTINEL", "MASTER", self.name))[0]))
+            return self._is_target(self._monitored(sentinel))
         except ValkeyctlError:
             return True
+
+    def _monitored(self, sentinel: Member) -> Mapping[str, str]:
+        return pairs(self.sentinels[sentinel].call(("SENTINEL", "MASTER", self.name))[0])
