@@ -14,7 +14,7 @@ import redis.clients.jedis.providers.*;
 
 /** The loops that tests/clients/workload.py describes, with Lettuce or Jedis. */
 public record Workload(String target, String key, Map<String, String> secret) {
-  static final int PAUSE_MS = 100;
+  static final int PAUSE_MS = 200;
 
   // begin Lettuce
   static RedisURI uri(Map<String, String> secret) {

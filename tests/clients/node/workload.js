@@ -5,7 +5,7 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Queue, QueueEvents, Worker } from "bullmq";
 import { Cluster, Redis } from "ioredis";
 
-const PAUSE_MS = 100;
+const PAUSE_MS = 200;
 const [library, ...folders] = process.argv.slice(2);
 
 // begin ioredis

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-PAUSE_S = 0.1
+PAUSE_S = 0.2
 LIBRARY = sys.argv[1]
 
 

@@ -28,6 +28,8 @@ pytestmark = pytest.mark.timeout(2400)
 RESULTS = ARTIFACTS.parent / "clients" / "results.json"
 CLUSTER, HOSTNAMES, SENTINEL = "cluster", "hostnames", "sentinel"
 CLUSTERS = (CLUSTER, HOSTNAMES)
+#: The instances that change together. On two cores, the new Pods of all four would starve the API server.
+BATCHES = ((REPLICA, FAILOVER), CLUSTERS)
 RESOURCES = {"requests": {"cpu": "100m", "memory": "64Mi"}, "limits": {"memory": "128Mi"}}
 #: The Sentinels have their default timeouts.
 SPECS = {
@@ -41,7 +43,7 @@ RESUME_TIMEOUT_S = 75
 
 
 class Instances:
-    """The deployed `SPECS`, and the events that happen to all of them at once."""
+    """The deployed `SPECS`, and the events that happen to all of them."""
 
     def __init__(self, sandbox: Sandbox) -> None:
         self.kube, self.namespace, self.stack = sandbox.kube, sandbox.namespace, sandbox.stack()
@@ -50,14 +52,17 @@ class Instances:
 
     def roll_out(self) -> None:
         before = self._uids("app.kubernetes.io/name=valkey")
-        for names in ((REPLICA, FAILOVER), CLUSTERS):  # All four at once would starve the servers on two cores.
-            self._apply({name: {"restart": "once"} for name in names})
+        self._apply({name: {"restart": "once"} for name in SPECS})
         assert before.isdisjoint(self._uids())
 
     def drain(self) -> None:
         """Evict the servers and Sentinels of each instance from the Kubernetes node that has its first primary."""
+        for batch in BATCHES:
+            self._drain({name: pods[0] for name, pods in self.primaries().items() if name in batch})
+
+    def _drain(self, primaries: Mapping[str, Object]) -> None:
         pods: list[Object] = []
-        for name, (primary, *_) in self.primaries().items():
+        for name, primary in primaries.items():
             members = self.kube.items("pods", self.namespace, f"app.kubernetes.io/instance={name}")
             pods += [pod for pod in members if pod["spec"]["nodeName"] == primary["spec"]["nodeName"]]
 
@@ -126,9 +131,10 @@ class Instances:
         self._apply({name: {"shards" if name in CLUSTERS else "replicas": count} for name in SPECS})
 
     def _apply(self, changes: Mapping[str, Mapping[str, object]]) -> None:
-        for name, keys in changes.items():
-            self.stack.merge(name, **keys)
-        self.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
+        for batch in BATCHES:
+            for name in batch:
+                self.stack.merge(name, **changes[name])
+            self.stack.up(timeout_s=ROLLOUT_TIMEOUT_S)
 
     def _uids(self, selector: str = "") -> set[str]:
         pods = self.kube.items("pods", self.namespace, selector)

@@ -55,7 +55,7 @@ func repeat(target, loop string, pause time.Duration, step func(number int64) er
 }
 
 func main() {
-	const pause = 100 * time.Millisecond
+	const pause = 200 * time.Millisecond
 	ctx := context.Background()
 	for _, folder := range os.Args[2:] {
 		target := filepath.Base(folder)
