@@ -3,12 +3,12 @@
 The arguments of a program are the library's name and one folder per *target*, with the files of a connection Secret.
 For each target, it repeats these loops, and continues after an error:
 
-    write       SADD <library>:<target>:written:<number % 16> <number>, every 100 ms
+    write       SADD <library>:<target>:written:<number % 16> <number>, every 200 ms
     send        RPUSH and PUBLISH to <library>:<target>, every second
     read        BLPOP of that list
     subscribe   SUBSCRIBE to that channel
 
-With a job queue, `write` adds a job every 400 ms, `read` is the worker, and `subscribe` receives the queue's events or
+With a job queue, `write` adds a job every 800 ms, `read` is the worker, and `subscribe` receives the queue's events or
 control commands. For each result, the program prints
 `<Unix time in ms> <target> <loop> ok <number>` or `… error <text>`.
 """

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import time
 from collections.abc import Sequence
 from contextlib import closing
@@ -100,8 +101,10 @@ def test_drained_node_is_not_reset_while_it_redirects_clients(version: str, monk
         cluster_helpers.run_fresh(fleet)
         keys = [cluster_helpers.key_in(THREE.layout[2], number) for number in range(60)]
         spec = replace(TWO, leaving=THREE.shard_members(2))
-        with SlowLearner(fleet, keys):
+        replica = fleet.directory()[Member(2, 1)]
+        with socket.create_connection((replica.address, replica.port), 10) as idle, SlowLearner(fleet, keys):
             cluster_helpers.assert_ready(fleet, cluster_helpers.run(fleet, spec, deadline_s=LONG_TIMEOUT_S), spec)
+            assert idle.recv(1) == b"", "a client that asked this node for the slots would get none"
         errors = str(fleet.execute(Member(2, 0), "INFO", "errorstats"))
         assert "errorstat_MOVED" in errors
         assert "errorstat_CLUSTERDOWN" not in errors

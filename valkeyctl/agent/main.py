@@ -48,6 +48,12 @@ FAILURE_CHECK_S = 1.0
 """Seconds between checks for a failed thread, which ends the process."""
 LEASE_RELEASE_S = 2.0
 """Seconds for the reconcile loop to release its Lease at exit. Other threads are not joined, to keep rollouts fast."""
+DRAINED_S = 30.0
+"""Seconds for which a member is not ready after its shard has given up its last slot.
+
+In a scale-in, it must leave the Service before `pulumi up` resets it. A shard that stays without slots becomes ready
+again, or it would block evictions.
+"""
 
 Part = TypeVar("Part")
 
@@ -58,6 +64,7 @@ class Readiness:
     def __init__(self, local: LocalMember, gate: StartupGate) -> None:
         self._local, self._gate = local, gate
         self._disk_error = ""
+        self._had_slots_at = float("-inf")
 
     def started(self) -> tuple[bool, str]:
         """Return whether the server responds, even if it is still loading, and the reason."""
@@ -71,7 +78,7 @@ class Readiness:
         state = self._local.monitor.state
         # A drain may evict Pods that are not ready, so a replica stays ready while a failover may need its data.
         is_needed = state.may_be_promoted or self._is_copy_of_source(state)
-        reason = ("" if is_needed else state.not_ready_reason) or self._write_refusal(state)
+        reason = ("" if is_needed else state.not_ready_reason or self._drained(state)) or self._write_refusal(state)
         if (
             not reason
             and not state.is_replica
@@ -79,6 +86,13 @@ class Readiness:
         ):
             reason = "is not yet a replica of its shard's primary"
         return not reason, reason or "ready"
+
+    def _drained(self, state: ServerState) -> str:
+        """Return a reason if the shard gave up its last slot within `DRAINED_S`, or ""."""
+        if state.shard_has_slots:
+            self._had_slots_at = state.at
+            return ""
+        return "is in a shard that has given up its slots" if state.at - self._had_slots_at < DRAINED_S else ""
 
     def _is_copy_of_source(self, state: ServerState) -> bool:
         """Return whether the server has data of a source that it cannot reach, and that may be lost for good."""

@@ -57,6 +57,7 @@ class Endpoint:
         node_name: The name of that node, or "" if it is unknown.
         zone: The zone of that node, or "" if it is unknown. See `with_zone`.
         uid: The UID of the Pod, or "" if it is unknown.
+        ready: The Pod is ready, so that a Service with a selector leads to it.
     """
 
     member: Member
@@ -70,6 +71,7 @@ class Endpoint:
     node_name: str = field(default="", compare=False)
     zone: str = field(default="", compare=False)
     uid: str = ""
+    ready: bool = field(default=False, compare=False)
 
     def with_zone(self, zones: Mapping[str, str]) -> Endpoint:
         """Return the endpoint with its node's entry in `zones`, unless it has a zone from the Pod's label.

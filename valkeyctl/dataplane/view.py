@@ -164,7 +164,7 @@ class NodeView(ObservedServer):
         client_address: The IP address and port in its own `CLUSTER NODES` entry, which are those that clients get.
         announcement: The live `cluster-announce-*` directives. Empty if they were not queried.
         redirects: The number of `MOVED` replies that it has sent, or 0 if that was not queried.
-        awaits_clients: It is leaving, and clients still send requests to it. Set by `RedirectTracker`.
+        awaits_clients: It is leaving, and clients may still send requests to it. Set by `ClientTracker`.
     """
 
     node_id: str

@@ -7,11 +7,13 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import replace
+from unittest.mock import Mock
 
 import pytest
 
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.log import Log
+from valkeyctl.agent.main import DRAINED_S, Readiness
 from valkeyctl.agent.server.monitor import ServerPoller
 from valkeyctl.agent.server.state import FAILOVER_S, ServerPhase, ServerState, is_unattached_primary
 from valkeyctl.agent.threads import Worker
@@ -142,6 +144,29 @@ def test_not_ready_reason(info: bytes, cluster: bytes, reason: str) -> None:
 )
 def test_only_recently_disconnected_replica_may_be_promoted(info: bytes, *, expected: bool) -> None:
     assert ServerState(1, ServerPhase.SERVING, 0, 0, NODES, CLUSTER, info).may_be_promoted is expected
+
+
+@pytest.mark.parametrize(
+    ("info", "nodes"),
+    [
+        (PRIMARY, b"a :1@2,h myself,master - 0 0 1 connected%b\n"),
+        (REPLICA % (b"up", 0), b"a :1@2,h myself,slave b 0 0 1 connected\nb :1@2,h master - 0 0 1 connected%b\n"),
+    ],
+    ids=["primary", "replica"],
+)
+def test_member_leaves_the_service_for_a_while_when_its_shard_is_drained(info: bytes, nodes: bytes) -> None:
+    local = Mock(**{"disk_error.return_value": "", "environment.member_name": "sessions-s2-0"})
+    readiness = Readiness(local, Mock())
+
+    def is_ready(at: float, slots: bytes) -> bool:
+        listed = nodes % slots + b"c :1@2,sessions-s0-0 master - 0 0 2 connected 1-16383\n"
+        local.monitor.state = ServerState(1, ServerPhase.SERVING, at, 0, listed, CLUSTER, info)
+        return readiness.ready()[0]
+
+    assert is_ready(0, b""), "a new shard must not block the evictions that precede its first migration"
+    assert is_ready(1, b" 0")
+    assert not is_ready(2, b"")
+    assert is_ready(1 + DRAINED_S, b"")
 
 
 def test_slotless_primary_in_shard_with_slots_is_unattached() -> None:

@@ -84,6 +84,12 @@ class ServerState(ServerInfo):
                 return words[3].strip("-")
         return ""
 
+    @cached_property
+    def shard_has_slots(self) -> bool:
+        """Return whether this cluster node, or the primary that it replicates, owns a slot."""
+        lines = (line.split(" ", 8) for line in self.nodes.decode(errors="replace").splitlines())
+        return any(words[0] == self.primary_id or "myself" in words[2] for words in lines if len(words) > 8)
+
     @property
     def may_be_promoted(self) -> bool:
         """Return whether this replica recently lost its primary and is not syncing. It may hold the last copy."""

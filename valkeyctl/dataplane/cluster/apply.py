@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse, steps
@@ -13,6 +14,7 @@ from valkeyctl.dataplane.cluster.switchover import start_election, switch_over
 from valkeyctl.dataplane.connection.client import Client, Command
 from valkeyctl.dataplane.connection.pool import ConnectionPool, PooledServer
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint
+from valkeyctl.dataplane.replication.clients import close_clients
 
 
 def apply_all(
@@ -33,6 +35,10 @@ def apply_all(
             moves.append(step)
         else:
             by_member[step.member].append(step)
+            if isinstance(step, steps.Leave):
+                # Connections through the Service outlive its endpoint. The reset reports an unreachable server.
+                with suppress(errors.ValkeyctlError):
+                    close_clients(PooledServer(pool, endpoints[step.member]))
 
     def query(session: Client) -> Mapping[Action, errors.ValkeyctlError]:
         return _apply_on_member(session, by_member[session.endpoint.member], endpoints)

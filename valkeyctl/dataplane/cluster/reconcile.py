@@ -9,7 +9,7 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.apply import apply_all
 from valkeyctl.dataplane.cluster.observe import observe_over
 from valkeyctl.dataplane.cluster.plan import WAIT_FOR_BAN_EXPIRY, ClusterPlan, plan
-from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
+from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, ClientTracker
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.cluster.slots.large_keys import LargeKeyCheck
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
@@ -63,13 +63,13 @@ def reconcile_cluster(
     """
     # The wait for clients is not progress, so it must end well before the deadline.
     stall_timeout_s = deadline_s if deadline is None else deadline.stall_timeout_s
-    redirects = RedirectTracker(spec.leaving, min(CLIENT_DRAIN_TIMEOUT_S, stall_timeout_s / 2))
+    clients = ClientTracker(spec.leaving, min(CLIENT_DRAIN_TIMEOUT_S, stall_timeout_s / 2))
     with ConnectionPool(dialer, timeout_s=TIMEOUT_S) as pool:
         members = MemberTracker[NodeView](
             discovery, lambda at: observe_over(pool, spec, at).outcomes, missing_since=missing_since
         )
         new_nodes, large_keys = NewNodeTracker(ping_cycle_s(spec)), LargeKeyCheck(spec, pool)
-        work = _ClusterReconciler(spec, pool, members, new_nodes, redirects, large_keys, planner, deadline)
+        work = _ClusterReconciler(spec, pool, members, new_nodes, clients, large_keys, planner, deadline)
         try:
             return run(work, deadline_s=deadline_s, deadline=deadline, operation=operation)
         except errors.BlockedError as e:
@@ -88,7 +88,7 @@ class _ClusterReconciler(Reconciler[View, Action]):
     pool: ConnectionPool
     members: MemberTracker[NodeView]
     new_nodes: NewNodeTracker
-    redirects: RedirectTracker
+    clients: ClientTracker
     large_keys: LargeKeyCheck
     planner: Callable[[Spec, View], ClusterPlan]
     deadline: Deadline | None
@@ -103,7 +103,8 @@ class _ClusterReconciler(Reconciler[View, Action]):
         return self.spec.instance
 
     def observe(self) -> View:
-        view = View(self.redirects.mark(self.new_nodes.mark(self.members.observe())))
+        outcomes = self.new_nodes.mark(self.members.observe())
+        view = View(self.clients.mark(outcomes, [member for member, at in self.members.endpoints.items() if at.ready]))
         if self.deadline is not None:
             self.deadline.observe_cluster(self.spec, view)
         return view

@@ -1,7 +1,8 @@
 """Scale-in: remove the members of a leaving shard once it is drained.
 
-A drained node redirects clients that have an outdated slot map, but a reset node replies CLUSTERDOWN. The reset
-therefore waits until the redirections end.
+A drained node redirects clients that have an outdated slot map. A reset node replies CLUSTERDOWN, and gives an empty
+slot map, from which valkey-py never recovers. The reset therefore waits until the redirections end, and until the
+Service no longer leads to the node, whose agent fails the readiness probe.
 """
 
 from __future__ import annotations
@@ -19,16 +20,18 @@ from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.reconcile.plan import PlanBuilder
 from valkeyctl.dataplane.view import NodeView, Outcome, Role
 
-CLIENT_DRAIN_TIMEOUT_S = 5.0
+CLIENT_DRAIN_TIMEOUT_S = 12.0
 """How long drained members wait for clients.
 
-A client that refreshes its slot map needs a few requests. One that updates a single slot per `MOVED` would have to use
-every migrated slot, so a longer wait does not help it.
+A Pod needs about 6 s to leave the Service. A client that refreshes its slot map needs a few requests. One that updates
+a single slot per `MOVED` would have to use every migrated slot, so a longer wait does not help it.
 """
+SERVICE_DELAY_S = 2.0
+"""Seconds that kube-proxy gets to stop sending new connections to a Pod that is no longer ready."""
 
 
-class RedirectTracker:
-    """A tracker of the `MOVED` replies of leaving members across the observations of one reconcile. Not thread-safe."""
+class ClientTracker:
+    """A tracker of the clients of leaving members across the observations of one reconcile. Not thread-safe."""
 
     def __init__(
         self, leaving: Collection[Member], timeout_s: float, now: Callable[[], float] = time.monotonic
@@ -38,19 +41,28 @@ class RedirectTracker:
         self._timeout_s = timeout_s
         self._now = now
         self._redirects: dict[Member, int] = {}
+        self._routed_until: dict[Member, float] = {}
         self._drained_at = now()
 
-    def mark(self, outcomes: Mapping[Member, Outcome]) -> Mapping[Member, Outcome]:
-        """Return the outcomes with `NodeView.awaits_clients` set where the redirections grew since the last call.
+    def mark(self, outcomes: Mapping[Member, Outcome], ready: Collection[Member]) -> Mapping[Member, Outcome]:
+        """Return the outcomes with `NodeView.awaits_clients` set on the members that clients may still reach.
 
-        No member is marked once the leaving members have owned no slots for `timeout_s` seconds.
+        Those have redirected a client since the last call, or were among the `ready` members a moment ago. No member is
+        marked once the leaving members have owned no slots for `timeout_s` seconds.
         """
+        now = self._now()
         nodes = [node for member in self._leaving if isinstance(node := outcomes.get(member), NodeView)]
         if any(node.slots for node in nodes):
-            self._drained_at = self._now()
-        in_use = [node for node in nodes if node.redirects > self._redirects.get(node.member, node.redirects)]
+            self._drained_at = now
+        self._routed_until |= dict.fromkeys(ready, now + SERVICE_DELAY_S)
+        in_use = [
+            node
+            for node in nodes
+            if node.redirects > self._redirects.get(node.member, node.redirects)
+            or now < self._routed_until.get(node.member, now)
+        ]
         self._redirects |= {node.member: node.redirects for node in nodes}
-        if self._now() - self._drained_at >= self._timeout_s:
+        if now - self._drained_at >= self._timeout_s:
             return outcomes
         return {**outcomes, **{node.member: replace(node, awaits_clients=True) for node in in_use}}
 

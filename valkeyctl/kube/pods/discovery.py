@@ -201,6 +201,7 @@ def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoi
         node_name=str((pod.get("spec") or {}).get("nodeName") or ""),
         zone=str((pod["metadata"].get("labels") or {}).get(ZONE_LABEL) or ""),
         uid=str(pod["metadata"].get("uid") or ""),
+        ready=is_ready(pod),
     )
 
 

@@ -25,7 +25,7 @@ from tests.unit.dataplane.cluster.views import (
 )
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, RedirectTracker
+from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, SERVICE_DELAY_S, ClientTracker
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, planned_layout
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S
 from valkeyctl.dataplane.cluster.steps import Detach, Forget, Leave, MigrateSlots
@@ -141,28 +141,32 @@ def test_replicas_of_drained_member_detach() -> None:
 
 
 @pytest.mark.parametrize("addressed", THREE.shard_members(2), ids=str)
-def test_drained_shard_leaves_when_redirections_end_or_time_out(addressed: Member) -> None:
+def test_drained_shard_leaves_when_no_client_can_reach_it_or_the_wait_times_out(addressed: Member) -> None:
     world, now = drained(THREE), 0.0
-    tracker = RedirectTracker(world.spec.leaving, CLIENT_DRAIN_TIMEOUT_S, lambda: now)
+    tracker = ClientTracker(world.spec.leaving, CLIENT_DRAIN_TIMEOUT_S, lambda: now)
 
-    def leaving(redirects: int) -> set[Member]:
-        view = View(tracker.mark(change(world.view(), addressed, redirects=redirects).outcomes))
+    def leaving(redirects: int, *ready: Member) -> set[Member]:
+        view = View(tracker.mark(change(world.view(), addressed, redirects=redirects).outcomes, ready))
         return {step.member for step in actions_of(Leave, world.spec, view)}
 
     shard = set(THREE.shard_members(2))
     assert leaving(redirects=7) == shard, "earlier redirections do not count"
     assert leaving(redirects=8) == set()
     assert leaving(redirects=8) == shard
+    assert leaving(8, addressed) == set(), "the Service still leads to it"
+    assert leaving(redirects=8) == set(), "kube-proxy may lag behind"
+    now = SERVICE_DELAY_S
+    assert leaving(redirects=8) == shard
     now = CLIENT_DRAIN_TIMEOUT_S - 1
     assert leaving(redirects=9) == set()
     now = CLIENT_DRAIN_TIMEOUT_S
-    assert leaving(redirects=10) == shard
+    assert leaving(10, addressed) == shard
 
 
 def test_wait_for_clients_starts_when_the_last_slot_has_migrated() -> None:
     view, now = formed(THREE).view(), 0.0
-    tracker = RedirectTracker(THREE.shard_members(2), CLIENT_DRAIN_TIMEOUT_S, lambda: now)
+    tracker = ClientTracker(THREE.shard_members(2), CLIENT_DRAIN_TIMEOUT_S, lambda: now)
     now = 10 * CLIENT_DRAIN_TIMEOUT_S
-    tracker.mark(view.outcomes)
-    marked = View(tracker.mark(change(view, Member(2, 0), slots=EMPTY, redirects=1).outcomes))
+    tracker.mark(view.outcomes, ())
+    marked = View(tracker.mark(change(view, Member(2, 0), slots=EMPTY, redirects=1).outcomes, ()))
     assert marked.nodes[Member(2, 0)].awaits_clients
