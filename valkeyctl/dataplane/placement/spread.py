@@ -9,85 +9,15 @@ second for 128 shards of six members.
 
 from __future__ import annotations
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from math import inf
 
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member
 from valkeyctl.dataplane.placement.tolerance import Placement
 
-_INFINITY = 1 << 62
-
-
-class FlowNetwork:
-    """A flow network with non-negative integer costs. Vertices are numbered from 0, and arcs in order of creation.
-
-    It uses successive shortest paths: each unit may reroute earlier units, so the total cost is minimal after every
-    unit.
-    """
-
-    def __init__(self, vertices: int) -> None:
-        self._outgoing: list[list[int]] = [[] for _ in range(vertices)]
-        # An arc and its residual arc are adjacent, so `arc ^ 1` is the other one of the pair.
-        self._head: list[int] = []
-        self._capacity: list[int] = []
-        self._cost: list[int] = []
-
-    def add_arc(self, tail: int, head: int, *, capacity: int = 1, cost: int = 0) -> int:
-        """Add an arc from `tail` to `head` with capacity `capacity`, and return its index."""
-        arc = len(self._head)
-        for vertex, to, units, unit_cost in ((tail, head, capacity, cost), (head, tail, 0, -cost)):
-            self._outgoing[vertex].append(len(self._head))
-            self._head.append(to)
-            self._capacity.append(units)
-            self._cost.append(unit_cost)
-        return arc
-
-    def increase_capacity(self, arc: int) -> None:
-        """Increase an arc's capacity by one.
-
-        Use this only if all costs are zero. Existing flow is not rerouted, so it might otherwise no longer be minimal.
-        """
-        self._capacity[arc] += 1
-
-    def is_full(self, arc: int) -> bool:
-        """Return whether the arc has no remaining capacity."""
-        return self._capacity[arc] == 0
-
-    def augment(self, source: int, sink: int) -> bool:
-        """Send one unit along the cheapest path. If there is no path, change nothing and return False."""
-        via_arc = self._shortest_paths(source)
-        if via_arc[sink] < 0:
-            return False
-        vertex = sink
-        while vertex != source:
-            arc = via_arc[vertex]
-            self._capacity[arc] -= 1
-            self._capacity[arc ^ 1] += 1
-            vertex = self._head[arc ^ 1]
-        return True
-
-    def _shortest_paths(self, source: int) -> list[int]:
-        """Return the last arc of the cheapest path to each vertex, or -1 if none. Uses Bellman-Ford with a queue."""
-        distance, via_arc = [_INFINITY] * len(self._outgoing), [-1] * len(self._outgoing)
-        queued = [False] * len(self._outgoing)
-        distance[source] = 0
-        queue = deque((source,))
-        while queue:
-            vertex = queue.popleft()
-            queued[vertex] = False
-            for arc in self._outgoing[vertex]:
-                head, new_distance = self._head[arc], distance[vertex] + self._cost[arc]
-                if self._capacity[arc] and new_distance < distance[head]:
-                    distance[head], via_arc[head] = new_distance, arc
-                    if not queued[head]:
-                        queued[head] = True
-                        queue.append(head)
-        return via_arc
-
-
-FailureDomain = tuple[str, str]
-"""A failure domain as (kind, name). The kind is "zone", "node", or "member" if the member's node is unknown."""
+_SINK = "sink"
 
 
 @dataclass(frozen=True)
@@ -126,22 +56,24 @@ def spread(roles: ShardRoles, placement: Placement) -> dict[int, int]:
     shards = sorted(roles.primaries)
     choices = [_choices(roles, placement, shard) for shard in shards]
     zero_cost = [[replace(choice, cost=0) for choice in options] for options in choices]
+    nodes = {(choice.node, choice.zone) for options in choices for choice in options}
+    zones = {(zone, _SINK) for _, zone in nodes}
     if roles.nodes_first:
-        per_node = 1 + _PlacementNetwork(zero_cost, per_zone=len(shards), per_node=1).widen_nodes()
-        per_zone = 1 + _PlacementNetwork(zero_cost, per_zone=1, per_node=per_node).widen_zones()
+        per_node = 1 + _Network(zero_cost, per_zone=len(shards), per_node=1).fill(nodes)
+        per_zone = 1 + _Network(zero_cost, per_zone=1, per_node=per_node).fill(zones)
     else:
-        per_zone = 1 + _PlacementNetwork(zero_cost, per_zone=1, per_node=len(shards)).widen_zones()
-        per_node = 1 + _PlacementNetwork(zero_cost, per_zone=per_zone, per_node=1).widen_nodes()
-    return dict(zip(shards, _PlacementNetwork(choices, per_zone=per_zone, per_node=per_node).cheapest(), strict=True))
+        per_zone = 1 + _Network(zero_cost, per_zone=1, per_node=len(shards)).fill(zones)
+        per_node = 1 + _Network(zero_cost, per_zone=per_zone, per_node=1).fill(nodes)
+    return dict(zip(shards, _Network(choices, per_zone=per_zone, per_node=per_node).cheapest(), strict=True))
 
 
 @dataclass(frozen=True)
 class _Choice:
-    """A candidate for primary, with its location and its cost under objectives 3 to 5 of `spread`."""
+    """A candidate for primary, with the vertices of its location and its cost under objectives 3 to 5 of `spread`."""
 
     ordinal: int
-    node: FailureDomain
-    zone: FailureDomain
+    node: str
+    zone: str
     cost: int
 
 
@@ -160,51 +92,76 @@ def _choice(roles: ShardRoles, placement: Placement, member: Member, current: in
     moves = int(member.ordinal != current)
     cost = (not_zero * (shards + 1) + moves) * (shards * MAX_REPLICAS + 1) + member.ordinal
     name = placement.nodes.get(member)
-    node = ("member", str(member)) if name is None else ("node", name)
+    node = f"member {member}" if name is None else f"node {name}"
     zone = placement.zones.get(name or "")
-    return _Choice(member.ordinal, node, node if zone is None else ("zone", zone), cost)
+    return _Choice(member.ordinal, node, f"zone of {node}" if zone is None else f"zone {zone}", cost)
 
 
-class _PlacementNetwork:
-    """The flow network of a placement, with arcs from shards to Kubernetes nodes, to zones, to the sink."""
+class _Network:
+    """The flow network of a placement, with arcs from shards to Kubernetes nodes, to zones, to the sink.
+
+    It uses successive shortest paths: each unit may reroute earlier units, so the total cost is minimal after every
+    unit.
+    """
 
     def __init__(self, choices: Sequence[Sequence[_Choice]], *, per_zone: int, per_node: int) -> None:
         """Build the network with a capacity of `per_zone` primaries per zone and `per_node` per Kubernetes node."""
-        zone_of = {choice.node: choice.zone for options in choices for choice in options}
-        # A node that is its own zone gets two vertices: one as a node and one as a zone.
-        nodes = {node: len(choices) + index for index, node in enumerate(zone_of)}
-        zones = {zone: len(choices) + len(nodes) + index for index, zone in enumerate(dict.fromkeys(zone_of.values()))}
-        self._choices = choices
-        self._sink = len(choices) + len(nodes) + len(zones)
-        self._network = FlowNetwork(self._sink + 1)
-        self._choice_arcs = [
-            [(self._network.add_arc(shard, nodes[choice.node], cost=choice.cost), choice.ordinal) for choice in options]
-            for shard, options in enumerate(choices)
-        ]
-        self._node_arcs = [
-            self._network.add_arc(nodes[node], zones[zone], capacity=per_node) for node, zone in zone_of.items()
-        ]
-        self._zone_arcs = [self._network.add_arc(zone, self._sink, capacity=per_zone) for zone in zones.values()]
-
-    def widen_zones(self) -> int:
-        """Increase the capacity of every zone until all shards are placed, and return the increase."""
-        return self._fill(self._zone_arcs)
-
-    def widen_nodes(self) -> int:
-        """Increase the capacity of every Kubernetes node until all shards are placed, and return the increase."""
-        return self._fill(self._node_arcs)
+        # The remaining capacity and the cost of each arc, by its tail and then its head.
+        self._capacity: dict[str, dict[str, int]] = defaultdict(dict)
+        self._cost: dict[str, dict[str, int]] = defaultdict(dict)
+        self._choices = {f"shard {i}": sorted(options, key=lambda c: c.cost) for i, options in enumerate(choices)}
+        for shard, options in self._choices.items():
+            for choice in options:
+                self._add_arc(shard, choice.node, 1, choice.cost)
+                self._add_arc(choice.node, choice.zone, per_node)
+                self._add_arc(choice.zone, _SINK, per_zone)
 
     def cheapest(self) -> list[int]:
         """Return each shard's ordinal in the cheapest placement. The capacities must already admit all shards."""
-        self._fill(())
-        return [next(ordinal for arc, ordinal in arcs if self._network.is_full(arc)) for arcs in self._choice_arcs]
+        self.fill(())
+        return [
+            next(choice.ordinal for choice in options if not self._capacity[shard][choice.node])
+            for shard, options in self._choices.items()
+        ]
 
-    def _fill(self, bottlenecks: Sequence[int]) -> int:
-        """Place each shard in turn, widening the `bottlenecks` if it does not fit. Return the total increase."""
+    def fill(self, bottlenecks: Collection[tuple[str, str]]) -> int:
+        """Place each shard in turn, widening the arcs in `bottlenecks` if it does not fit. Return the total increase.
+
+        Widen only if all costs are zero. Existing flow is not rerouted, so it might otherwise no longer be minimal.
+        """
         widened = 0
-        for shard in range(len(self._choices)):
-            while not self._network.augment(shard, self._sink):
-                for arc in bottlenecks:
-                    self._network.increase_capacity(arc)
+        for shard in self._choices:
+            while not self._augment(shard):
+                for tail, head in bottlenecks:
+                    self._capacity[tail][head] += 1
                 widened += 1
         return widened
+
+    def _add_arc(self, tail: str, head: str, capacity: int, cost: int = 0) -> None:
+        """Add an arc and its residual arc, unless they exist. Of a shard's members on one node, the first counts."""
+        if head not in self._capacity[tail]:
+            self._capacity[tail][head], self._capacity[head][tail] = capacity, 0
+            self._cost[tail][head], self._cost[head][tail] = cost, -cost
+
+    def _augment(self, source: str) -> bool:
+        """Send one unit along the cheapest path to the sink. If there is no path, change nothing and return False."""
+        previous, head = self._shortest_paths(source), _SINK
+        while tail := previous.get(head):
+            self._capacity[tail][head] -= 1
+            self._capacity[head][tail] += 1
+            head = tail
+        return _SINK in previous
+
+    def _shortest_paths(self, source: str) -> dict[str, str]:
+        """Return the predecessor of each reachable vertex on its cheapest path. Uses Bellman-Ford with a queue."""
+        distance, previous = {source: 0}, dict[str, str]()
+        queue = deque([(source, 0)])
+        while queue:
+            tail, so_far = queue.popleft()
+            if so_far > distance[tail]:
+                continue  # A cheaper path to this vertex is in the queue.
+            for head, cost in self._cost[tail].items():
+                if self._capacity[tail][head] and so_far + cost < distance.get(head, inf):
+                    distance[head], previous[head] = so_far + cost, tail
+                    queue.append((head, so_far + cost))
+        return previous
