@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import KW_ONLY, dataclass, field
 from enum import Enum, auto
 
 
@@ -17,6 +18,7 @@ class WaitReason(Enum):
     """The Sentinels or the holder of the primary Lease have not chosen a primary yet."""
 
 
+@dataclass(eq=False)
 class ValkeyctlError(Exception):
     """The base class of errors that are shown to the user without a traceback. Must never contain a secret.
 
@@ -29,12 +31,11 @@ class ValkeyctlError(Exception):
         remedy: How to fix it, or "".
     """
 
-    def __init__(self, what: str, *, where: str = "", cause: str = "", remedy: str = "") -> None:
-        super().__init__(what, where, cause, remedy)
-        self.what = what
-        self.where = where
-        self.cause = cause
-        self.remedy = remedy
+    what: str
+    _: KW_ONLY
+    where: str = ""
+    cause: str = ""
+    remedy: str = ""
 
     @property
     def problem(self) -> str:
@@ -110,15 +111,14 @@ class BusyError(ReplyError):
     """A script, function or module command has been running for longer than `busy-reply-threshold`."""
 
 
+@dataclass(eq=False, kw_only=True)
 class _ReconcileError(ValkeyctlError):
     """The base class of errors that end a reconcile before it reaches the desired state.
 
     `view` is the last observation, whose type depends on the topology.
     """
 
-    def __init__(self, what: str, *, where: str = "", cause: str = "", remedy: str = "", view: object = None) -> None:
-        super().__init__(what, where=where, cause=cause, remedy=remedy)
-        self.view = view
+    view: object = field(default=None, repr=False)
 
 
 class BlockedError(_ReconcileError):
@@ -133,6 +133,7 @@ class MigrationRefusedError(BlockedError):
     """A slot cannot migrate safely between the running servers. Updated Pods may allow it."""
 
 
+@dataclass(eq=False, kw_only=True)
 class DeadlineExceededError(_ReconcileError):
     """The desired state was not reached in time.
 
@@ -140,20 +141,11 @@ class DeadlineExceededError(_ReconcileError):
     `wait_reasons` are the reasons of the waits that it lists.
     """
 
-    def __init__(
-        self,
-        what: str,
-        *,
-        where: str = "",
-        cause: str = "",
-        remedy: str = "",
-        view: object = None,
-        pending: str = "",
-        wait_reasons: frozenset[WaitReason] = frozenset(),
-    ) -> None:
-        super().__init__(what, where=where, cause=cause, remedy=remedy, view=view)
-        self.pending = pending or self.problem
-        self.wait_reasons = wait_reasons
+    pending: str = ""
+    wait_reasons: frozenset[WaitReason] = frozenset()
+
+    def __post_init__(self) -> None:
+        self.pending = self.pending or self.problem
 
 
 class ReconcileInterruptedError(_ReconcileError):

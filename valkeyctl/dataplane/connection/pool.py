@@ -303,27 +303,23 @@ TIMEOUT_BACKOFF_S = 2.0
 NodeT = TypeVar("NodeT")
 
 
+@dataclass
 class MemberTracker(Generic[NodeT]):
-    """An observer that tracks the members of any topology across passes. Not thread-safe."""
+    """An observer that tracks the members of any topology across passes. Not thread-safe.
 
-    def __init__(
-        self,
-        discovery: EndpointSource,
-        query: Callable[[Mapping[Member, Endpoint]], Mapping[Member, NodeT | Unreachable | Absent]],
-        *,
-        missing_since: Mapping[Member, float] | None = None,
-    ) -> None:
-        """Create a tracker.
+    Attributes:
+        discovery: Discovers the endpoints.
+        query: Observes the given endpoints once and returns an outcome for every relevant member.
+        missing_since: The monotonic time since which the caller knows members to be continuously missing. Applies to
+            those that are still missing in the first observation.
+    """
 
-        Args:
-            discovery: Discovers the endpoints.
-            query: Observes the given endpoints once and returns an outcome for every relevant member.
-            missing_since: The monotonic time since which the caller knows members to be continuously missing. Applies
-                to those that are still missing in the first observation.
-        """
-        self._discovery = discovery
-        self._query = query
-        self._missing_since = dict(missing_since or {})
+    discovery: EndpointSource
+    query: Callable[[Mapping[Member, Endpoint]], Mapping[Member, NodeT | Unreachable | Absent]]
+    missing_since: Mapping[Member, float] | None = None
+
+    def __post_init__(self) -> None:
+        self._missing_since = dict(self.missing_since or {})
         self._timed_out: dict[Member, tuple[Unreachable, float]] = {}
         self._loading: dict[Member, float] = {}
         self._discovered_at = float("-inf")
@@ -333,13 +329,13 @@ class MemberTracker(Generic[NodeT]):
         """Observe all members once and set `for_s` on the missing ones. Raises what `discovery` raises."""
         now = time.monotonic()
         if now - self._discovered_at >= (DISCOVERY_TTL_WHEN_MISSING_S if self._missing_since else DISCOVERY_TTL_S):
-            self.endpoints, self._discovered_at = self._discovery(), now
+            self.endpoints, self._discovered_at = self.discovery(), now
         skipped = {
             member: outcome
             for member, (outcome, until) in self._timed_out.items()
             if now < until and self.endpoints.get(member) == outcome.endpoint
         }
-        observed = self._query(
+        observed = self.query(
             {member: endpoint for member, endpoint in self.endpoints.items() if member not in skipped}
         )
         self._timed_out = {member: entry for member, entry in self._timed_out.items() if member in skipped}
