@@ -12,35 +12,72 @@ from __future__ import annotations
 import time
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane import errors
+from valkeyctl.dataplane.cluster.parse import count_keys
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.shards import decide_shards
-from valkeyctl.dataplane.cluster.slots.layout import SlotSet
-from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
-from valkeyctl.dataplane.connection.client import Dialer
+from valkeyctl.dataplane.connection.client import Client, Dialer, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.info import Memory
-from valkeyctl.dataplane.model import MAX_SHARDS, Member, Spec
+from valkeyctl.dataplane.memory_budget import MAXMEMORY
+from valkeyctl.dataplane.model import MAX_SHARDS, Member, Spec, join_names
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Blocked, Steps, merge_blocked
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import View
 
-MAXMEMORY, MAXMEMORY_POLICY = "maxmemory", "maxmemory-policy"
+MAXMEMORY_POLICY = "maxmemory-policy"
 OVERFULL_RATIO = 1.03
 """The multiple of `maxmemory` above which an estimate certainly does not fit."""
 DEFAULT_POLICY = "noeviction"
 """Valkey's default `maxmemory-policy`."""
-_MAX_SHOWN = 4
+COUNT_TIMEOUT_S = 4.0
+"""The timeout for counting keys. The slots of a server that does not reply count as empty."""
 _UNKNOWN = Memory(0, "")
 
 ShardSettings = Mapping[int, Mapping[str, str]]
 """Directives by shard. They differ if the Pods of a shard have less memory than the spec requests."""
+
+
+@dataclass(frozen=True)
+class SlotSizes:
+    """The key count (`keys`) and estimated bytes (`sizes`) by slot. `unknown` holds the slots without a measurement."""
+
+    keys: Mapping[int, int] = field(default_factory=dict[int, int])
+    sizes: Mapping[int, float] = field(default_factory=dict[int, float])
+    unknown: SlotSet = EMPTY
+
+
+def measure_slots(dialer: Dialer, state: ClusterState) -> SlotSizes:
+    """Measure the slots that the reachable primaries must still migrate, with one pipeline each. Read-only.
+
+    Does not raise: the slots of a member that times out or rejects the commands are reported as unknown.
+
+    A server counts keys per slot but reports memory only in total, so the estimate uses its average key size.
+    """
+    outgoing = {member: owned - state.target[member.shard] for member, owned in state.owned.items()}
+
+    def query(session: Client) -> dict[int, int]:
+        slots = outgoing[session.endpoint.member]
+        counts = raise_errors(session.execute([count_keys(slot) for slot in slots]))
+        return {slot: count for slot, count in zip(slots, counts, strict=True) if isinstance(count, int)}
+
+    with ConnectionPool(dialer, timeout_s=COUNT_TIMEOUT_S, max_parallel=MAX_SHARDS) as pool:
+        results = pool.each({member: state.view.endpoints[member] for member in outgoing if outgoing[member]}, query)
+    keys: dict[int, int] = {}
+    sizes: dict[int, float] = {}
+    for member, counts in results.items():
+        if not isinstance(counts, errors.ValkeyctlError):
+            memory = state.view.nodes[member].memory or _UNKNOWN
+            keys |= counts
+            sizes |= {slot: memory.data * _fraction(count, memory.keys) for slot, count in counts.items()}
+    return SlotSizes(keys, sizes, union(outgoing.values()) - SlotSet.of(sizes))
 
 
 @dataclass(frozen=True)
@@ -79,26 +116,7 @@ def overfull_shards(state: ClusterState, keys: Mapping[int, int], settings: Shar
         settings: The `maxmemory` and `maxmemory-policy` that each shard is about to get. Missing settings default to
             its primary's live value.
     """
-    return _over_limit(state, *_net_bytes(state, keys), settings)
-
-
-def fits_without_counting(state: ClusterState, settings: ShardSettings) -> bool:
-    """Return whether every target could hold all the data of its sources, so that keys need not be counted.
-
-    See `overfull_shards` for `settings`.
-    """
-    incoming = defaultdict[int, float](float)
-    for member, shard, _ in _transfers(state):
-        incoming[shard] += (state.view.nodes[member].memory or _UNKNOWN).data
-    return not _over_limit(state, incoming, defaultdict(float), settings)
-
-
-def _over_limit(
-    state: ClusterState,
-    incoming: Mapping[int, float],
-    incoming_expiring: Mapping[int, float],
-    settings: ShardSettings,
-) -> tuple[OverfullShard, ...]:
+    incoming, incoming_expiring = _net_bytes(state, keys)
     primaries = {shard.index: shard.primary for shard in decide_shards(state)}
     result: list[OverfullShard] = []
     for shard in range(state.spec.shards):
@@ -166,15 +184,13 @@ def describe_overfull(shards: Sequence[OverfullShard]) -> str:
     """Return the usage and the `maxmemory` of the first few shards."""
     lines = [
         f"shard {entry.shard} would need {format_bytes(entry.needed)} (`maxmemory` is {format_bytes(entry.limit)})"
-        for entry in shards[:_MAX_SHOWN]
+        for entry in shards
     ]
-    return ", ".join(lines) + (f", and {len(shards) - _MAX_SHOWN} more" if len(shards) > _MAX_SHOWN else "")
+    return join_names(lines, 4)
 
 
 SETTINGS_TIMEOUT_S = 20.0
 """How long to wait for the servers to get the desired `maxmemory`. Agents apply it within a second or two."""
-COUNT_TIMEOUT_S = 4.0
-"""The timeout for counting keys. The slots of a server that does not reply count as empty."""
 
 
 @dataclass
@@ -187,13 +203,12 @@ class CapacityCheck:
     Attributes:
         settings: The desired settings that are applied to running servers.
         operation: Receives a warning if keys will be evicted or shards will be full.
-        keys: The key count of each slot to migrate, or None until it has been queried.
     """
 
     dialer: Dialer
     settings: ShardSettings
     operation: Operation
-    keys: Mapping[int, int] | None = None
+    _sizes: SlotSizes | None = None
     _until: float | None = None
     _passed: bool = False
 
@@ -204,9 +219,7 @@ class CapacityCheck:
         changed.
         """
         state = ClusterState(spec, view)
-        if fits_without_counting(state, self.settings) and fits_without_counting(state, {}):
-            return False
-        keys = self._count_keys(state, view)
+        keys = measure_slots(self.dialer, state).keys
         blocked = capacity_blocked(overfull_shards(state, keys, self.settings))
         if blocked is not None:
             raise errors.BlockedError(blocked.reason, remedy=blocked.remedy, view=view)
@@ -225,7 +238,8 @@ class CapacityCheck:
             return next_plan
         state, now = ClusterState(spec, view), time.monotonic()
         self._until = self._until or now + SETTINGS_TIMEOUT_S
-        keys = self._count_keys(state, view)
+        self._sizes = self._sizes or measure_slots(self.dialer, state)
+        keys = self._sizes.keys
         crowded_shards, pending = overfull_shards(state, keys, {}), self._pending_setting(state)
         # If the slots fit with both the live and the desired settings, do not wait: those may need new Pods.
         if (
@@ -241,13 +255,6 @@ class CapacityCheck:
             self.operation.warn(capacity_warning(crowded_shards))
         self._passed = True
         return next_plan
-
-    def _count_keys(self, state: ClusterState, view: View) -> Mapping[int, int]:
-        """Return the key count of each slot to migrate. The servers are queried only once."""
-        if self.keys is None:
-            with ConnectionPool(self.dialer, timeout_s=COUNT_TIMEOUT_S, max_parallel=MAX_SHARDS) as pool:
-                self.keys = measure_slots(pool, outgoing_slots(state), view.endpoints).keys
-        return self.keys
 
     def _pending_setting(self, state: ClusterState) -> Wait | None:
         """Return a wait for the first primary whose memory settings differ from the desired ones, or None."""
