@@ -64,7 +64,7 @@ def test_no_member_is_promoted_when_the_source_or_its_replica_is_lost(view: Repl
 def test_member_that_was_promoted_by_hand_is_not_demoted() -> None:
     planned = plan(SPEC, change(following(), B, role=Role.PRIMARY, upstream=None, link=None))
     assert isinstance(planned, Blocked)
-    assert (planned.members, "remove `bootstrap`" in planned.remedy) == ((B,), True)
+    assert (planned.reason.startswith(f"{B} accepts"), "remove `bootstrap`" in planned.remedy) == (True, True)
 
 
 def test_rollout_replaces_the_replica_of_the_source_without_a_switchover() -> None:

@@ -62,7 +62,6 @@ def block_unfenced_promotion(
         f"cannot promote {promotions[0].member}: unreachable {names} may still accept writes, and agents can fence a "
         "primary only with `automaticFailover`",
         f"Run `pulumi up` to promote {promotions[0].member}.",
-        (promotions[0].member,),
     )
     blocked = merge_blocked([refusal, *([next_plan.blocked] if next_plan.blocked else [])])
     actions = tuple(step for step in next_plan.actions if step not in promotions)

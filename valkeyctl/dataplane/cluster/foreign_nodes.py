@@ -62,7 +62,8 @@ def separate_from_foreign(state: ClusterState, builder: PlanBuilder[Action]) -> 
     )
     grace_s = 0.0 if holds_data else FOREIGN_GRACE_S
     for stale in state.foreign_nodes:
-        _block_on_foreign(stale, sorted(stale.entries.keys() - leaving), remedy, grace_s, builder)
+        if reporters := sorted(stale.entries.keys() - leaving):
+            builder.problems.append(Blocked(_describe_foreign(stale, reporters), remedy, grace_s=grace_s))
     for stale in state.stale_nodes:
         if stale.kind is StaleKind.SILENT:
             builder.wait(
@@ -82,22 +83,16 @@ def _block_on_duplicate_ids(state: ClusterState, builder: PlanBuilder[Action]) -
         builder.block(
             f"{member} and {other} have the same node ID",
             "Remove nodes.conf from the volume that is a copy of the other.",
-            member,
-            other,
         )
     return bool(duplicates)
 
 
-def _block_on_foreign(
-    stale: StaleNode, reporters: Sequence[Member], remedy: str, grace_s: float, builder: PlanBuilder[Action]
-) -> None:
-    if reporters:
-        owns = f", which owns slots {stale.claims}" if stale.claims else ""
-        reason = (
-            f"{', '.join(map(str, reporters))} {'is' if len(reporters) == 1 else 'are'} in the same cluster as "
-            f"{stale}{owns}; that node does not belong to this instance"
-        )
-        builder.problems.append(Blocked(reason, remedy, tuple(reporters), grace_s))
+def _describe_foreign(stale: StaleNode, reporters: Sequence[Member]) -> str:
+    owns = f", which owns slots {stale.claims}" if stale.claims else ""
+    return (
+        f"{', '.join(map(str, reporters))} {'is' if len(reporters) == 1 else 'are'} in the same cluster as "
+        f"{stale}{owns}; that node does not belong to this instance"
+    )
 
 
 def _may_hold_data(state: ClusterState, stale: StaleNode) -> bool:

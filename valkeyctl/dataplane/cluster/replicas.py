@@ -65,7 +65,6 @@ def _attach(state: ClusterState, node: NodeView, primary: NodeView, builder: Pla
             f"{node.member} is a primary without slots and holds {pluralize(node.keys, 'key')}; "
             f"{primary.member} owns its shard's slots",
             f"Back up the keys if you need them, and then run FLUSHALL on {node.endpoint.pod}.",
-            node.member,
         )
     elif node.primary_id in state.lost:
         builder.symptom(node.member, "its lost primary is replaced: it may have the only copy of the data")
@@ -75,7 +74,6 @@ def _attach(state: ClusterState, node: NodeView, primary: NodeView, builder: Pla
             "owns the slots, "
             "holds none",
             f"Back up the keys if you need them, and then run CLUSTER RESET on {node.endpoint.pod}.",
-            node.member,
         )
     else:
         _replicate(state, node, primary, builder)

@@ -88,7 +88,6 @@ def remove_drained_members(state: ClusterState, shards: Sequence[Shard], builder
             builder.block(
                 f"{node.member} is being removed and owns no slots, but still holds {pluralize(node.keys, 'key')}",
                 f"Back up the keys if you need them, and then run FLUSHALL on {node.endpoint.pod}.",
-                node.member,
             )
         elif election_due:
             builder.symptom(node.member, "the election ends, so that it can leave")

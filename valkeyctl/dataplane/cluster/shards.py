@@ -308,5 +308,4 @@ def _data_gone(state: ClusterState, stale: StaleNode) -> Blocked:
     return Blocked(
         f"{where}{stale} and every copy of its data are gone; slots {state.lost[stale.node_id]} have no owner",
         f"{remedy} {ALLOW_DATA_LOSS_HINT}",
-        state.spec.shard_members(shard),
     )

@@ -31,14 +31,12 @@ class Blocked:
     Attributes:
         reason: Why the reconcile cannot continue.
         remedy: What the user can do.
-        members: The affected members.
         grace_s: Seconds within which another process may resolve the problem without the user.
     """
 
     reason: str
     remedy: str
-    members: tuple[Member, ...] = ()
-    grace_s: float = 0.0
+    grace_s: float = field(default=0.0, kw_only=True)
 
     def describe(self) -> str:
         """Return the reason and the remedy as sentences, for display only."""
@@ -138,7 +136,7 @@ class PlanBuilder(Generic[StepT]):
         if isinstance(outcome, Absent):
             self.wait(outcome.member, "its Pod is running", WaitReason.POD_MISSING)
         elif outcome.reason in ACCESS_DENIED:
-            self.block(outcome.detail, "", outcome.member)
+            self.block(outcome.detail, "")
         else:
             self.wait(outcome.member, f"it responds ({outcome.detail})")
 
@@ -146,9 +144,9 @@ class PlanBuilder(Generic[StepT]):
         """Add a condition that follows once everything else is fixed."""
         self.symptoms.append(Wait(member, what, reason))
 
-    def block(self, reason: str, remedy: str, *members: Member) -> None:
+    def block(self, reason: str, remedy: str) -> None:
         """Add a problem that the user must resolve."""
-        self.problems.append(Blocked(reason, remedy, members))
+        self.problems.append(Blocked(reason, remedy))
 
     def plan(self) -> Plan[StepT]:
         """Return the plan for the collected results. It is `Blocked` only if no action or wait is left."""
@@ -163,7 +161,6 @@ class PlanBuilder(Generic[StepT]):
 def merge_blocked(problems: Iterable[Blocked]) -> Blocked:
     """Merge several problems into one, without duplicates."""
     distinct = list(dict.fromkeys(problems))
-    members = sorted({member for problem in distinct for member in problem.members})
     remedies = dict.fromkeys(problem.remedy for problem in distinct if problem.remedy)
     grace_s = min((problem.grace_s for problem in distinct), default=0.0)
-    return Blocked("; ".join(problem.reason for problem in distinct), " ".join(remedies), tuple(members), grace_s)
+    return Blocked("; ".join(problem.reason for problem in distinct), " ".join(remedies), grace_s=grace_s)

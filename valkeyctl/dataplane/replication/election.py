@@ -83,7 +83,6 @@ def _designated_replica(state: ReplicationState) -> PrimaryChoice:
             problem=Blocked(
                 f"{' and '.join(map(str, promoted))} accepts writes, and does not receive those of the source",
                 "To keep its data, remove `bootstrap`, or promote the standby. For a standby, `pulumi up` fences it.",
-                promoted,
             )
         )
     attached = [node for node in state.nodes.values() if is_relay(node.upstream)]
@@ -115,7 +114,6 @@ def _keep_primary(state: ReplicationState, claimants: Sequence[ServerView]) -> P
             f"split brain: {names} are primaries with diverged writes, and none is known to be the elected one",
             "Run REPLICAOF on the primary whose writes can be discarded, "
             f"or {_ALLOW_DATA_LOSS} to keep the primary with the most keys.",
-            tuple(node.member for node in claimants),
         )
     )
 
@@ -181,7 +179,6 @@ def _most_advanced(state: ReplicationState, with_data: Sequence[ServerView]) -> 
         f"there is no primary, and the member with the newest data cannot be determined: {key_counts}",
         f"{advice} REPLICAOF NO ONE on the member whose data you want to keep, "
         f"or {_ALLOW_DATA_LOSS} to promote the member with the most keys.",
-        tuple(node.member for node in candidates),
     )
 
 
@@ -233,7 +230,6 @@ def _promotion_blockers(
             f"there is no primary, and {candidate.member}, which has the most data, replicates "
             f"{candidate.upstream}, which is not a member of this instance",
             f"To detach it from that server and promote it, run REPLICAOF NO ONE on {candidate.endpoint.pod}.",
-            (candidate.member,),
         )
     has_most = candidate.was_linked or state.restarted_from_aof(candidate)
     certain = has_most or state.spec.accept_data_loss or not state.spec.formed

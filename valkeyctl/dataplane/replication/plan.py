@@ -37,15 +37,12 @@ def refuse_foreign(state: ReplicationState, builder: PlanBuilder[Action]) -> Non
             builder.block(
                 f"{member} (Pod {node.endpoint.pod}) runs in cluster mode, so it does not belong to this instance",
                 "Use a different instance name, or delete that Pod.",
-                member,
             )
         first = by_run_id.setdefault(node.run_id, member)
         if first != member:
             builder.block(
                 f"{first} and {member} are the same server: they report the same run_id",
                 f"Check which Pod has the IP address {node.endpoint.address}.",
-                first,
-                member,
             )
 
 
@@ -90,7 +87,6 @@ def attach_replicas(state: ReplicationState, primary: ServerView, builder: PlanB
             "would erase",
             f"To keep the keys, promote {node.member} manually. To discard them, "
             f"run REPLICAOF NO ONE and FLUSHALL on {node.endpoint.pod}.",
-            node.member,
         )
     # Also leave their upstreams alone, which would pass the empty dataset on to them.
     untouched = {node.member for node in at_risk} | {
@@ -141,7 +137,6 @@ def _attach_second_primary(
             "history with "
             f"the primary {primary.member}",
             f"Back up the keys if you need them, and then run FLUSHALL on {node.endpoint.pod}.",
-            node.member,
         )
     else:
         builder.add(_demotion(state, node, primary))

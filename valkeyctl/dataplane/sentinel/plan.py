@@ -48,7 +48,6 @@ def check_ids(state: SentinelState, builder: PlanBuilder[Action]) -> None:
             builder.block(
                 f"{member} has the Sentinel ID {view.sentinel_id}, expected {desired}",
                 "Restart it with the expected `sentinel myid` in its configuration file.",
-                member,
             )
     counted = Counter(view.sentinel_id for view in state.sentinels.values())
     for member, view in state.sentinels.items():
@@ -56,7 +55,6 @@ def check_ids(state: SentinelState, builder: PlanBuilder[Action]) -> None:
             builder.block(
                 f"{member} shares the ID {view.sentinel_id} with another Sentinel",
                 "Give each Sentinel a unique `sentinel myid`.",
-                member,
             )
 
 

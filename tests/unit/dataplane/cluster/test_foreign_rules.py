@@ -45,9 +45,8 @@ def test_foreign_node_with_slots_blocks_all_steps(peer: object) -> None:
     view = views.add_peer(formed().view(), peer, [S20])  # type: ignore[arg-type]
     view = change(view, S01, role=Role.PRIMARY, primary_id="", link=None, keys=0)  # needs a repair
     result = views.blocked(SPEC, view)
-    assert "s2-0 is in the same cluster as" in result.reason
+    assert result.reason.startswith("s2-0 is in the same cluster as")
     assert "does not belong to this instance" in result.reason
-    assert result.members == (S20,)
 
 
 def test_empty_foreign_node_does_not_block_repairs() -> None:

@@ -76,7 +76,6 @@ def test_unreachable_member_is_awaited_not_replaced(reason: UnreachableReason) -
 def test_auth_or_acl_failure_blocks(reason: UnreachableReason) -> None:
     view = views.unreachable(formed().view(), S21, reason)
     assert reason.value in views.blocked(SPEC, view).reason
-    assert views.blocked(SPEC, view).members == (S21,)
 
 
 def test_loading_member_is_kept_and_its_old_id_is_forgotten() -> None:

@@ -20,8 +20,6 @@ def resolve_slot_conflicts(state: ClusterState, shards: Sequence[Shard], builder
             builder.block(
                 f"{first.member} and {other.member} are not connected, both claim slots {slots}, and both hold keys",
                 "Inspect both nodes, and run FLUSHALL on the one whose keys you do not need.",
-                first.member,
-                other.member,
             )
         else:
             loser = min(
@@ -116,7 +114,6 @@ def _block_on_emptied_shards(state: ClusterState, builder: PlanBuilder[Action]) 
     builder.block(
         f"slots {state.forgotten} have no owner, and {names} restarted without data: their keys are gone",
         f"{recovery_hint(state)} {ALLOW_DATA_LOSS_HINT}",
-        *(member for index in state.emptied for member in state.spec.shard_members(index)),
     )
 
 

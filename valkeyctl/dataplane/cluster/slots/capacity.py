@@ -166,7 +166,6 @@ def capacity_blocked(shards: Sequence[OverfullShard]) -> Blocked | None:
         f"`{full[0].policy}` would reject writes",
         "Increase `resources.limits.memory` or `config.maxmemory`, add shards, or revert the change to `shards` or "
         "the slot layout.",
-        tuple(Member(entry.shard, 0) for entry in full),
     )
 
 

@@ -236,8 +236,7 @@ def refusal_of(key: LargeKey, needs: Sequence[Need], leaving: Iterable[Member] =
         f"{_describe(key)}, which is too large to migrate: {', '.join(causes)}",
         f"{fix} and run `pulumi up` again. Alternatively, split the key (`valkey-cli --memkeys` finds it), or revert "
         "the change to `shards` or the slot layout.",
-        tuple(need.server.member for need in short),
-        REFUSAL_GRACE_S,
+        grace_s=REFUSAL_GRACE_S,
     )
 
 
@@ -369,15 +368,13 @@ class LargeKeyCheck:
                 "migrating, so the migration was not repeated",
                 "If `kubectl describe pod` shows OOMKilled, raise `resources.limits.memory` or split the key. Then run "
                 "`pulumi up` again.",
-                move.member,
-                move.to,
             )
         elif refusal := refusal_of(key, needs, self.spec.leaving):
             is_split = ends[1].open_slot_keys.get(key.slot) and any(need.lacks_memory for need in needs)
             builder.problems.append(replace(refusal, remedy=_SPLIT_SLOT_REMEDY) if is_split else refusal)
         elif not self.spec.allow_migration:
             # An agent does not know whether an earlier attempt has killed a server, and would retry forever.
-            builder.block(f"{_describe(key)}, and is partially migrated", "Run `pulumi up` to finish it.", move.member)
+            builder.block(f"{_describe(key)}, and is partially migrated", "Run `pulumi up` to finish it.")
         elif last_copy is not None:
             builder.wait(last_copy.member, f"it has a replica in sync: {_describe(key)}", WaitReason.REPLICA_SYNC)
         elif forking is not None:
@@ -410,7 +407,7 @@ class LargeKeyCheck:
             elif isinstance(result, errors.ValkeyctlError):
                 remedy = "The server must allow `EVAL_RO` with Lua. Update its Pod before you change the slot layout."
                 reason = f"cannot measure the keys to migrate on {member}: {result.problem}"
-                builder.problems.append(Blocked(reason, remedy, (member,), REFUSAL_GRACE_S))
+                builder.problems.append(Blocked(reason, remedy, grace_s=REFUSAL_GRACE_S))
         return {member: result for member, result in results.items() if isinstance(result, Server)}
 
     def _scan(self, session: Client, source: Server, slots: SlotSet, small_bytes: int) -> None:

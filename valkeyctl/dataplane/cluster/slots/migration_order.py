@@ -119,7 +119,6 @@ def _block_on_misplaced_slots(transfers: Sequence[Transfer], builder: PlanBuilde
     builder.block(
         f"{pluralize(sum(len(t.slots) for t in transfers), 'slot')} must move to another shard: {summary}",
         "Run `pulumi up` to migrate them.",
-        *dict.fromkeys(t.source.member for t in transfers),
     )
 
 
@@ -165,8 +164,6 @@ def _migration_step(state: ClusterState, transfer: Transfer, builder: PlanBuilde
             f"{transfer.source.member} and {transfer.target.member} cannot migrate slots atomically: that requires "
             f"Valkey 9.0, but they run {transfer.source.version} and {transfer.target.version}",
             "Set `migration: {method: auto}`, or upgrade first.",
-            transfer.source.member,
-            transfer.target.member,
         )
         return None
     if not atomic or method == "keys" or transfer.begun:
@@ -192,7 +189,6 @@ def _version_conflict(state: ClusterState, transfer: Transfer) -> Blocked | None
         f'Run `pulumi up` with `version: "{minor_version(source.version)}"` and `shards: {state.spec.shards}`. '
         "It upgrades "
         "all members first and then migrates the slots.",
-        (source.member, target.member),
     )
 
 

@@ -127,7 +127,6 @@ def other_databases_problem(ends: Iterable[NodeView]) -> Blocked | None:
         "which a key-by-key migration would lose",
         "Use atomic migration (Valkey 9.0 or later, `migration: {method: auto}`, no manually opened slots), or "
         "empty those databases (SELECT, FLUSHDB).",
-        holders,
     )
 
 
@@ -185,8 +184,6 @@ def _resolve_slot(
         builder.block(
             f"slot {slot} is partially migrated: {owner.member} owns it, but {names} holds some of its keys",
             "Back up those keys if you need them, and then delete them there (CLUSTER GETKEYSINSLOT, DEL).",
-            owner.member,
-            *(node.member for node in key_holders),
         )
         return None
     unaware = next((node for node in openers if node is not owner and slot in node.slots), None)
