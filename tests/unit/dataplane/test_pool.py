@@ -108,7 +108,8 @@ def test_many_steps_of_one_type_are_summarized_in_one_line() -> None:
         "s0-0: meet s0-1 (CLUSTER MEET)",
         "s1-0: set config epoch 3 (CLUSTER SET-CONFIG-EPOCH)",
     ]
+    members = "s0-1, s1-1, s2-1, s3-1, s4-1, s5-1, s6-1, s7-1"
     many = [steps.ClusterReplicate(Member(shard, 1), Member(shard, 0), "") for shard in range(12)]
     assert tuple(step.message for step in steps.summarize_steps(many)) == (
-        "s0-1, s1-1, s2-1, s3-1, s4-1, s5-1, s6-1, s7-1 and 4 more: replicate their primaries (CLUSTER REPLICATE)",
+        f"{many[0].describe()}; the first of 12 such steps on {members} and 4 more",
     )

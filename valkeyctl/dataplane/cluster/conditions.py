@@ -81,7 +81,7 @@ def report(spec: Spec, view: View) -> Report:
 def _layout(state: ClusterState) -> Layout:
     """Return the slots that each shard owns, including leaving shards that still own some."""
     shards = max((state.spec.shards, *(member.shard + 1 for member in state.owned)))
-    return tuple(union(v for m, v in state.owned.items() if m.shard == shard) for shard in range(shards))
+    return tuple(map(state.owned_by, range(shards)))
 
 
 def _phase(state: ClusterState, next_plan: ClusterPlan) -> Phase:
@@ -114,9 +114,8 @@ def _members_known(state: ClusterState) -> Condition:
 
 
 def _slots_covered(state: ClusterState, shards: Sequence[Shard]) -> Condition:
-    owned = [union(v for m, v in state.owned.items() if m.shard == shard) for shard in range(state.spec.shards)]
-    target = state.target[: state.spec.shards]
-    lacking = {shard: wanted - owned[shard] for shard, wanted in enumerate(target) if wanted - owned[shard]}
+    target = enumerate(state.target[: state.spec.shards])
+    lacking = {shard: slots for shard, wanted in target if (slots := wanted - state.owned_by(shard))}
     if lacking:
         unowned = union(lacking.values()) - union(state.owned.values())
         reason = "SlotsUnassigned" if unowned else "SlotsMisplaced"

@@ -10,7 +10,6 @@ from valkeyctl.dataplane.cluster.replicas import attach_replicas, plan_switchove
 from valkeyctl.dataplane.cluster.scale_in import remove_drained_members
 from valkeyctl.dataplane.cluster.shards import decide_shards
 from valkeyctl.dataplane.cluster.slots.assign import assign_slots, reset_banned_nodes, resolve_slot_conflicts
-from valkeyctl.dataplane.cluster.slots.layout import union
 from valkeyctl.dataplane.cluster.slots.migration_order import migrate_slots
 from valkeyctl.dataplane.cluster.slots.open_slots import close_open_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
@@ -41,8 +40,7 @@ def await_members(state: ClusterState, builder: PlanBuilder[Action]) -> None:
 def await_service(state: ClusterState, builder: PlanBuilder[Action]) -> None:
     """Wait until every shard owns its slots, and every node reports `cluster_state:ok` and stays known to its peers."""
     for shard, wanted in enumerate(state.target):
-        missing = wanted - union(slots for member, slots in state.owned.items() if member.shard == shard)
-        if missing:
+        if missing := wanted - state.owned_by(shard):
             builder.symptom(Member(shard, 0), f"shard {shard} owns slots {missing}")
     for node in state.nodes.values():
         if not node.state_ok:

@@ -95,6 +95,10 @@ class ClusterState:
                 owned[node.member] = slots
         return owned
 
+    def owned_by(self, shard: int) -> SlotSet:
+        """Return the slots that the reachable primaries of a shard own."""
+        return union(slots for member, slots in self.owned.items() if member.shard == shard)
+
     @cached_property
     def conflicts(self) -> tuple[tuple[NodeView, NodeView, SlotSet], ...]:
         """Return the pairs of primaries that claim the same slots and do not know each other, with those slots.
@@ -205,11 +209,6 @@ class ClusterState:
             return desired
         nearest = planned_layout(spec.shards, self.held) + padding
         return desired if slots_moved(self.held, desired) <= slots_moved(self.held, nearest) else nearest
-
-    @cached_property
-    def target_shard(self) -> Mapping[int, int]:
-        """Return the target shard of each slot."""
-        return {slot: shard for shard, slots in enumerate(self.target) for slot in slots}
 
     @cached_property
     def voter_ids(self) -> frozenset[str]:

@@ -315,30 +315,6 @@ Action = (
     | SetNodeTimeout
     | SetClientAddress
 )
-_SUMMARIES: dict[type[Action], str] = {
-    SetEpoch: "set config epochs (CLUSTER SET-CONFIG-EPOCH)",
-    AssignSlots: "assign slots (CLUSTER ADDSLOTSRANGE)",
-    DropSlots: "drop empty claims to slots (CLUSTER DELSLOTSRANGE)",
-    Meet: "meet the other nodes (CLUSTER MEET)",
-    Announce: "announce roles and slots (CLUSTER MEET)",
-    ClusterReplicate: "replicate their primaries (CLUSTER REPLICATE)",
-    Detach: "stop replicating nodes of other shards (CLUSTER REPLICATE NO ONE)",
-    ForceFailover: "start elections (CLUSTER FAILOVER FORCE)",
-    TakeOver: (
-        "take over without an election, as `takeover` allows (CLUSTER FAILOVER TAKEOVER); "
-        "DATA LOSS: a majority of the primaries is gone, and their unreplicated writes are lost"
-    ),
-    ClusterSwitchover: "switch over (CLUSTER FAILOVER)",
-    Forget: "forget nodes that are gone (CLUSTER FORGET)",
-    CloseSlot: "close slots (CLUSTER SETSLOT STABLE)",
-    MigrateSlots: "migrate slots (CLUSTER MIGRATESLOTS)",
-    MigrateKeys: "migrate slots key by key (MIGRATE)",
-    Leave: "leave the cluster (CLUSTER RESET HARD)",
-    ResetNode: "get new node IDs (CLUSTER RESET HARD)",
-    LeaveForeignCluster: "leave a foreign cluster (CLUSTER RESET HARD)",
-    SetNodeTimeout: "set the node timeout (CONFIG SET cluster-node-timeout)",
-    SetClientAddress: "change the addresses that they announce to clients (CONFIG SET cluster-announce-*)",
-}
 _MAX_LINES_PER_TYPE = 4
 
 
@@ -353,7 +329,8 @@ def summarize_steps(done: Iterable[Action]) -> tuple[CompletedStep, ...]:
             records += [step.completed() for step in group]
             continue
         members = sorted({step.member for step in group})
-        message = f"{join_names([str(member) for member in members])}: {_SUMMARIES[kind]}"
+        names = join_names([str(member) for member in members])
+        message = f"{group[0].describe()}; the first of {len(group)} such steps on {names}"
         shards = frozenset(member.shard for member in members)
         records.append(CompletedStep(message, shards, kind, any(step.discards_writes for step in group), tuple(group)))
     return tuple(records)

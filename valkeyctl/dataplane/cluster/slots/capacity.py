@@ -11,8 +11,9 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import product
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.parse import count_keys
@@ -25,7 +26,7 @@ from valkeyctl.dataplane.connection.client import Client, Dialer, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.info import Memory
 from valkeyctl.dataplane.memory_budget import MAXMEMORY
-from valkeyctl.dataplane.model import MAX_SHARDS, Member, Spec, join_names
+from valkeyctl.dataplane.model import MAX_SHARDS, Spec, join_names
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Blocked, Steps, merge_blocked
 from valkeyctl.dataplane.reconcile.progress import format_bytes
@@ -132,18 +133,12 @@ def overfull_shards(state: ClusterState, keys: Mapping[int, int], settings: Shar
     return tuple(result)
 
 
-def _transfers(state: ClusterState) -> Iterator[tuple[Member, int, SlotSet]]:
-    """Yield the source member, the target shard and the slots of each pending migration."""
-    for member, owned in state.owned.items():
-        for shard, wanted in enumerate(state.target):
-            if shard != member.shard and (slots := owned & wanted):
-                yield member, shard, slots
-
-
 def _net_bytes(state: ClusterState, keys: Mapping[int, int]) -> tuple[Mapping[int, float], Mapping[int, float]]:
     """Return the net bytes that each shard gains: in total, and in keys with a TTL."""
     total, expiring = defaultdict[int, float](float), defaultdict[int, float](float)
-    for member, shard, slots in _transfers(state):
+    for (member, owned), (shard, wanted) in product(state.owned.items(), enumerate(state.target)):
+        if shard == member.shard or not (slots := owned & wanted):
+            continue
         memory = state.view.nodes[member].memory or _UNKNOWN
         size = memory.data * _fraction(sum(keys.get(slot, 0) for slot in slots), memory.keys)
         for index, delta in ((shard, size), (member.shard, -size)):

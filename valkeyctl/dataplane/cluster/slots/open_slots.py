@@ -173,8 +173,8 @@ def _resolve_slot(
         builder.problems.append(problem)
         return None
     # If the owner has keys in other databases and no key has migrated, close the slot and migrate it atomically later.
-    toward_target = (
-        partner is not None and _is_target_primary(state, shards, slot, partner) and not owner.other_databases
+    toward_target = not owner.other_databases and any(
+        shard.primary is partner and slot in state.target[shard.index] for shard in shards
     )
     if partner is not None and (key_holders or toward_target):
         # If migration is allowed and the slot is heading for its desired shard, `migrate_slots` finishes it.
@@ -214,11 +214,6 @@ def _partner(
     if len(candidates) != 1 or candidates[0].role is not Role.PRIMARY or candidates[0] is owner:
         return None
     return None if any(node is not candidates[0] for node in key_holders) else candidates[0]
-
-
-def _is_target_primary(state: ClusterState, shards: Sequence[Shard], slot: int, partner: NodeView) -> bool:
-    target_shard = state.target_shard[slot]
-    return any(shard.index == target_shard and shard.primary is partner for shard in shards)
 
 
 def _where_to_close(member_of_id: Mapping[str, Member], node: NodeView) -> Member:
