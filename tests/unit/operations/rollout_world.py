@@ -11,12 +11,12 @@ from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded, 
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Steps
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.rollout.model import (
     Finished,
     ObservedCluster,
     Replace,
     RolloutOptions,
-    RolloutPod,
     RolloutStep,
     SwitchPrimaries,
 )
@@ -29,13 +29,17 @@ def spec_of(shards: int, replicas: int, **fields: object) -> Spec:
     return replace(Spec("t", shards, replicas, planned_layout(shards), formed=True), **fields)  # type: ignore[arg-type]
 
 
+def pod_of(member: Member, **fields: object) -> PodState:
+    return replace(PodState(member, str(member), "Running", server_running=True), **fields)  # type: ignore[arg-type]
+
+
 @dataclass
 class Rollout:
     """A cluster in a rolling update. By default, it matches its spec except that all Pods are outdated."""
 
     spec: Spec
     world: World
-    pods: dict[Member, RolloutPod]
+    pods: dict[Member, PodState]
     options: RolloutOptions = field(default_factory=RolloutOptions)
     replaced: list[Member] = field(default_factory=list[Member])
     moved: list[Member] = field(default_factory=list[Member])
@@ -48,7 +52,7 @@ class Rollout:
         self.world.version = version
         self.world.change_spec(replace(spec, primaries={}, persistent=False))
         self.spec = replace(spec, leaving=self.world.spec.leaving)
-        self.pods = {m: RolloutPod(m, outdated=self.world.at(m).version != version) for m in spec.members}
+        self.pods = {m: pod_of(m, outdated=self.world.at(m).version != version) for m in spec.members}
 
     def plan(self) -> ClusterPlan:
         """Return the data plane's plan as it is computed during a rolling update."""
@@ -72,7 +76,7 @@ class Rollout:
             self.check_safety(step)
             for member in step.members:
                 self.replaced.append(member)
-                self.pods[member] = RolloutPod(member)
+                self.pods[member] = pod_of(member)
                 self.world.recreate(member)
             self.world.settle()
             if not step.loses_data:
@@ -90,7 +94,7 @@ class Rollout:
 
     def check_safety(self, step: Replace) -> None:
         """Raise `Unsafe` if the step replaces a primary that has replicas, a last copy, or too many Pods at once."""
-        running = [member for member in step.members if self.pods[member].running]
+        running = [member for member in step.members if self.pods[member].server_running]
         shards = {member.shard for member in running}
         if len(shards) != len(running) or len(shards) > self.options.parallel_shards:
             raise Unsafe(f"{len(running)} running Pods of {len(shards)} shards at once")
@@ -114,5 +118,5 @@ class Rollout:
 
 def simulate_rollout(spec: Spec, *, parallel: int = 1, outdated: bool = True, version: str = "9.1.2") -> Rollout:
     world = formed(replace(spec, primaries={}, persistent=False), version=version)
-    pods = {member: RolloutPod(member, outdated=outdated) for member in spec.members}
+    pods = {member: pod_of(member, outdated=outdated) for member in spec.members}
     return Rollout(spec, world, pods, RolloutOptions(parallel))

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from tests.budget import examples
 from tests.unit.dataplane.cluster.views import DOWN, absent, change, formed, unreachable
-from tests.unit.operations.rollout_world import Rollout, simulate_rollout, spec_of
+from tests.unit.operations.rollout_world import Rollout, pod_of, simulate_rollout, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, describe_layout, planned_layout
 from valkeyctl.dataplane.model import Member, Spec
@@ -24,7 +24,6 @@ from valkeyctl.operations.rollout.model import (
     Refuse,
     Replace,
     RolloutOptions,
-    RolloutPod,
     RolloutStep,
     SwitchPrimaries,
 )
@@ -35,7 +34,7 @@ S00, S01, S10, S11, S20, S21, S30, S31 = spec_of(4, 1).members
 
 
 def next_step(rollout: Rollout, view: View | None = None, **changes: object) -> RolloutStep:
-    """Return the next step. `changes` override Pod fields by member name, e.g. `s0_1={"running": False}`."""
+    """Return the next step. `changes` override Pod fields by member name, e.g. `s0_1={"server_running": False}`."""
     pods = dict(rollout.pods)
     for name, fields in changes.items():
         member = Member(*(int(part) for part in name.removeprefix("s").split("_")))
@@ -105,7 +104,7 @@ def test_batches_follow_a_single_first_pod() -> None:
 def test_batch_prefers_primaries_on_different_nodes_and_then_zones() -> None:
     rollout = simulate_rollout(spec_of(5, 1), parallel=3)
     for shard, (node, zone) in enumerate([("n1", "a"), ("n1", "a"), ("n2", "a"), ("n3", "b"), ("n3", "b")]):
-        rollout.pods[Member(shard, 0)] = RolloutPod(Member(shard, 0), outdated=True, node=node, zone=zone)
+        rollout.pods[Member(shard, 0)] = pod_of(Member(shard, 0), outdated=True, node=node, zone=zone)
     assert next_step(rollout, s0_1={"outdated": False}) == Replace((S31, S21))
 
 
@@ -139,18 +138,18 @@ def test_batch_keeps_the_replica_of_a_primary_that_is_not_serving() -> None:
 def test_stopped_outdated_pods_are_replaced_first_and_together() -> None:
     rollout = simulate_rollout(spec_of(3, 1))
     view = absent(rollout.world.view(), S01, S10)
-    stopped = {"running": False}
+    stopped = {"server_running": False}
     assert next_step(rollout, view, s0_1=stopped, s1_0=stopped) == Replace((S01, S10), not_running=True)
 
 
 def test_updated_pod_that_is_not_running_blocks_rollout() -> None:
     rollout = simulate_rollout(spec_of(3, 1))
-    step = next_step(rollout, absent(rollout.world.view(), S01), s0_1={"running": False, "outdated": False})
+    step = next_step(rollout, absent(rollout.world.view(), S01), s0_1={"server_running": False, "outdated": False})
     assert isinstance(step, Await)
     assert "s0-1" in step.reason
 
 
-@pytest.mark.parametrize("fields", [{"terminating": True}, {"exists": False}])
+@pytest.mark.parametrize("fields", [{"terminating": True}, {"phase": "Absent"}])
 def test_terminating_or_missing_pod_is_awaited(fields: dict[str, bool]) -> None:
     rollout = simulate_rollout(spec_of(3, 1))
     assert isinstance(next_step(rollout, absent(rollout.world.view(), S21), s2_1=fields), Await)
@@ -172,7 +171,7 @@ def test_unreachable_replicas_respect_parallel_limit() -> None:
     assert next_step(rollout, view) == Replace((s12,))
     rollout.options = RolloutOptions(parallel_shards=2)
     assert next_step(rollout, view) == Replace((s12,)), "no Pod has started with the new template yet"
-    rollout.pods[S01] = RolloutPod(S01)
+    rollout.pods[S01] = pod_of(S01)
     assert next_step(rollout, view) == Replace((s12, s22))
     terminating = {"terminating": True}
     assert isinstance(next_step(rollout, view, s1_2=terminating, s2_2=terminating), Await), (
@@ -200,7 +199,7 @@ def test_departing_shards_are_drained_first_and_not_replaced() -> None:
     before = spec_of(6, 1)
     world = formed(before)
     world.change_spec(replace(spec_of(3, 1), layout=planned_layout(3, before.layout)))
-    pods = {member: RolloutPod(member, outdated=True) for member in world.spec.members}
+    pods = {member: pod_of(member, outdated=True) for member in world.spec.members}
     waited: set[int] = set()
     while isinstance(next_plan := plan(world.spec, world.view()), Steps):
         step = plan_rollout(ObservedCluster(world.spec, world.view()), pods, RolloutOptions())
@@ -267,7 +266,7 @@ def test_upgrade_of_replica_can_be_reverted_unless_persistent(
 
 def test_restart_warning_lists_only_copies_first() -> None:
     rollout = simulate_rollout(spec_of(3, 1))
-    pods = {**rollout.pods, S11: replace(rollout.pods[S11], outdated=False, running=False)}
+    pods = {**rollout.pods, S11: replace(rollout.pods[S11], outdated=False, server_running=False)}
     output = restart_warning(ObservedCluster(rollout.spec, absent(rollout.world.view(), S11)), pods)
     assert "s1-0 (only reachable copy), s0-0 (primary), s2-0 (primary), s0-1, s2-1" in output
     assert restart_warning(ObservedCluster(rollout.spec, rollout.world.view()), rollout.pods) == "", (
@@ -277,18 +276,18 @@ def test_restart_warning_lists_only_copies_first() -> None:
 
 def test_preview_lists_pods_and_switchovers_in_order() -> None:
     rollout = simulate_rollout(spec_of(3, 2))
-    pods = {**rollout.pods, Member(2, 1): replace(rollout.pods[Member(2, 1)], running=False)}
+    pods = {**rollout.pods, Member(2, 1): replace(rollout.pods[Member(2, 1)], server_running=False)}
     assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), pods) == (
         "replace Pods that are not running: s2-1",
         "replace Pods of shard 2: s2-2, then switch over from s2-0 to s2-1, then s2-0",
         "replace Pods of shard 0: s0-2, then s0-1, then switch over from s0-0 to s0-1, then s0-0",
         "replace Pods of shard 1: s1-2, then s1-1, then switch over from s1-0 to s1-1, then s1-0",
     )
-    begun = {**rollout.pods, Member(2, 2): RolloutPod(Member(2, 2))}
+    begun = {**rollout.pods, Member(2, 2): pod_of(Member(2, 2))}
     assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), begun)[0].startswith(
         "replace Pods of shard 2: s2-1, then switch over"
     )
-    current = {m: RolloutPod(m) for m in rollout.spec.members}
+    current = {m: pod_of(m) for m in rollout.spec.members}
     assert preview_rollout(ObservedCluster(rollout.spec, rollout.world.view()), current) == ()
     placed = replace(rollout.spec, primaries={0: 0, 1: 2})
     assert preview_rollout(ObservedCluster(placed, rollout.world.view()), current) == ("switch over from s1-0 to s1-2",)
@@ -297,7 +296,7 @@ def test_preview_lists_pods_and_switchovers_in_order() -> None:
 def test_preview_includes_switchovers_to_pinned_primaries() -> None:
     rollout = simulate_rollout(spec_of(3, 1))
     placed = replace(rollout.spec, primaries={0: 0, 1: 1, 2: 1})
-    pods = {**rollout.pods, S20: RolloutPod(S20)}
+    pods = {**rollout.pods, S20: pod_of(S20)}
     assert preview_rollout(ObservedCluster(placed, rollout.world.view()), pods) == (
         "replace Pods of shard 2: s2-1",
         "replace Pods of shard 0: s0-1, then switch over from s0-0 to s0-1, then s0-0, then switch back to s0-0",
@@ -339,7 +338,7 @@ def rollouts(draw: st.DrawFn) -> Rollout:
             rollout.take(SwitchPrimaries({shard: ordinal}))
     rollout.moved.clear()
     for member in rollout.spec.members:
-        rollout.pods[member] = RolloutPod(member, outdated=draw(st.booleans()))
+        rollout.pods[member] = pod_of(member, outdated=draw(st.booleans()))
     return rollout
 
 
@@ -369,7 +368,7 @@ def test_rollout_finishes_despite_faults_between_steps(rollout: Rollout, data: s
         # A failover election needs at least three primaries with slots.
         if fault == "lost" and rollout.spec.replicas and (voters >= 3 or not rollout.world.at(member).slots):
             rollout.world.recreate(member)
-            rollout.pods[member] = RolloutPod(member)
+            rollout.pods[member] = pod_of(member)
             rollout.world.settle()
             rollout.reconcile()
         elif (
@@ -392,9 +391,11 @@ def test_serving_primary_is_never_replaced(rollout: Rollout, data: st.DataObject
         fault = data.draw(st.sampled_from(["", "", "", "absent", "unreachable", "stopped", "terminating", "unlinked"]))
         if fault in ("absent", "stopped", "terminating"):
             view = absent(view, member)
-            fields = {"absent": {"exists": False}, "stopped": {"running": False}, "terminating": {"terminating": True}}[
-                fault
-            ]
+            fields = {
+                "absent": {"phase": "Absent"},
+                "stopped": {"server_running": False},
+                "terminating": {"terminating": True},
+            }[fault]
             rollout.pods[member] = replace(rollout.pods[member], **fields)
         elif fault == "unreachable":
             view = unreachable(view, member)
@@ -406,7 +407,7 @@ def test_serving_primary_is_never_replaced(rollout: Rollout, data: st.DataObject
             pod, node = rollout.pods[member], view.nodes.get(member)
             assert pod.outdated
             assert pod.exists
-            if pod.running and rollout.spec.replicas:
+            if pod.server_running and rollout.spec.replicas:
                 assert node is None or not node.slots, "a replaced Pod must not own slots"
                 owners = [m for m, other in view.nodes.items() if m.shard == member.shard and other.slots]
                 assert owners or not rollout.spec.layout[member.shard], "another member must serve the shard's slots"

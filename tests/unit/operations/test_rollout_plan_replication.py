@@ -11,12 +11,14 @@ from hypothesis import strategies as st
 from tests.budget import examples
 from tests.unit.dataplane.replication.test_plan_rules import change, formed, unreachable
 from tests.unit.dataplane.replication.world import World
+from tests.unit.operations.rollout_world import pod_of
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Switchover
 from valkeyctl.dataplane.view import Role
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.rollout.model import (
     Await,
     Finished,
@@ -24,7 +26,6 @@ from valkeyctl.operations.rollout.model import (
     Refuse,
     Replace,
     RolloutOptions,
-    RolloutPod,
     RolloutStep,
     SwitchPrimaries,
 )
@@ -35,11 +36,11 @@ SPEC = ReplicationSpec("t", 2, formed=True)
 A, B, C = SPEC.members
 
 
-def pods(*outdated: Member, spec: ReplicationSpec = SPEC) -> dict[Member, RolloutPod]:
-    return {member: RolloutPod(member, outdated=member in outdated) for member in spec.members}
+def pods(*outdated: Member, spec: ReplicationSpec = SPEC) -> dict[Member, PodState]:
+    return {member: pod_of(member, outdated=member in outdated) for member in spec.members}
 
 
-def next_step(view: ReplicationView, states: dict[Member, RolloutPod], spec: ReplicationSpec = SPEC) -> RolloutStep:
+def next_step(view: ReplicationView, states: dict[Member, PodState], spec: ReplicationSpec = SPEC) -> RolloutStep:
     return plan_rollout(ObservedGroup(spec, view), states, RolloutOptions(version=(9, 1)))
 
 
@@ -68,9 +69,9 @@ def test_target_disk_problem_counts_only_if_primary_is_healthy() -> None:
 
 
 @pytest.mark.parametrize(
-    "state", [RolloutPod(B, exists=False), RolloutPod(B, terminating=True), RolloutPod(B, running=False)], ids=str
+    "state", [pod_of(B, phase="Absent"), pod_of(B, terminating=True), pod_of(B, server_running=False)], ids=str
 )
-def test_rollout_waits_while_another_pod_is_unavailable(state: RolloutPod) -> None:
+def test_rollout_waits_while_another_pod_is_unavailable(state: PodState) -> None:
     assert isinstance(next_step(formed().view(), pods(A, C) | {B: state}), Await)
 
 
@@ -101,7 +102,7 @@ class Rollout:
 
     spec: ReplicationSpec
     world: World
-    pods: dict[Member, RolloutPod]
+    pods: dict[Member, PodState]
     replaced: list[Member] = field(default_factory=list[Member])
 
     def reconcile(self) -> None:
@@ -121,7 +122,7 @@ class Rollout:
             (member,) = step.members
             assert self.world.current[member].role is Role.REPLICA, "a primary is replaced before its switchover"
             self.replaced.append(member)
-            self.pods[member] = RolloutPod(member)
+            self.pods[member] = pod_of(member)
             self.world.remove(member)
             self.world.recreate(member, Role.REPLICA)
         elif isinstance(step, SwitchPrimaries):
@@ -149,7 +150,7 @@ def test_rollout_replaces_each_pod_once_without_data_loss(
         target = Member(0, first)
         world.apply(Switchover(A, target, world.address(target)))
         world.settle()
-    rollout = Rollout(spec, world, {member: RolloutPod(member, outdated=True) for member in spec.members})
+    rollout = Rollout(spec, world, {member: pod_of(member, outdated=True) for member in spec.members})
     rollout.reconcile()
     for number in range(40):
         if number == stop:

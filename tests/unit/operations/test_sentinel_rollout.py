@@ -9,13 +9,15 @@ import pytest
 from tests.passwords import secret_object
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import pod
+from tests.unit.operations.rollout_world import pod_of
 from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.errors import ConnectFailedError
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.sentinel.model import sentinel
 from valkeyctl.kube.api.client import connect
+from valkeyctl.kube.pods.state import PodState
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
-from valkeyctl.operations.rollout.model import Await, Finished, Replace, RolloutPod
+from valkeyctl.operations.rollout.model import Await, Finished, Replace
 from valkeyctl.operations.rollout.sentinel_plan import (
     Monitored,
     PrimaryStatus,
@@ -35,8 +37,8 @@ def names(quorum_errors: dict[str, str], voters: int = 3) -> Monitored:
 HEALTHY = names({"a.orders": "", "b.carts": ""})
 
 
-def pods(*outdated: Member, **more: RolloutPod) -> dict[Member, RolloutPod]:
-    found: dict[Member, RolloutPod] = {one: RolloutPod(one, outdated=one in outdated) for one in THREE}
+def pods(*outdated: Member, **more: PodState) -> dict[Member, PodState]:
+    found: dict[Member, PodState] = {one: pod_of(one, outdated=one in outdated) for one in THREE}
     return {**found, **{state.member: state for state in more.values()}}
 
 
@@ -65,16 +67,16 @@ def reports(**overrides: Monitored | None) -> dict[Member, Monitored]:
         ),
         # The report of the Sentinel that is about to be replaced is ignored.
         (pods(S0), reports(s0={}), Replace((S0,))),
-        (pods(s1=RolloutPod(S1, outdated=True, running=False)), reports(s1=None), Replace((S1,), not_running=True)),
+        (pods(s1=pod_of(S1, outdated=True, server_running=False)), reports(s1=None), Replace((S1,), not_running=True)),
         (
-            pods(S0, s2=RolloutPod(S2, outdated=True, terminating=True)),
+            pods(S0, s2=pod_of(S2, outdated=True, terminating=True)),
             reports(s2=None),
             Await("waiting for sentinel-2 to respond"),
         ),
     ],
 )
 def test_next_step_follows_pod_states_and_sentinel_reports(
-    states: dict[Member, RolloutPod], reported: dict[Member, Monitored], expected: SentinelStep
+    states: dict[Member, PodState], reported: dict[Member, Monitored], expected: SentinelStep
 ) -> None:
     assert plan_sentinel_rollout(THREE, states, reported) == expected
 
@@ -86,14 +88,14 @@ def test_sentinels_that_monitor_nothing_are_replaced() -> None:
 def test_added_sentinels_need_not_monitor_primary_yet() -> None:
     """`PrimaryAssignment` configures added Sentinels after the rollout, so the rollout cannot wait for that."""
     five = (*THREE, sentinel(3), sentinel(4))
-    states = {one: RolloutPod(one, outdated=one in THREE) for one in five}
+    states = {one: pod_of(one, outdated=one in THREE) for one in five}
     reported = {**reports(), sentinel(3): {}, sentinel(4): {}}
     assert plan_sentinel_rollout(five, states, reported) == Replace((S2,))
     assert not unhealthy_names(reported)
     # A replaced Sentinel has lost its configuration, and the quorum needs it.
     reported[S2] = {}
     waits = Await("waiting for sentinel-2 to monitor a.orders again")
-    assert plan_sentinel_rollout(five, {**states, S2: RolloutPod(S2)}, reported) == waits
+    assert plan_sentinel_rollout(five, {**states, S2: pod_of(S2)}, reported) == waits
 
 
 def test_removed_sentinels_that_are_still_counted_do_not_block() -> None:
@@ -116,13 +118,13 @@ def test_unmonitored_name_blocks_rollout_until_ignored() -> None:
 
 def test_single_sentinel_is_replaced_without_waiting() -> None:
     one = (S0,)
-    assert plan_sentinel_rollout(one, {S0: RolloutPod(S0, outdated=True)}, {S0: HEALTHY}) == Replace((S0,))
+    assert plan_sentinel_rollout(one, {S0: pod_of(S0, outdated=True)}, {S0: HEALTHY}) == Replace((S0,))
 
 
 def test_sentinel_with_old_password_is_replaced_unconditionally() -> None:
     assert plan_sentinel_rollout(THREE, pods(), {}, THREE) == Replace((S2,))
-    assert plan_sentinel_rollout(THREE, pods(s2=RolloutPod(S2, terminating=True)), {}, (S1, S2)) == Replace((S1,))
-    assert plan_sentinel_rollout(THREE, pods(s2=RolloutPod(S2, terminating=True)), reports(s2=None), (S2,)) == Await(
+    assert plan_sentinel_rollout(THREE, pods(s2=pod_of(S2, terminating=True)), {}, (S1, S2)) == Replace((S1,))
+    assert plan_sentinel_rollout(THREE, pods(s2=pod_of(S2, terminating=True)), reports(s2=None), (S2,)) == Await(
         "waiting for sentinel-2 to respond"
     )
 

@@ -11,14 +11,14 @@ from tests.budget import examples
 from tests.unit.dataplane.cluster.test_properties import random_subset
 from tests.unit.dataplane.cluster.views import change_all
 from tests.unit.dataplane.cluster.world import PHASES
-from tests.unit.operations.rollout_world import Rollout, simulate_rollout, spec_of
+from tests.unit.operations.rollout_world import Rollout, pod_of, simulate_rollout, spec_of
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.operations.rollout.model import Finished, RolloutPod
+from valkeyctl.operations.rollout.model import Finished
 from valkeyctl.operations.rollout.plan import migration_waits_for_rollout
 
 OLD, NEW = "8.1.8", "9.1.2"
@@ -81,7 +81,7 @@ def test_migration_is_not_deferred_without_minor_version_change() -> None:
 def test_preview_predicts_deferred_migration() -> None:
     rollout = old_cluster(3)
     four, view = spec_from(rollout, 4), rollout.world.view()
-    pods = {m: RolloutPod(m, exists=m.shard < 3, outdated=m.shard < 3) for m in four.members}
+    pods = {m: pod_of(m, phase="Running" if m.shard < 3 else "Absent", outdated=m.shard < 3) for m in four.members}
     assert migration_waits_for_rollout(four, view, pods, NEW)
     assert not migration_waits_for_rollout(four, view, pods, "8.1.9"), "same minor version"
     assert not migration_waits_for_rollout(four, view, pods, ""), "unknown version"

@@ -175,6 +175,16 @@ class PodState:
     volume_change: VolumeChange | None = None
 
     @property
+    def exists(self) -> bool:
+        """Whether the member has a Pod."""
+        return self.phase != "Absent"
+
+    @property
+    def needs_replacement(self) -> bool:
+        """Whether the Pod's template or its volume differs from the spec."""
+        return self.outdated or self.volume_change is not None
+
+    @property
     def stuck(self) -> bool:
         """Whether the Pod has a problem that waiting does not resolve."""
         return self.reason in STUCK_REASONS

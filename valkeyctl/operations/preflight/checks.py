@@ -12,6 +12,7 @@ from typing import Any
 
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
+from valkeyctl.dataplane.view import ObservedServer
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiError, ApiNotFoundError, KubeError, SecretMissingError
 from valkeyctl.kube.api.objects import Object, terminating
@@ -34,7 +35,7 @@ from valkeyctl.operations.preflight.immutable import refuse_fewer_shards, refuse
 from valkeyctl.operations.preflight.storage import refuse_without_last_primaries
 from valkeyctl.operations.release import check_release
 from valkeyctl.operations.rollout.interim import has_temporary_replica
-from valkeyctl.operations.rollout.plan import VersionedServer, nodes_blocking_downgrade
+from valkeyctl.operations.rollout.plan import nodes_blocking_downgrade
 from valkeyctl.operations.teardown import read_retained_state
 from valkeyctl.operations.topology.source.reports import current_source
 from valkeyctl.operations.topology.source.rules import not_new_error
@@ -156,7 +157,7 @@ def refuse_downgrade(change: Change) -> None:
     known = [v for v in status.server_version.split(", ") if (minor_version_tuple(v) or desired) > desired]
     if not known and (minor_version_tuple(change.old.version) or desired) <= desired:
         return
-    servers: Collection[VersionedServer] = ()
+    servers: Collection[ObservedServer] = ()
     with suppress(ValkeyctlError):
         cluster = find_instance(new)
         servers = cluster.servers(new.shards) if cluster else ()

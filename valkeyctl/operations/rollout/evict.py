@@ -165,7 +165,7 @@ class PodReplacer:
     @property
     def outdated(self) -> list[PodState]:
         """Return the Pods last seen with an old template or volume, or crash-looping on an old configuration."""
-        return [pod for pod in self.pods if pod.outdated or pod.volume_change]
+        return [pod for pod in self.pods if pod.needs_replacement]
 
     @property
     def progress_prefix(self) -> str:
@@ -188,7 +188,7 @@ class PodReplacer:
         self._refreshed_at = time.monotonic()
         self._total = max(self._total, len(self.outdated))
         if any(pod.workload_kind is WorkloadKind.DEPLOYMENT for pod in self.pods):
-            without_pod = {pod.pod for pod in self.pods if pod.phase == "Absent"}
+            without_pod = {pod.pod for pod in self.pods if not pod.exists}
             self._resumed = sync_paused(self.api, self.ref.namespace, self.discovery.workloads(), without_pod)
 
     def pending_dns(self, targets: Collection[Member]) -> str:

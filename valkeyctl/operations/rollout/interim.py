@@ -41,7 +41,7 @@ def interim_spec(
     if any(pod.volume_change is VolumeChange.ADD for pod in states):
         interim = replace(interim, persistent=False)
     # The revision is compared directly, because the controller may not have observed the new template yet.
-    outdated = [pod for pod in states if pod.revision != pod.template_revision or pod.outdated or pod.volume_change]
+    outdated = [pod for pod in states if pod.revision != pod.template_revision or pod.needs_replacement]
     if has_temporary_replica(status):
         # The temporary replica may be the primary, so it stays until the member that remains can take over.
         needs_replica = bool(outdated) or not all(pod.ready for pod in states)

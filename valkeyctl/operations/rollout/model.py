@@ -19,9 +19,8 @@ from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import plan as plan_group
 from valkeyctl.dataplane.replication.state import ReplicationState
-from valkeyctl.dataplane.view import NodeView, View
+from valkeyctl.dataplane.view import NodeView, ObservedServer, View
 from valkeyctl.kube.pods.state import PodState, VolumeChange
-from valkeyctl.kube.pods.workloads import ChangedImage
 
 POLL_S = 0.1
 
@@ -86,78 +85,29 @@ def default_parallel_shards(shards: int) -> int:
     return max(1, shards // 4)
 
 
-@dataclass(frozen=True)
-class RolloutPod:
-    """A member's Pod, as the planner sees it.
-
-    Attributes:
-        outdated: Its template or its volume differs from the spec.
-        running: The server process runs, even if it is hung.
-        keeps_template: The Pod would be recreated from its old template, as under a paused Deployment.
-        node: Its Kubernetes node, in `zone`.
-        only_volume_outdated: Its template is current, so a restart with the same volume would not help it.
-        awaits_lower_pod: It cannot get a volume yet, because a Pod with a lower ordinal has none (ADR 32).
-    """
-
-    member: Member
-    exists: bool = True
-    outdated: bool = False
-    running: bool = True
-    terminating: bool = False
-    changed_images: tuple[ChangedImage, ...] = ()
-    keeps_template: bool = False
-    node: str = ""
-    zone: str = ""
-    volume_change: VolumeChange | None = None
-    only_volume_outdated: bool = False
-    awaits_lower_pod: bool = False
-
-    @property
-    def replaceable(self) -> bool:
-        """Return whether the Pod is outdated, a new one would be less so, and its replacement has not started."""
-        is_futile = self.only_volume_outdated and self.awaits_lower_pod
-        return self.outdated and self.exists and not self.terminating and not is_futile
-
-
-Pods = Mapping[Member, RolloutPod]
+Pods = Mapping[Member, PodState]
 
 
 def rollout_pods(pods: Sequence[PodState], *, revision: str = "") -> Pods:
-    """Return the planner's input for each Pod. A `revision` evaluates them against a template not yet applied."""
-    lowest_to_add = {
-        pod.member.shard: pod.member
-        for pod in sorted(pods, key=lambda pod: pod.member, reverse=True)
-        if pod.volume_change is VolumeChange.ADD
-    }
-    old_template = {pod.member for pod in pods if _is_outdated(pod, revision or pod.template_revision)}
-    return {
-        pod.member: RolloutPod(
-            pod.member,
-            exists=pod.phase != "Absent",
-            outdated=pod.member in old_template or pod.volume_change is not None,
-            running=pod.server_running,
-            terminating=pod.terminating,
-            changed_images=pod.changed_images,
-            keeps_template=bool(pod.held_by),
-            node=pod.node,
-            zone=pod.zone,
-            volume_change=pod.volume_change,
-            only_volume_outdated=pod.volume_change is not None and pod.member not in old_template,
-            awaits_lower_pod=pod.volume_change is VolumeChange.ADD and pod.member != lowest_to_add[pod.member.shard],
-        )
-        for pod in pods
-    }
+    """Return the Pods by member. A `revision` evaluates them against a template not yet applied.
 
-
-def _is_outdated(pod: PodState, revision: str) -> bool:
-    """Return whether a Pod is outdated relative to `revision`.
-
-    If the workload still has another template, compare the Pod's own revision. It can already match, for example
+    If the workload still has another template, the Pod's own revision is compared. It can already match, for example
     when a partial rollout is reverted.
     """
-    if pod.phase == "Absent" or revision == pod.template_revision:
-        return pod.outdated
-    return pod.revision != revision
+    pending = [pod for pod in pods if pod.exists and revision not in ("", pod.template_revision)]
+    return {pod.member: pod for pod in (*pods, *(replace(pod, outdated=pod.revision != revision) for pod in pending))}
+
+
+def awaits_lower_pod(pod: PodState, pods: Pods) -> bool:
+    """Return whether the Pod cannot get a volume yet, because a Pod with a lower ordinal has none (ADR 32)."""
+    lower = (other for member, other in pods.items() if member.shard == pod.member.shard and member < pod.member)
+    return pod.volume_change is VolumeChange.ADD and any(other.volume_change is VolumeChange.ADD for other in lower)
+
+
+def is_replaceable(pod: PodState, pods: Pods) -> bool:
+    """Return whether the Pod is outdated, a new one would be less so, and its replacement has not started."""
+    would_help = pod.outdated or (pod.volume_change is not None and not awaits_lower_pod(pod, pods))
+    return would_help and pod.exists and not pod.terminating
 
 
 @dataclass(frozen=True)
@@ -172,7 +122,7 @@ class ObservedShard:
     """
 
     index: int
-    servers: Mapping[Member, NodeView | ServerView]
+    servers: Mapping[Member, ObservedServer]
     primary: Member | None
     desired_primary: int | None
     takes_no_writes: bool = False

@@ -13,14 +13,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.info import DiskProblem, minor_version, minor_version_tuple
 from valkeyctl.dataplane.model import Member, Spec, pluralize
-from valkeyctl.dataplane.replication.model import ServerView
-from valkeyctl.dataplane.view import NodeView, Role, View
-from valkeyctl.kube.pods.state import VolumeChange
+from valkeyctl.dataplane.view import ObservedServer, Role, View
+from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.operations.rollout.model import (
     Await,
     Finished,
@@ -30,9 +29,10 @@ from valkeyctl.operations.rollout.model import (
     Refuse,
     Replace,
     RolloutOptions,
-    RolloutPod,
     RolloutStep,
     SwitchPrimaries,
+    awaits_lower_pod,
+    is_replaceable,
 )
 
 
@@ -50,12 +50,12 @@ def plan_rollout(instance: ObservedInstance, pods: Pods, options: RolloutOptions
     """
     if stopped := outdated_and_stopped(pods):
         return Replace(stopped, not_running=True)
-    outdated = [member for member, pod in pods.items() if pod.outdated]
+    outdated = [member for member, pod in pods.items() if pod.needs_replacement]
     if not outdated:
         return Finished()
     pending = instance.pending_work()
     missing = [member for member in instance.spec.members if member not in pods or not pods[member].exists]
-    stopping = [member for member, pod in pods.items() if pod.terminating or not pod.running]
+    stopping = [member for member, pod in pods.items() if pod.terminating or not pod.server_running]
     # A broken template must cost only one Pod, so batches begin once a Pod works with the new template.
     batch_size = options.parallel_shards if _has_updated_pod(pods) else 1
     queue = _in_rollout_order(instance, outdated)
@@ -64,7 +64,8 @@ def plan_rollout(instance: ObservedInstance, pods: Pods, options: RolloutOptions
         if replaceable := _replaceable_unhealthy(instance, pods, unhealthy, batch_size):
             is_alone = refusal or any(pod.volume_change for pod in pods.values())
             return Replace(replaceable if is_alone else _with_rest_of_batch(instance, replaceable, queue, batch_size))
-        return Await(pending.description or _describe_pod_wait(missing))
+        reason = f"Pods are missing: {', '.join(map(str, missing))}" if missing else "Pods are being replaced"
+        return Await(pending.description or reason)
     batch = _next_batch(instance, pods, queue, batch_size)
     return refusal or _await_new_volumes(pods, batch) or _next_step(instance, pods, batch)
 
@@ -76,13 +77,13 @@ def plan_meanwhile(instance: ObservedInstance, pods: Pods, options: RolloutOptio
     """
     if any(pod.volume_change for pod in pods.values()):
         return None
-    queue = _in_rollout_order(instance, [member for member, pod in pods.items() if pod.outdated])
+    queue = _in_rollout_order(instance, [member for member, pod in pods.items() if pod.needs_replacement])
     later = [entry for entry in queue if _next_replicas([entry])]
     return Replace(_next_replicas(_next_batch(instance, pods, later, options.parallel_shards))) if later else None
 
 
 def _has_updated_pod(pods: Pods) -> bool:
-    return any(pod.exists and not pod.outdated for pod in pods.values())
+    return any(pod.exists and not pod.needs_replacement for pod in pods.values())
 
 
 def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
@@ -95,9 +96,9 @@ def outdated_and_stopped(pods: Pods) -> tuple[Member, ...]:
     return tuple(
         member
         for member, pod in pods.items()
-        if pod.replaceable
-        and not pod.running
-        and (not pod.only_volume_outdated or pod.volume_change is VolumeChange.REPLACE_UNBOUND)
+        if is_replaceable(pod, pods)
+        and not pod.server_running
+        and (pod.outdated or pod.volume_change is VolumeChange.REPLACE_UNBOUND)
     )
 
 
@@ -119,7 +120,7 @@ def _next_step(instance: ObservedInstance, pods: Pods, batch: Sequence[_Outdated
     first, members = batch[0]
     if instance.spec.replicas == 0 and not first.takes_no_writes and first.primary in (None, members[0]):
         return _replace_only_member(instance, first.servers[members[0]], pods[members[0]])
-    due = (_OutdatedShard(shard, [m for m in members if not pods[m].awaits_lower_pod]) for shard, members in batch)
+    due = (_OutdatedShard(shard, [m for m in old if not awaits_lower_pod(pods[m], pods)]) for shard, old in batch)
     if replicas := _next_replicas(due):
         return Replace(replicas)
     primaries = {
@@ -213,7 +214,7 @@ def _replaceable_unhealthy(
     if instance.has_lost_slots:
         return ()
     for member in unhealthy:
-        if member not in pods or not pods[member].replaceable:
+        if member not in pods or not is_replaceable(pods[member], pods):
             return ()  # Includes members being removed, which are not part of the rollout.
         shard = instance.shards[member.shard]
         if not (shard.takes_no_writes if shard.primary is None else shard.primary not in unhealthy):
@@ -223,7 +224,7 @@ def _replaceable_unhealthy(
     return tuple(highest_by_shard[index] for index in sorted(highest_by_shard)[:max_shards])
 
 
-def _replace_only_member(instance: ObservedInstance, server: NodeView | ServerView, pod: RolloutPod) -> RolloutStep:
+def _replace_only_member(instance: ObservedInstance, server: ObservedServer, pod: PodState) -> RolloutStep:
     """Plan the replacement of a shard's only member. The shard is unavailable while it restarts."""
     member = server.member
     if instance.spec.persistent and pod.volume_change is None:
@@ -237,21 +238,11 @@ def _replace_only_member(instance: ObservedInstance, server: NodeView | ServerVi
     )
 
 
-def _describe_pod_wait(missing: Sequence[Member]) -> str:
-    return f"Pods are missing: {', '.join(map(str, missing))}" if missing else "Pods are being replaced"
-
-
-VersionedServer = NodeView | ServerView
-
-
-NodeT = TypeVar("NodeT", bound=VersionedServer)
-
-
 def nodes_blocking_downgrade(
     persistent: bool,  # noqa: FBT001
-    nodes: Iterable[NodeT],
+    nodes: Iterable[ObservedServer],
     desired: tuple[int, int] | None,
-) -> list[NodeT]:
+) -> list[ObservedServer]:
     """Return the nodes whose data a server of the `desired` (major, minor) version could not read.
 
     These are the primaries that run a newer version, because replicas synchronize from them. With persistence, newer
@@ -287,7 +278,7 @@ def migration_waits_for_rollout(spec: Spec, view: View, pods: Pods, version: str
 
     New shards start with the desired `version` ("" if unknown), and receive no slots before they run.
     """
-    if not any(pod.outdated for pod in pods.values()):
+    if not any(pod.needs_replacement for pod in pods.values()):
         return False
     if defer_migration_until_upgraded(spec, view, outdated=True).keep_slots:
         return True
@@ -307,9 +298,9 @@ def preview_rollout(
     `adds_replica` is whether a shard's only member gets a temporary replica.
     """
     lines = describe_image_drift(pods)
-    if stopped := sorted(member for member, pod in pods.items() if pod.outdated and not pod.running):
+    if stopped := sorted(member for member, pod in pods.items() if pod.needs_replacement and not pod.server_running):
         lines.append(f"replace Pods that are not running: {', '.join(map(str, stopped))}")
-    outdated = {member for member, pod in pods.items() if pod.outdated and pod.running}
+    outdated = {member for member, pod in pods.items() if pod.needs_replacement and pod.server_running}
     queue = _in_rollout_order(instance, outdated)
     if instance.spec.replicas and (batch_size := min(parallel_shards, len(queue))) > 1:
         first = "" if _has_updated_pod(pods) else ", after a single Pod has started with the new template"
@@ -341,7 +332,7 @@ def describe_switchover(primary: Member, target: Member | None) -> str:
 
 
 def _describe_only_member(
-    instance: ObservedInstance, shard: ObservedShard, pod: RolloutPod, *, adds_replica: bool
+    instance: ObservedInstance, shard: ObservedShard, pod: PodState, *, adds_replica: bool
 ) -> Iterator[str]:
     member = pod.member
     if adds_replica:
@@ -374,8 +365,10 @@ def restart_warning(instance: ObservedInstance, pods: Pods) -> str:
     This applies when a Pod with the latest template cannot start. Members that are the only reachable copy of their
     shard are listed first, then primaries.
     """
-    new_pods_fail = any(pod.exists and not pod.outdated and not pod.running for pod in pods.values())
-    outdated = [member for member, pod in pods.items() if pod.replaceable and pod.running and not pod.keeps_template]
+    new_pods_fail = any(pod.exists and not pod.needs_replacement and not pod.server_running for pod in pods.values())
+    # A paused Deployment would recreate its Pod from the old template.
+    at_risk = (pod for pod in pods.values() if pod.server_running and not pod.held_by)
+    outdated = [pod.member for pod in at_risk if is_replaceable(pod, pods)]
     if not new_pods_fail or not outdated:
         return ""
     only_copies = [member for member in outdated if instance.shards[member.shard].servers.keys() <= {member}]

@@ -10,11 +10,12 @@ from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.client import Client
-from valkeyctl.dataplane.model import Member, describe_endpoint
+from valkeyctl.dataplane.connection.client import Client, raise_errors
+from valkeyctl.dataplane.connection.pool import parsing_replies
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import Sentinel, majority
-from valkeyctl.operations.rollout.model import Await, Finished, Pods, Replace
+from valkeyctl.operations.rollout.model import Await, Finished, Pods, Replace, awaits_lower_pod, is_replaceable
 from valkeyctl.operations.rollout.plan import outdated_and_stopped
 
 
@@ -45,13 +46,9 @@ Monitored = Mapping[str, PrimaryStatus]
 
 def query_monitored(session: Client) -> Monitored:
     """Run `SENTINEL MASTERS`, and `SENTINEL CKQUORUM` for each name."""
-    names_reply = session.execute([observe.INFO_SENTINEL])[0]
-    if isinstance(names_reply, errors.ValkeyctlError):
-        raise names_reply
-    try:
+    (names_reply,) = raise_errors(session.execute([observe.INFO_SENTINEL]))
+    with parsing_replies(session, "the server is not a Sentinel"):
         monitored = observe.parse_monitored_names(names_reply)
-    except (ValueError, LookupError) as e:
-        raise errors.InvalidReplyError("the server is not a Sentinel", where=describe_endpoint(session.endpoint)) from e
     replies = session.execute([observe.ckquorum_command(name) for name in monitored]) if monitored else []
     return {
         name: PrimaryStatus(voters, not is_up, reply.problem if isinstance(reply, errors.ReplyError) else "")
@@ -73,18 +70,18 @@ def plan_sentinel_rollout(
 
     Args:
         desired: The desired Sentinels.
-        pods: The existing Pods of the desired Sentinels.
+        pods: The Pods of the desired Sentinels.
         reports: The primaries that each reachable Sentinel monitors.
         stale_password: The Sentinels that reject the Secret's current password, and need a restart to read it.
         ignored_names: The names whose problems no longer delay the rollout.
     """
     if stopped := outdated_and_stopped(pods):
         return Replace(stopped, not_running=True)
-    if stale := [member for member in stale_password if member in pods and not pods[member].terminating]:
+    if stale := [m for m, pod in pods.items() if m in stale_password and pod.exists and not pod.terminating]:
         # These cannot be queried for the quorum. Replace them one by one, as their PodDisruptionBudget allows.
         return Replace((max(stale),))
     unreachable = [member for member in desired if member not in reports]
-    due = (member for member, pod in pods.items() if pod.replaceable and not pod.awaits_lower_pod)
+    due = (member for member, pod in pods.items() if is_replaceable(pod, pods) and not awaits_lower_pod(pod, pods))
     outdated = sorted(due, reverse=True)
     if not outdated:
         if unreachable:

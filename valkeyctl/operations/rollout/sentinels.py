@@ -40,7 +40,7 @@ from valkeyctl.operations.pods.watch import PodStartDeadline, SidecarWatch, has_
 from valkeyctl.operations.props import InstanceRef, Props, instance_ref_of
 from valkeyctl.operations.rollout.canary import Canary
 from valkeyctl.operations.rollout.evict import Evictor, describe_replacement, is_refused_by
-from valkeyctl.operations.rollout.model import Await, Finished, Pods, Replace, rollout_pods
+from valkeyctl.operations.rollout.model import Await, Finished, Replace, awaits_lower_pod, rollout_pods
 from valkeyctl.operations.rollout.plan import describe_image_drift
 from valkeyctl.operations.rollout.sentinel_plan import (
     Monitored,
@@ -171,8 +171,8 @@ def preview_sentinel_rollout(props: Props) -> list[str]:
         ]
         lines += sentinels.volumes.preview(pods)
         planned = rollout_pods(pods, revision=str(props.get("workload_revision") or ""))
-        if outdated := [member for member, pod in planned.items() if pod.outdated]:
-            order = _describe_order(outdated, ascending=any(pod.awaits_lower_pod for pod in planned.values()))
+        if outdated := [member for member, pod in planned.items() if pod.needs_replacement]:
+            order = _describe_order(outdated, ascending=any(awaits_lower_pod(pod, planned) for pod in pods))
             return [*lines, *describe_image_drift(planned), f"replace Sentinels: {order}"]
         with sentinels.connect() as connections:
             _, stale_password = connections.query()
@@ -236,7 +236,7 @@ class _SentinelRollout:
             self._start_deadline.check([pod for pod in pods if pod.member not in reports])
             self._update_ignored_names(reports)
             step = plan_sentinel_rollout(
-                self.sentinels.desired, _rollout_pods(pods), reports, stale_password, self._ignored_names
+                self.sentinels.desired, rollout_pods(pods), reports, stale_password, self._ignored_names
             )
             workload = self.sentinels.discovery.workload()
             if workload is None or not is_observed(workload):
@@ -303,8 +303,3 @@ def _needed_by_clients(step: Replace, pods: Sequence[PodState]) -> list[PodState
         return []
     others = (pod for pod in pods if pod.started_at and pod.member not in step.members)
     return sorted(others, key=lambda pod: pod.started_at)[:1]
-
-
-def _rollout_pods(pods: Sequence[PodState]) -> Pods:
-    """Return the planner's input for the existing Sentinel Pods."""
-    return {member: pod for member, pod in rollout_pods(pods).items() if pod.exists}

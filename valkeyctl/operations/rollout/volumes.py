@@ -64,7 +64,7 @@ class VolumeReplacer:
         return [replace(pod, volume_change=self._change_of(pod, self.storage)) for pod in pods]
 
     def _change_of(self, pod: PodState, storage: Storage) -> VolumeChange | None:
-        if pod.phase == "Absent" or pod.member in self.temporary:
+        if not pod.exists or pod.member in self.temporary:
             return None
         if pod.has_claim != bool(storage.size):
             return VolumeChange.REMOVE if pod.has_claim else VolumeChange.ADD
@@ -156,7 +156,7 @@ def wanted_template(pods: Sequence[PodState], storage: Storage, removed: PodStat
     (kubernetes/kubernetes#113880). So a StatefulSet gains or loses its claim template only when a Pod is `removed`,
     and loses it again if a higher Pod is missing.
     """
-    missing = [pod.member for pod in pods if pod.phase == "Absent" or pod is removed]
+    missing = [pod.member for pod in pods if not pod.exists or pod is removed]
     staying = (pod for pod in pods if pod.member not in missing and not pod.terminating)
     if any(not pod.has_claim and pod.member < member for pod in staying for member in missing):
         return NO_STORAGE

@@ -110,7 +110,7 @@ class ClusterTopology(Topology):
         volumes = VolumeReplacer(session.discovery, self.desired.volumes, temporary=self.desired.temporary_members)
         pod_states = volumes.read_pods(session.spec.members)
         pods = rollout_pods(pod_states, revision=query.revision)
-        outdated = any(pod.outdated for pod in pods.values())
+        outdated = any(pod.needs_replacement for pod in pods.values())
         spec = with_placed_primaries(session, view, pod_states, is_update=query.spec_changed and not outdated)
         planned = plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view)
         drained: list[Object] = []

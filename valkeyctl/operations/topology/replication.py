@@ -120,7 +120,7 @@ class ReplicationTopology(Topology):
         is_shown = _promotes(observed.plan) and not query.spec_changed
         tolerance = ToleranceCheck(session.api, session.ref.namespace, self.desired)
         return Observation(
-            up_to_date=not (todo or rollout) and not any(pod.outdated for pod in pods.values()),
+            up_to_date=not (todo or rollout) and not any(pod.needs_replacement for pod in pods.values()),
             todo=todo,
             rollout=rollout,
             data_loss=data_loss_blocker(
