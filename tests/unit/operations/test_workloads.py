@@ -17,6 +17,7 @@ from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.view import Absent, View
@@ -28,7 +29,7 @@ from valkeyctl.operations.pods.repair import drained_shards, restore_replica_cou
 from valkeyctl.operations.preflight.immutable import refuse_workload_kind_change
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout import evict
-from valkeyctl.operations.rollout.evict import EvictionRefusal, Evictor
+from valkeyctl.operations.rollout.evict import Evictor
 from valkeyctl.operations.rollout.model import Replace
 
 MEMBER = Member(0, 0)
@@ -39,11 +40,11 @@ def discovery_of(fake: FakeApi) -> MemberDiscovery:
     return MemberDiscovery(connect(fake.kubeconfig, None), "valkey", "sessions")
 
 
-def remove_pod(fake: FakeApi, *, not_running: bool = False) -> EvictionRefusal | None:
+def remove_pod(fake: FakeApi, *, not_running: bool = False) -> bool:
     discovery = discovery_of(fake)
     (state,) = read_pod_states(discovery, [MEMBER])
     step = Replace((MEMBER,), not_running=not_running)
-    return Evictor(discovery.api, "valkey", "sessions").remove(state, step, deadline=time.monotonic() + 60)
+    return Evictor(discovery.api, "valkey", "sessions", SILENT).remove(state, step, deadline=time.monotonic() + 60)
 
 
 def test_outdated_pod_is_replaced_by_its_deployment_once_the_budget_allows(fake: FakeApi) -> None:
@@ -54,11 +55,11 @@ def test_outdated_pod_is_replaced_by_its_deployment_once_the_budget_allows(fake:
 
     store(fake, deployment(0, revision="r2"), deployment_pod(0))
     fake.admission, fake.budget = controller, lambda _path: "The disruption budget sessions needs 5 healthy pods"
-    assert remove_pod(fake) is not None
+    assert not remove_pod(fake)
     assert fake.objects[DEPLOYMENT]["spec"]["paused"]
 
     fake.budget = lambda _path: ""
-    assert remove_pod(fake) is None
+    assert remove_pod(fake)
     assert not fake.objects[DEPLOYMENT]["spec"]["paused"]
     assert POD in fake.objects, "an evicted Pod would be recreated from the old template"
 
@@ -75,7 +76,7 @@ def test_deployment_is_paused_again_if_its_controller_does_not_act(
 
 def test_crashing_pod_of_the_current_template_is_deleted(fake: FakeApi) -> None:
     store(fake, deployment(0), deployment_pod(0))
-    assert remove_pod(fake, not_running=True) is None
+    assert remove_pod(fake, not_running=True)
     assert POD not in fake.objects
     assert fake.objects[DEPLOYMENT]["spec"]["paused"]
 

@@ -31,6 +31,8 @@ EVICTION_TIMEOUT_S = 120.0
 """Seconds for which a PodDisruptionBudget may refuse an eviction while all members are healthy."""
 EVICTION_RETRY_S = 0.1
 """Minimum seconds between attempts to evict the same Pod."""
+REPORT_REFUSAL_AFTER_S = 3.0
+"""Seconds before a refused eviction is reported. Short refusals are normal, because readiness lags replica sync."""
 CONTROLLER_TIMEOUT_S = 30.0
 """Seconds to wait for the controller of a workload to act on its latest generation."""
 _POLL_S = 0.1
@@ -38,21 +40,14 @@ _REFUSAL_RESET_S = 5.0
 """Seconds between two refusals after which the timer restarts: other work ran in between, and may have caused them."""
 
 
-@dataclass(frozen=True)
-class EvictionRefusal:
-    """A refused eviction: the progress line, and the seconds for which this Pod's eviction has been refused."""
-
-    message: str
-    duration_s: float
-
-
 @dataclass
 class Evictor:
-    """The remover of Pods, which times refused evictions. `where` names the instance or Sentinel set in errors."""
+    """The remover of Pods, which times and reports refused evictions. `where` names the instance or Sentinel set."""
 
     api: Api
     namespace: str
     where: str
+    operation: Operation
     _first_and_last_refusal: dict[str, tuple[float, float]] = field(default_factory=dict[str, tuple[float, float]])
 
     def is_backing_off(self, pod: PodState) -> bool:
@@ -62,8 +57,8 @@ class Evictor:
 
     def remove(
         self, pod: PodState, step: Replace, *, deadline: float, may_bypass: Callable[[str], bool] = lambda _: False
-    ) -> EvictionRefusal | None:
-        """Evict one Pod of `step`, or delete it if it runs no server. Return None if it was removed.
+    ) -> bool:
+        """Evict one Pod of `step`, or delete it if it runs no server. Return whether it was removed.
 
         A paused Deployment would recreate an evicted Pod from the old template. It is resumed instead, after a dry run
         of the eviction has consulted the PodDisruptionBudgets.
@@ -74,14 +69,15 @@ class Evictor:
         if not step.not_running:
             reason = evict(self.api, self.namespace, pod.pod, uid=pod.uid, dry_run=bool(pod.held_by))
             if reason and not may_bypass(reason):
-                return self._record_refusal(pod, reason, deadline)
+                self._record_refusal(pod, reason, deadline)
+                return False
             if not reason and not pod.held_by:
-                return None
+                return True
         if pod.held_by:
             self._resume_deployment(pod)
         else:
             delete_pod(self.api, self.namespace, pod.pod, uid=pod.uid)
-        return None
+        return True
 
     def _resume_deployment(self, pod: PodState) -> None:
         """Resume the Pod's Deployment, and wait until the Pod is terminating, as it would be after an eviction."""
@@ -99,7 +95,7 @@ class Evictor:
             "run `pulumi up` again.",
         )
 
-    def _record_refusal(self, pod: PodState, reason: str, deadline: float) -> EvictionRefusal:
+    def _record_refusal(self, pod: PodState, reason: str, deadline: float) -> None:
         now = time.monotonic()
         first, last = self._first_and_last_refusal.get(pod.uid, (now, now))
         if now - last >= _REFUSAL_RESET_S:
@@ -114,7 +110,8 @@ class Evictor:
                 remedy="Fix the Pods that are not Ready (`kubectl get pods`, `kubectl describe pdb`), and run "
                 "`pulumi up` again.",
             )
-        return EvictionRefusal(f"waiting to evict Pod {pod.pod}: {reason}", now - first)
+        if now - first >= REPORT_REFUSAL_AFTER_S:
+            self.operation.progress(f"waiting to evict Pod {pod.pod}: {reason}")
 
 
 def is_refused_by(reason: str, budget: str, *, or_shard: bool = True) -> bool:
@@ -132,8 +129,6 @@ def describe_replacement(pod: PodState, step: Replace) -> str:
     return f"{pod.member}: replaced Pod{detail}"
 
 
-REPORT_REFUSAL_AFTER_S = 3.0
-"""Seconds before a refused eviction is reported. Short refusals are normal, because readiness lags replica sync."""
 _POD_CACHE_S = 1.0
 """Maximum age in seconds of the cached Pod state during reconciliation."""
 
@@ -157,7 +152,7 @@ class PodReplacer:
 
     def __post_init__(self) -> None:
         self.api, self.ref, self.discovery = self.session.api, self.session.ref, self.session.discovery
-        self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance)
+        self._evictor = Evictor(self.api, self.ref.namespace, self.ref.instance, self.operation)
         self._dns = DnsExpiry(self.reporter.deadline)
         desired = self.session.desired
         self._volumes = VolumeReplacer(self.discovery, desired.volumes, self.operation, desired.temporary_members)
@@ -297,12 +292,9 @@ class PodReplacer:
         if not step.not_running and self._evictor.is_backing_off(pod):
             return False
         self._volumes.before_removal(pod, self.pods)
-        refusal = self._evictor.remove(pod, step, deadline=self.reporter.deadline.at, may_bypass=may_bypass)
-        if refusal is None:
+        if removed := self._evictor.remove(pod, step, deadline=self.reporter.deadline.at, may_bypass=may_bypass):
             self._volumes.after_removal(pod, may_hold_data=step.not_running)
-        elif refusal.duration_s >= REPORT_REFUSAL_AFTER_S:
-            self.operation.progress(refusal.message)
-        return refusal is None
+        return removed
 
     def _is_shard_undisturbed(self, pod: PodState) -> bool:
         """Return whether no other Pod of this Pod's shard has been deleted or has failed since the step was planned."""

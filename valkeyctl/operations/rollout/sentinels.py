@@ -201,7 +201,7 @@ def roll_out_sentinels(props: Props, engine: Engine) -> None:
         engine.info(f"scaled StatefulSet {discovery.set_name} from 0 back to {sentinels.replicas} Pods")
     for step in restore_selector_labels(discovery.api, sentinels.pods()):
         engine.info(step.message)
-    evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name)
+    evictor = Evictor(discovery.api, discovery.namespace, discovery.set_name, engine)
     with sentinels.connect() as connections:
         _SentinelRollout(sentinels, connections, evictor, engine, Deadline.after(sentinels.timeout_s)).run()
     CodeStore(discovery.api, discovery.namespace, discovery.set_name, [sentinels.ref.owner]).delete_unused(engine)
@@ -276,10 +276,8 @@ class _SentinelRollout:
         for member in step.members:
             pod = by_member[member]
             self.sentinels.volumes.before_removal(pod, pods)
-            if refusal := self.evictor.remove(pod, step, deadline=self.deadline.at, may_bypass=may_bypass):
-                # Retry only after observing the other Sentinels again, because one may fail in the meantime.
-                self._report_wait(refusal.message, pods)
-                return
+            if not self.evictor.remove(pod, step, deadline=self.deadline.at, may_bypass=may_bypass):
+                return  # Retry only after observing the other Sentinels again, because one may fail in the meantime.
             self.engine.info(describe_replacement(pod, step))
             self.sentinels.volumes.after_removal(pod, may_hold_data=False)
         self._start_deadline.reset(step.members)

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import ExitStack, suppress
-from dataclasses import dataclass, replace
+from dataclasses import replace
 
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
 from valkeyctl.dataplane.cluster.rollout import leaving_primaries, plan_scale_in
@@ -15,7 +15,7 @@ from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.election import decide_primary
-from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView, ServerView
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action
@@ -75,9 +75,24 @@ def preview_scale_in(desired: PreflightInputs) -> list[str]:
     with suppress(ValkeyctlError):
         if removed := departing_members(desired, desired.replicas):
             lines.append(f"remove {', '.join(map(str, removed))}")
-            if instance := _connect(desired, desired.replicas, is_cluster=not desired.is_replication_group):
-                lines += [describe_switchover(primary, target) for primary, target in instance.switchovers().items()]
+            lines += _preview_switchovers(desired, keep=1 + desired.replicas)
     return lines
+
+
+def _preview_switchovers(desired: PreflightInputs, *, keep: int) -> list[str]:
+    """Return a line for each primary on a departing member. In a cluster, its successor is not known in advance."""
+    if not desired.is_replication_group:
+        cluster = find_instance(desired)
+        leaving = leaving_primaries(cluster.spec, cluster.observe(), keep=keep) if cluster else ()
+        return [describe_switchover(primary.member, None) for primary in leaving]
+    if (group := find_group(desired)) is None:
+        return []
+    observed = group.observe()
+    state = ReplicationState(observed.spec, observed.view)
+    if (primary := _departing_primary(state, keep)) is None:
+        return []
+    target = group_switchover_candidate(state, primary, among=state.spec.members[:keep])
+    return [describe_switchover(primary.member, target)]
 
 
 def prepare_scale_in(change: Change) -> None:
@@ -99,8 +114,10 @@ def prepare_scale_in(change: Change) -> None:
 def move_primaries(ref: InstanceRef, replicas: int, operation: Operation, *, is_cluster: bool) -> None:
     """Switch each primary on a departing member over to one that remains. The caller must hold the Lease."""
     try:
-        if (instance := _connect(ref, replicas, is_cluster=is_cluster, api_retry_s=_API_RETRY_S)) is not None:
-            instance.move_primaries(operation)
+        if is_cluster and (cluster := find_instance(ref, retry_s=_API_RETRY_S)):
+            _move_cluster_primaries(cluster, 1 + replicas, operation)
+        elif not is_cluster and (group := find_group(ref, retry_s=_API_RETRY_S)):
+            _move_group_primary(group, 1 + replicas, operation)
     except DeadlineExceededError as error:
         raise _scale_in_blocked(ref, replicas, error.pending) from error
 
@@ -115,82 +132,47 @@ def _scale_in_blocked(ref: InstanceRef, replicas: int, cause: str) -> BlockedErr
     )
 
 
-def _connect(
-    ref: InstanceRef, replicas: int, *, is_cluster: bool, api_retry_s: float = 0.0
-) -> _ClusterScaleIn | _GroupScaleIn | None:
-    """Return the existing instance, or None if it has no workload."""
-    keep = 1 + replicas
-    if is_cluster:
-        cluster = find_instance(ref, retry_s=api_retry_s)
-        return cluster and _ClusterScaleIn(cluster, keep)
-    group = find_group(ref, retry_s=api_retry_s)
-    return group and _GroupScaleIn(group, keep)
+def _move_cluster_primaries(cluster: LiveInstance, keep: int, operation: Operation) -> None:
+    """Switch the primary of each shard over to one of its first `keep` members."""
+    leaving = leaving_primaries(cluster.spec, cluster.observe(), keep=keep)
+    remaining = [Member(primary.member.shard, ordinal) for primary in leaving for ordinal in range(keep)]
+    DnsExpiry(Deadline.after(SCALE_IN_TIMEOUT_S)).wait(cluster.discovery, remaining, operation)
+    reconcile_cluster(
+        cluster.spec,
+        cluster.discovery,
+        cluster.dialer,
+        # Switchovers run sequentially, and after a rollout every shard may need one.
+        deadline_s=SCALE_IN_TIMEOUT_S + max(0, len(leaving) - 1) * EXTRA_SWITCHOVER_S,
+        operation=operation,
+        planner=lambda spec, view: plan_scale_in(spec, view, keep=keep),
+    )
 
 
-@dataclass(frozen=True)
-class _ClusterScaleIn:
-    """The removal of replicas from a cluster. The first `keep` members of each shard remain."""
-
-    cluster: LiveInstance
-    keep: int
-
-    def switchovers(self) -> Mapping[Member, Member | None]:
-        """Return the primaries on departing members. Their successors are not known in advance."""
-        primaries = leaving_primaries(self.cluster.spec, self.cluster.observe(), keep=self.keep)
-        return dict.fromkeys(primary.member for primary in primaries)
-
-    def move_primaries(self, operation: Operation) -> None:
-        leaving = self.switchovers()
-        remaining = [Member(primary.shard, ordinal) for primary in leaving for ordinal in range(self.keep)]
-        DnsExpiry(Deadline.after(SCALE_IN_TIMEOUT_S)).wait(self.cluster.discovery, remaining, operation)
-        reconcile_cluster(
-            self.cluster.spec,
-            self.cluster.discovery,
-            self.cluster.dialer,
-            # Switchovers run sequentially, and after a rollout every shard may need one.
-            deadline_s=SCALE_IN_TIMEOUT_S + max(0, len(leaving) - 1) * EXTRA_SWITCHOVER_S,
-            operation=operation,
-            planner=lambda spec, view: plan_scale_in(spec, view, keep=self.keep),
+def _move_group_primary(group: LiveGroup, keep: int, operation: Operation) -> None:
+    """Switch the primary of a replication group over to one of its first `keep` members."""
+    with ExitStack() as stack:
+        mode = current_strategy(group, stack)
+        view = _group_loop(group, mode, operation).reconcile(
+            lambda spec, view: plan_group_scale_in(spec, view, keep=keep), SCALE_IN_TIMEOUT_S
         )
+        state = ReplicationState(mode.with_primary(group.spec), view)
+        if (primary := _departing_primary(state, keep)) is None:
+            return
+        # A member whose agent runs another failover mode would not accept the role.
+        agent_modes = read_failover_modes(group.discovery)
+        remaining = group.spec.members[:keep]
+        eligible = [member for member in remaining if agent_modes.get(member) == agent_modes.get(primary.member)]
+        target = group_switchover_candidate(state, primary, among=eligible)
+        if target is None:
+            cause = f"a change of `architecture` has not reached all Pods, so none can succeed {primary.member}"
+            raise _scale_in_blocked(group.ref, keep - 1, cause)
+        _group_loop(group, mode, operation).switch_over(target, primary.member)
 
 
-@dataclass(frozen=True)
-class _GroupScaleIn:
-    """The removal of replicas from a replication group. The first `keep` members remain."""
-
-    group: LiveGroup
-    keep: int
-
-    def switchovers(self) -> Mapping[Member, Member | None]:
-        """Return the primary, if it is a departing member, with its successor."""
-        observed = self.group.observe()
-        state = ReplicationState(observed.spec, observed.view)
-        primary = decide_primary(state).primary
-        if primary is None or primary.member.ordinal < self.keep or state.spec.has_source:
-            return {}
-        return {primary.member: group_switchover_candidate(state, primary, among=observed.spec.members[: self.keep])}
-
-    def move_primaries(self, operation: Operation) -> None:
-        group = self.group
-        with ExitStack() as stack:
-            mode = current_strategy(group, stack)
-            view = _group_loop(group, mode, operation).reconcile(
-                lambda spec, view: plan_group_scale_in(spec, view, keep=self.keep), SCALE_IN_TIMEOUT_S
-            )
-            state = ReplicationState(mode.with_primary(group.spec), view)
-            primary = decide_primary(state).primary
-            # The agents attach another member to a source by themselves.
-            if primary is None or primary.member.ordinal < self.keep or state.spec.has_source:
-                return
-            # A member whose agent runs another failover mode would not accept the role.
-            agent_modes = read_failover_modes(group.discovery)
-            remaining = group.spec.members[: self.keep]
-            eligible = [member for member in remaining if agent_modes.get(member) == agent_modes.get(primary.member)]
-            target = group_switchover_candidate(state, primary, among=eligible)
-            if target is None:
-                cause = f"a change of `architecture` has not reached all Pods, so none can succeed {primary.member}"
-                raise _scale_in_blocked(group.ref, self.keep - 1, cause)
-            _group_loop(group, mode, operation).switch_over(target, primary.member)
+def _departing_primary(state: ReplicationState, keep: int) -> ServerView | None:
+    primary = decide_primary(state).primary
+    # The agents attach another member to a source by themselves.
+    return None if primary is None or primary.member.ordinal < keep or state.spec.has_source else primary
 
 
 def plan_group_scale_in(spec: ReplicationSpec, view: ReplicationView, *, keep: int) -> Plan[Action]:
