@@ -96,8 +96,8 @@ def test_backups_are_stored_expired_and_read(keyed: JobPod) -> None:
     assert {path.partition("/")[0] for path in keyed.storage.files()} == {newest}
     assert_exact_copy(NEWEST, keyed.storage, find_backup(keyed.storage), keys)
     keyed.storage.delete("missing.rdb")
-    with pytest.raises(NotFoundError), keyed.storage.open_read("missing.rdb") as missing:
-        missing.read(1)
+    with pytest.raises(NotFoundError):
+        list(keyed.storage.read("missing.rdb"))
 
 
 @pytest.mark.parametrize(

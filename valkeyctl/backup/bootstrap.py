@@ -16,10 +16,9 @@ from valkeyctl.backup.manifest import find_backup
 from valkeyctl.backup.names import LATEST
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.copy import check, restore
-from valkeyctl.backup.restore.origin import BackupOrigin, Origin, RdbOrigin, SourceOrigin
+from valkeyctl.backup.restore.origin import BackupOrigin, Origin, RdbOrigin
 from valkeyctl.backup.restore.source import Source
 from valkeyctl.backup.restore.target import Instance
-from valkeyctl.backup.scratch import Scratch
 from valkeyctl.dataplane.model import CLIENT_PORT, Address, Endpoint, Member
 from valkeyctl.kube.labels import SOURCE_SECRETS_DIR
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
@@ -31,27 +30,22 @@ _RUN_UP = "Run `pulumi up`, which starts this Job."
 
 def add_subcommands(add_parser: Callable[..., ArgumentParser]) -> None:
     """Add `inspect` and `bootstrap` to the Job's command line."""
-    parser = add_parser("inspect", help="report the slots of an origin")
-    add_origin_arguments(parser)
-    parser.set_defaults(handler=_inspect)
-    parser = add_parser("bootstrap", help="fill the instance, unless that has been done")
-    parser.add_argument("--origin", required=True, help="the description of the origin in the status")
-    add_origin_arguments(parser)
-    parser.add_argument("--check", action="store_true", help="only check that the origin is intact and fits")
-    parser.set_defaults(handler=_bootstrap)
-
-
-def add_origin_arguments(parser: ArgumentParser) -> None:
-    """Add the arguments that `origin_of` reads. They contain no secret."""
-    origin = parser.add_mutually_exclusive_group(required=True)
-    origin.add_argument("--backup", metavar="NAME", help="a backup in the Job's storage, or `latest`")
-    origin.add_argument("--rdb", metavar="FILE", help="an RDB file in the Job's storage")
-    origin.add_argument("--source", metavar="HOST", help="a running server, or any node of a cluster")
-    parser.add_argument("--sha256", default="", help="the expected checksum of the RDB file")
-    parser.add_argument("--source-port", type=int, default=CLIENT_PORT)
-    parser.add_argument("--source-user", default="")
-    parser.add_argument("--source-tls", action="store_true")
-    parser.add_argument("--source-server-name", default="", help="the name in the source's certificates")
+    inspect = add_parser("inspect", help="report the slots of an origin")
+    bootstrap = add_parser("bootstrap", help="fill the instance, unless that has been done")
+    bootstrap.add_argument("--origin", required=True, help="the description of the origin in the status")
+    bootstrap.add_argument("--check", action="store_true", help="only check that the origin is intact and fits")
+    for parser, handler in ((inspect, _inspect), (bootstrap, _bootstrap)):
+        parser.set_defaults(handler=handler)
+        # The arguments that `origin_of` reads. They contain no secret.
+        origin = parser.add_mutually_exclusive_group(required=True)
+        origin.add_argument("--backup", metavar="NAME", help="a backup in the Job's storage, or `latest`")
+        origin.add_argument("--rdb", metavar="FILE", help="an RDB file in the Job's storage")
+        origin.add_argument("--source", metavar="HOST", help="a running server, or any node of a cluster")
+        parser.add_argument("--sha256", default="", help="the expected checksum of the RDB file")
+        parser.add_argument("--source-port", type=int, default=CLIENT_PORT)
+        parser.add_argument("--source-user", default="")
+        parser.add_argument("--source-tls", action="store_true")
+        parser.add_argument("--source-server-name", default="", help="the name in the source's certificates")
 
 
 def origin_of(job: Job, args: Namespace) -> Origin:
@@ -59,12 +53,10 @@ def origin_of(job: Job, args: Namespace) -> Origin:
     if args.source:
         secrets = Path(job.variables.get("VALKEY_SOURCE_SECRETS", SOURCE_SECRETS_DIR))
         address = Address(args.source, args.source_port)
-        return SourceOrigin(
-            Source.with_secrets(
-                secrets, address, user=args.source_user, tls=args.source_tls, server_name=args.source_server_name
-            )
+        return Source.with_secrets(
+            secrets, address, user=args.source_user, tls=args.source_tls, server_name=args.source_server_name
         )
-    storage, scratch = job.storage(), Scratch(job.scratch, job.report)
+    storage, scratch = job.storage(), job.scratch
     if args.rdb:
         return RdbOrigin(storage, args.rdb, args.sha256, scratch)
     return BackupOrigin(storage, find_backup(storage, args.backup, creator=job.creator()), scratch)
@@ -109,7 +101,7 @@ def _backup_refused(cause: str) -> PermanentError:
 
 
 def _read_record(job: Job) -> BootstrapRecord | None:
-    status = read_status(job.api(), job.namespace, job.instance)
+    status = read_status(*job.scope)
     return status.bootstrap if status else None
 
 
@@ -137,12 +129,12 @@ def _restore(job: Job, args: Namespace, record: BootstrapRecord) -> dict[str, ob
     def record_start(dataset: Dataset) -> None:
         nonlocal record
         # A Pod that was force-deleted from a frozen Kubernetes node can continue after its successor has finished.
-        if read_lockout(job.api(), job.namespace, job.instance) is not LockoutState.DISCARDABLE:
+        if read_lockout(*job.scope) is not LockoutState.DISCARDABLE:
             raise PermanentError("the restore cannot start", cause="the data may not be discarded", remedy=_RUN_UP)
         record = replace(record, state=BootstrapState.STARTED, backup=dataset.backup or "")
-        write_bootstrap_progress(job.api(), job.namespace, job.instance, record)
+        write_bootstrap_progress(*job.scope, record)
 
     keys, warnings = restore(origin_of(job, args), instance_of(job), job.report, record_start)
     record = replace(record, state=BootstrapState.VERIFIED, keys=keys, warnings=tuple(warnings))
-    write_bootstrap_progress(job.api(), job.namespace, job.instance, record)
+    write_bootstrap_progress(*job.scope, record)
     return {"backup": record.backup, "copiedKeys": keys, "warnings": warnings}

@@ -141,16 +141,12 @@ class Connection:
         """Wait until the reply to the only outstanding command starts to arrive, and return whether it has."""
         return bool(select.select([self._socket], [], [], timeout_s)[0])
 
-    def close(self) -> None:
-        """Close the connection. Idempotent."""
-        self._reader.close()
-        self._socket.close()
-
     def __enter__(self) -> Self:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.close()
+        self._reader.close()
+        self._socket.close()
 
     def _raise_reply(self, text: str) -> NoReturn:
         reply = one_line(text)

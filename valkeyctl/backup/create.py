@@ -8,11 +8,10 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
-from hashlib import sha256
 from itertools import cycle
 
 from valkeyctl.backup.dataset import volatile_hash_count
@@ -26,11 +25,11 @@ from valkeyctl.backup.manifest import (
     write_manifest,
 )
 from valkeyctl.backup.names import MAX_SHRINK_PERCENT
-from valkeyctl.backup.report import PermanentError, Reporter, Throttle, timestamp
+from valkeyctl.backup.report import PermanentError, Reporter, timestamp
 from valkeyctl.backup.retention import delete_backup, hold_before_drop
 from valkeyctl.backup.snapshot import open_snapshot, rdb_version
 from valkeyctl.backup.sources import Servers, ServerState, Shard, plan_shards
-from valkeyctl.backup.storage import Storage, StorageError
+from valkeyctl.backup.storage import Meter, Storage, StorageError
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import keys_by_database, minor_version_tuple, parse_memory, server_version
@@ -78,9 +77,9 @@ class BackupRun:
 
         Raises StorageError, or ValkeyctlError if the instance is not stable within `wait_s`.
         """
-        self.report.progress(f"starting backup {self.name} in {self.storage.location}", backup=self.name)
+        self.report.progress(f"starting backup {self.name} in {self.storage.location}")
         try:
-            files, earlier = self._store_shards(), list_backups(self.storage, self.report.warning)
+            files, earlier = self._store_shards(), list_backups(self.storage, self.report.warn)
             manifest = self._manifest(files, earlier)
             self.earlier = with_adoptions([*earlier, manifest])[:-1]
             self._reconcile_files(manifest)
@@ -129,16 +128,16 @@ class BackupRun:
         primary = self.servers.observe(shard.primary.endpoint)
         shard.require_unchanged(primary)
         source = self._choose_source(shard, primary)
-        version, file = server_version(source.info), f"shard-{shard.number}.rdb"
+        version, file, meter = server_version(source.info), f"shard-{shard.number}.rdb", Meter()
         with open_snapshot(source.endpoint, self.servers.credentials(), version) as chunks:
             taken_at, forked = timestamp(), self.servers.observe(source.endpoint)
             shard.require_unchanged(self.servers.observe(primary.endpoint), since=primary)
-            size, checksum, format_version = self._upload(file, chunks)
+            self.storage.write(f"{self.name}/{file}", meter.measure(chunks, f"storing {file}", self.report))
         databases, memory = keys_by_database(source.info), parse_memory(source.info)
         self._versions.add(version)
         keys, role = sum(databases.values()), "primary" if source.is_primary else "replica"
         self.report.progress(
-            f"stored {file} from {role} {source.endpoint.pod}: {pluralize(keys, 'key')}, {format_bytes(size)}"
+            f"stored {file} from {role} {source.endpoint.pod}: {pluralize(keys, 'key')}, {format_bytes(meter.size)}"
         )
         return ShardFile(
             shard=shard.number,
@@ -146,9 +145,9 @@ class BackupRun:
             slots=shard.slots,
             source=source.endpoint.pod,
             taken_at=taken_at,
-            size_bytes=size,
-            sha256=checksum,
-            rdb_version=format_version,
+            size_bytes=meter.size,
+            sha256=meter.digest.hexdigest(),
+            rdb_version=rdb_version(meter.first_chunk),
             keys=keys,
             keys_exact=_write_counters(source) == _write_counters(forked),
             volatile_hashes=volatile_hash_count(source.info),
@@ -172,19 +171,6 @@ class BackupRun:
                 if replica.follows(primary) and replica.offset >= primary.offset:
                     return replica
         return self.servers.observe(primary.endpoint)
-
-    def _upload(self, file: str, chunks: Iterator[bytes]) -> tuple[int, str, int]:
-        """Write a file of the backup, and return its size in bytes, its SHA-256 checksum and its RDB version."""
-        digest, size, version, throttle = sha256(), 0, 0, Throttle()
-        with self.storage.open_write(f"{self.name}/{file}") as target:
-            for chunk in chunks:
-                version = version if size else rdb_version(chunk)
-                target.write(chunk)
-                digest.update(chunk)
-                size += len(chunk)
-                if throttle.is_due():
-                    self.report.progress(f"storing {file}: {format_bytes(size)}", bytes=size)
-        return size, digest.hexdigest(), version
 
     def _manifest(self, files: list[ShardFile], earlier: list[Manifest]) -> Manifest:
         series = self.creator.series_in(earlier)

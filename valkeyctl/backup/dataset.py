@@ -79,7 +79,12 @@ class Dataset:
 
     def describe(self) -> str:
         """Return a summary, such as "Redis 7.0.15, 3 shards, 1,000 keys, about 20 MB"."""
-        parts = (self.server, pluralize(self.shards, "shard"), format_keys(self.keys), format_bytes(self.memory_bytes))
+        parts = (
+            self.server,
+            pluralize(self.shards, "shard"),
+            pluralize(self.keys, "key"),
+            format_bytes(self.memory_bytes),
+        )
         return ", ".join(filter(None, parts))
 
 
@@ -149,11 +154,6 @@ def volatile_hash_count(info: Mapping[str, str]) -> int:
     databases = (parse_subfields(value) for name, value in info.items() if is_database(name))
     # The second name is that of Redis 7.4.
     return sum(int(counts.get("keys_with_volatile_items") or counts.get("subexpiry") or 0) for counts in databases)
-
-
-def format_keys(count: int) -> str:
-    """Format a key count: "1 key", "20,000 keys"."""
-    return f"{count:,} key{'' if count == 1 else 's'}"
 
 
 def _total(counts: Iterable[Mapping[Any, int]]) -> dict[int, int]:

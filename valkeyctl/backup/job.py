@@ -8,9 +8,9 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import Path
 
-from valkeyctl.backup import scratch
 from valkeyctl.backup.manifest import Creator
 from valkeyctl.backup.report import PermanentError, Reporter
+from valkeyctl.backup.scratch import DIRECTORY, Scratch
 from valkeyctl.backup.storage import BucketStorage, Storage, storage_from
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE, Certificates
@@ -19,7 +19,7 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.labels import WorkloadKind, desired_state_name
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
-from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
+from valkeyctl.kube.records.desired_state import read_desired_state
 from valkeyctl.kube.records.status import read_status
 
 #: Seconds for which a read from the API server is retried. A new Pod's NetworkPolicy may take a moment to apply.
@@ -36,7 +36,7 @@ class Job:
     """
 
     variables: Mapping[str, str] = field(repr=False, hash=False)
-    report: Reporter
+    report: Reporter = field(hash=False)
 
     @property
     def instance(self) -> str:
@@ -59,9 +59,14 @@ class Job:
         return json.loads(self.variables.get("VALKEY_ENCODING", "{}"))
 
     @property
-    def scratch(self) -> Path:
-        """The data directory of the scratch server."""
-        return Path(self.variables.get("SCRATCH_DIR", scratch.DIRECTORY))
+    def scratch(self) -> Scratch:
+        """The scratch server in the Job's Pod."""
+        return Scratch(Path(self.variables.get("SCRATCH_DIR", DIRECTORY)), self.report)
+
+    @property
+    def scope(self) -> tuple[Api, str, str]:
+        """The first arguments of the functions that read and write the instance's records."""
+        return self.api(), self.namespace, self.instance
 
     def required(self, name: str) -> str:
         """Return the value of an environment variable that must be set."""
@@ -73,8 +78,7 @@ class Job:
         """Return the identity of the instance, which selects its backups. Raises KubeError."""
         if not (owner := self.variables.get("INSTANCE_OWNER")):  # The command does not run for an instance.
             return Creator("", "")
-        status = read_status(self.api(), self.namespace, self.instance)
-        return Creator.from_status(self.namespace, self.instance, owner, status)
+        return Creator.from_status(self.namespace, self.instance, owner, read_status(*self.scope))
 
     def storage(self) -> Storage:
         """Return the storage that the Job reads or writes, once its server responds. Raises StorageError."""
@@ -87,23 +91,20 @@ class Job:
         """Return a Kubernetes client for the Pod's ServiceAccount, or for $KUBECONFIG. Raises KubeconfigError."""
         return self._api
 
-    def desired_state(self) -> DesiredState:
-        """Read the instance's desired state. Raises ValkeyctlError if there is none or the request fails."""
-        state = read_desired_state(self.api(), self.namespace, self.instance)
+    def endpoints(self) -> Mapping[Member, Endpoint]:
+        """Return the endpoints of the members that have a Pod now.
+
+        Raises ValkeyctlError if the instance has no desired state or a request fails.
+        """
+        state = read_desired_state(*self.scope)
         if state is None:
             raise ValkeyctlError(
                 "the instance is not deployed",
                 cause=f"ConfigMap {desired_state_name(self.instance)} is missing or empty",
                 remedy="Run `pulumi up` to its end.",
             )
-        return state
-
-    def endpoints(self) -> Mapping[Member, Endpoint]:
-        """Return the endpoints of the members that have a Pod now. Raises like `desired_state`."""
-        state = self.desired_state()
         kind = WorkloadKind(self.variables.get("VALKEY_WORKLOAD", WorkloadKind.STATEFULSET))
-        scope = self.namespace, self.instance
-        return NamedMemberDiscovery(self.api(), *scope, state.members, state.port, kind=kind, skip_forbidden=True)()
+        return NamedMemberDiscovery(*self.scope, state.members, state.port, kind=kind, skip_forbidden=True)()
 
     def credentials(self) -> Credentials:
         """Read the mounted password and certificates. They can be rotated while the Job runs."""

@@ -15,17 +15,16 @@ from typing import NoReturn
 
 from valkeyctl.backup import bootstrap
 from valkeyctl.backup.create import BackupRun
-from valkeyctl.backup.dataset import format_keys
 from valkeyctl.backup.job import Job
 from valkeyctl.backup.manifest import Manifest, find_backup, hold_path, list_backups, read_listing
 from valkeyctl.backup.names import LATEST, MAX_SHRINK_PERCENT, RECORD_VARIABLE, SAFETY_SUFFIX, SHRINK_VARIABLE
 from valkeyctl.backup.report import EXIT_FAILED, EXIT_PERMANENT, PermanentError, Reporter, timestamp
 from valkeyctl.backup.retention import Retention, delete_abandoned, delete_expired
-from valkeyctl.backup.scratch import Scratch
 from valkeyctl.backup.sources import Servers
 from valkeyctl.backup.storage import Storage
 from valkeyctl.backup.verify import verify_backup, verify_destination
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.kube.records.status import (
     BackupEvent,
     LastBackup,
@@ -122,11 +121,11 @@ def _create(job: Job, args: argparse.Namespace) -> Result:
             manifest.shrunk_from,
             len(manifest.shards),
         )
-        write_last_backup(job.api(), job.namespace, job.instance, last)
-        write_held_backups(job.api(), job.namespace, job.instance, backup.held)
+        write_last_backup(*job.scope, last)
+        write_held_backups(*job.scope, backup.held)
     retention = Retention(args.keep, args.keep_daily, args.keep_weekly, args.keep_monthly, args.max_age_days)
     if guard.is_restore_pending:
-        report.warning("retention is suspended until `pulumi up` completes or cancels the pending restore")
+        report.warn("retention is suspended until `pulumi up` completes or cancels the pending restore")
     else:
         with _warning_on_error(report):
             delete_expired(storage, retention.expired(backup.earlier, manifest), report)
@@ -138,15 +137,15 @@ def _copied_until(job: Job) -> str:
 
     A backup of a standby is only as fresh as that, so the alert on overdue backups must not use its own time.
     """
-    status = read_status(job.api(), job.namespace, job.instance)
+    status = read_status(*job.scope)
     if status is None or status.source is None or status.desired is None or status.desired.source is None:
         return ""
     if not status.source.current_at:
-        job.report.warning("the instance has not caught up with its source yet: the backup does not count as fresh")
+        job.report.warn("the instance has not caught up with its source yet: the backup does not count as fresh")
         return status.last_backup.time if status.last_backup else timestamp(datetime.fromtimestamp(0, UTC))
     copied_until = timestamp(datetime.fromtimestamp(status.source.current_at, UTC))
     if time.time() - status.source.current_at > STALE_COPY_S:
-        job.report.warning(f"the instance lags behind its source: the backup has its writes only up to {copied_until}")
+        job.report.warn(f"the instance lags behind its source: the backup has its writes only up to {copied_until}")
     return copied_until
 
 
@@ -162,7 +161,7 @@ def _require_series(storage: Storage, series: str) -> None:
 
 def _warn_if_shrunken(manifest: Manifest, report: Reporter) -> None:
     for name in manifest.shrunk_from:
-        report.warning(f"backup {manifest.name} is far smaller than {name}, which is held until you release it")
+        report.warn(f"backup {manifest.name} is far smaller than {name}, which is held until you release it")
 
 
 @contextmanager
@@ -171,18 +170,18 @@ def _warning_on_error(report: Reporter) -> Generator[None]:
     try:
         yield
     except ValkeyctlError as error:
-        report.warning(error.message)
+        report.warn(error.message)
 
 
 def _list(job: Job, _args: argparse.Namespace) -> Result:
-    return read_listing(job.storage(), job.report.warning).summary()
+    return read_listing(job.storage(), job.report.warn).summary()
 
 
 def _verify(job: Job, args: argparse.Namespace) -> Result:
     storage = job.storage()
     manifest = find_backup(storage, args.name, creator=job.creator(), allow_shrunken=True)
     _warn_if_shrunken(manifest, job.report)
-    result = verify_backup(storage, manifest, Scratch(job.scratch, job.report), job.report)
+    result = verify_backup(storage, manifest, job.scratch)
     if job.variables.get(RECORD_VARIABLE):
         with _warning_on_error(job.report):
             _record_verification(job, manifest, is_latest=args.name == LATEST)
@@ -191,9 +190,9 @@ def _verify(job: Job, args: argparse.Namespace) -> Result:
 
 def _record_verification(job: Job, manifest: Manifest, *, is_latest: bool) -> None:
     """Record that the newest backup is restorable. An older one proves nothing about the backups that are taken now."""
-    status = read_status(job.api(), job.namespace, job.instance)
+    status = read_status(*job.scope)
     if status and (is_latest or (status.last_backup and status.last_backup.name == manifest.name)):
-        write_last_verification(job.api(), job.namespace, job.instance, BackupEvent(manifest.name, timestamp()))
+        write_last_verification(*job.scope, BackupEvent(manifest.name, timestamp()))
 
 
 def _release(job: Job, args: argparse.Namespace) -> Result:
@@ -206,14 +205,15 @@ def _release(job: Job, args: argparse.Namespace) -> Result:
             remedy=f"Name a held backup: {', '.join(held)}." if held else "There is nothing to release.",
         )
     # The file goes last, so that an interrupted release can be repeated.
-    if status := read_status(job.api(), job.namespace, job.instance):
+    if status := read_status(*job.scope):
         remaining = [name for name in status.held_backups if name != args.name]
-        write_held_backups(job.api(), job.namespace, job.instance, remaining)
+        write_held_backups(*job.scope, remaining)
     storage.delete(hold_path(args.name))
     for newest in {backup.series: backup for backup in backups}.values():
         if newest.shrunk_from == (args.name,):
-            job.report.warning(
-                f"`{LATEST}` now selects {newest.name}, which has only {format_keys(newest.keys)}. If data is missing, "
+            keys = pluralize(newest.keys, "key")
+            job.report.warn(
+                f"`{LATEST}` now selects {newest.name}, which has only {keys}. If data is missing, "
                 f"restore {args.name} before the next backup expires it. If you have restored it, take a new backup."
             )
     return {"backup": args.name}

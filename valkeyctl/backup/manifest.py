@@ -29,8 +29,9 @@ from typing import TYPE_CHECKING
 
 from valkeyctl.backup.names import LATEST, NAME_PATTERN, SAFETY_SUFFIX
 from valkeyctl.backup.report import PermanentError
-from valkeyctl.backup.storage import CHUNK_BYTES, NotFoundError, Storage, StorageDeniedError, copy_to_file
+from valkeyctl.backup.storage import NotFoundError, Storage, StorageDeniedError, copy_to_file
 from valkeyctl.dataplane.model import pluralize
+from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.kube.records.compatibility import RELEASE, RELEASE_KEY, refuse_newer
 from valkeyctl.kube.records.serialization import decode, encode
 
@@ -191,15 +192,13 @@ def start_time_of(name: str) -> datetime | None:
 def write_manifest(storage: Storage, manifest: Manifest) -> None:
     """Write the manifest, which completes the backup."""
     stored = {key: value for key, value in encode(manifest).items() if key != "held"}
-    with storage.open_write(f"{manifest.name}/{MANIFEST_FILE}") as file:
-        file.write(json.dumps({RELEASE_KEY: RELEASE, **stored}, indent=1).encode())
+    storage.write(f"{manifest.name}/{MANIFEST_FILE}", [json.dumps({RELEASE_KEY: RELEASE, **stored}, indent=1).encode()])
 
 
 def read_manifest(storage: Storage, name: str) -> Manifest:
     """Read the manifest in the directory `name`, which becomes its name. Raises InvalidManifestError."""
     path = f"{name}/{MANIFEST_FILE}"
-    with storage.open_read(path) as file:
-        text = b"".join(iter(lambda: file.read(CHUNK_BYTES), b""))
+    text = b"".join(storage.read(path))
     try:
         document = {**json.loads(text), "name": name}
         refuse_newer(f"backup {name} in {storage.location}", document.get(RELEASE_KEY), NewerBackupError)
@@ -328,27 +327,28 @@ def _shrunken_error(latest: Manifest, backups: Sequence[Manifest]) -> PermanentE
     )
 
 
-def download(
-    storage: Storage,
-    manifest: Manifest,
-    shard: ShardFile,
-    target: Path,
-    on_progress: Callable[[int], None] | None = None,
-) -> None:
-    """Copy a shard's file to the local file `target`. `on_progress` receives the number of bytes so far.
+def download(storage: Storage, manifest: Manifest, shard: ShardFile, target: Path, report: Operation = SILENT) -> None:
+    """Copy a shard's file to the local file `target`.
 
     Raises PermanentError if the size or the checksum differs from the manifest.
     """
     path = manifest.path_of(shard)
-    size, checksum = copy_to_file(storage, path, target, on_progress)
-    if size != shard.size_bytes:
-        state = "truncated" if size < shard.size_bytes else "too long"
-        cause = f"it is {state}: it has {size:,} bytes, and the manifest records {shard.size_bytes:,}"
-    elif checksum != shard.sha256:
+    size, checksum = copy_to_file(storage, path, target, report)
+    require_size(storage, manifest, shard, size)
+    if checksum != shard.sha256:
         cause = f"its SHA-256 checksum is {checksum}, and the manifest records {shard.sha256}"
-    else:
-        return
-    raise PermanentError(f"{storage.location}/{path} is damaged", cause=cause, remedy="Use another backup.")
+        raise PermanentError(f"{storage.location}/{path} is damaged", cause=cause, remedy="Use another backup.")
+
+
+def require_size(storage: Storage, manifest: Manifest, shard: ShardFile, size: int | None) -> None:
+    """Raise PermanentError unless a shard's file has the manifest's size. `size` is None if the file is missing."""
+    if size != shard.size_bytes:
+        state = "missing" if size is None else "truncated" if size < shard.size_bytes else "too long"
+        raise PermanentError(
+            f"{storage.location}/{manifest.path_of(shard)} is {state}",
+            cause=f"it has {size or 0:,} bytes, and the manifest records {shard.size_bytes:,}",
+            remedy="Use another backup.",
+        )
 
 
 @dataclass(frozen=True)

@@ -1,6 +1,6 @@
 """The output of a Job: one JSON record per line of its log, and its exit code.
 
-    {"type": "progress" | "warning", "time": ..., "message": ..., <further fields>}
+    {"type": "progress" | "warning", "time": ..., "message": ...}
     {"type": "result", "time": ..., "result": {...}}
     {"type": "error", "time": ..., "what": ..., "where": ..., "cause": ..., "remedy": ...}
 
@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import json
 import sys
-import threading
 import time
 from collections.abc import Mapping
 from contextlib import suppress
@@ -22,6 +21,7 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.operation import Operation
 
 #: The exit code after an error that another attempt may not have.
 EXIT_FAILED = 1
@@ -86,33 +86,30 @@ def timestamp(moment: datetime | None = None) -> str:
 
 
 class Throttle:
-    """The rate limit for the progress records of one activity."""
+    """The rate limit for the progress of one activity."""
 
-    def __init__(self) -> None:
-        self._due_at = time.monotonic() + PROGRESS_INTERVAL_S
+    def __init__(self, report: Operation) -> None:
+        self._report, self._due_at = report, time.monotonic() + PROGRESS_INTERVAL_S
 
-    def is_due(self) -> bool:
-        """Return True at most once per `PROGRESS_INTERVAL_S`."""
-        if (now := time.monotonic()) < self._due_at:
-            return False
-        self._due_at = now + PROGRESS_INTERVAL_S
-        return True
+    def progress(self, message: str) -> None:
+        """Pass on at most one message per `PROGRESS_INTERVAL_S`."""
+        if (now := time.monotonic()) >= self._due_at:
+            self._due_at = now + PROGRESS_INTERVAL_S
+            self._report.progress(message)
 
 
-class Reporter:
-    """The writer of a Job's records. Thread-safe."""
+@dataclass
+class Reporter(Operation):
+    """The writer of a Job's records to the stream `to`, and of the last record also to `termination_log`."""
 
-    def __init__(self, to: TextIO | None = None, termination_log: Path | None = None) -> None:
-        """Write to the stream `to`, by default standard output, and the last record also to `termination_log`."""
-        self._to = to or sys.stdout
-        self._termination_log = termination_log
-        self._lock = threading.Lock()
+    to: TextIO = field(default_factory=lambda: sys.stdout)
+    termination_log: Path | None = None
 
-    def progress(self, message: str, **fields: object) -> None:
+    def progress(self, message: str) -> None:
         """Report that work has advanced. Never repeat a record as a heartbeat, because that would hide a stall."""
-        self._write(RecordType.PROGRESS, {"message": message, **fields})
+        self._write(RecordType.PROGRESS, {"message": message})
 
-    def warning(self, message: str) -> None:
+    def warn(self, message: str) -> None:
         """Report a problem that does not fail the Job."""
         self._write(RecordType.WARNING, {"message": message})
 
@@ -126,12 +123,11 @@ class Reporter:
 
     def _write(self, kind: RecordType, fields: Mapping[str, object]) -> str:
         line = json.dumps({"type": kind, "time": timestamp(), **fields})
-        with self._lock:
-            self._to.write(f"{line}\n")
-            self._to.flush()
+        self.to.write(f"{line}\n")
+        self.to.flush()
         return line
 
     def _finish(self, line: str) -> None:
-        if self._termination_log is not None and len(line) <= MAX_TERMINATION_BYTES:
+        if self.termination_log is not None and len(line) <= MAX_TERMINATION_BYTES:
             with suppress(OSError):  # The log has the same record.
-                self._termination_log.write_text(line)
+                self.termination_log.write_text(line)

@@ -103,8 +103,8 @@ def hold_before_drop(
     older = [backup for backup in backups if _precedes(backup, newest)] if start_time_of(newest.name) else []
     held = [backup for backup in older if backup.held]
     if older and not older[-1].held and has_shrunk(older[-1], newest, max_percent):
-        with storage.open_write(hold_path(older[-1].name)):
-            held.append(older[-1])
+        storage.write(hold_path(older[-1].name), ())
+        held.append(older[-1])
     larger = tuple(backup.name for backup in held if has_shrunk(backup, newest, max_percent))
     return replace(newest, shrunk_from=larger), [backup.name for backup in held]
 

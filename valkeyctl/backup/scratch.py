@@ -16,10 +16,10 @@ from typing import Any, BinaryIO
 
 from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
 from valkeyctl.backup.dataset import encoding_settings
-from valkeyctl.backup.report import PROGRESS_INTERVAL_S, PermanentError, Reporter, Throttle
+from valkeyctl.backup.report import PROGRESS_INTERVAL_S, PermanentError, Throttle
 from valkeyctl.backup.storage import CHUNK_BYTES
 from valkeyctl.dataplane.connection.wire import encode
-from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.wait import Poll
 
 DIRECTORY = "/scratch"
@@ -39,9 +39,6 @@ _DISK_REMEDY = "Give the Job's Pod ephemeral storage for the largest file and tw
 _MIN_DATABASES = 1024
 """More databases than a source is likely to have, so that a missing one is reported for the instance instead."""
 _MAX_LOG_LINES = 4
-
-Download = Callable[[Path, Callable[[int], None]], None]
-"""A function that writes a file to the given path, and passes the number of bytes so far to the callback."""
 
 
 def server_arguments(
@@ -80,27 +77,29 @@ def server_arguments(
     return arguments + [word for module in modules for word in ("--loadmodule", *module)]
 
 
+@dataclass(frozen=True)
 class Scratch:
     """The scratch server whose files are in `directory`."""
 
-    def __init__(self, directory: Path, report: Reporter) -> None:
-        self._directory = directory
-        self._report = report
+    directory: Path
+    report: Operation
 
     @contextmanager
-    def downloaded(self, name: str, download: Download, encoding: Mapping[str, str]) -> Generator[ScratchFile]:
+    def downloaded(
+        self, name: str, download: Callable[[Path], object], encoding: Mapping[str, str]
+    ) -> Generator[ScratchFile]:
         """Download an RDB file, and yield it. It is deleted afterward.
 
         Args:
             name: How messages refer to the file.
-            download: Provides the file.
+            download: Writes the file to the given path.
             encoding: The `encoding_settings` of the server that wrote the file, as far as they are known.
 
         Raises:
             PermanentError: The server does not start, or the file is not a plain RDB file.
             UnavailableError: The server stopped before it got the file.
         """
-        file = self._directory / _DOWNLOAD
+        file = self.directory / _DOWNLOAD
         with self._connect() as server, self._connect() as monitor:
             # Wait for a reply first: a server that is still starting would load an incomplete file by itself.
             server.info()
@@ -108,28 +107,19 @@ class Scratch:
             for directive, value in encoding_settings(encoding).items():
                 server.call(("CONFIG", "SET", directive, value))
             try:
-                download(file, self._download_progress(name))
+                download(file)
                 _require_plain_rdb(name, file)
-                yield ScratchFile(name, file, server, monitor, self._report)
+                yield ScratchFile(name, file, server, monitor, self.report)
             finally:
                 file.unlink(missing_ok=True)
                 file.with_name(_RDB).unlink(missing_ok=True)
-
-    def _download_progress(self, name: str) -> Callable[[int], None]:
-        throttle = Throttle()
-
-        def report(size: int) -> None:
-            if throttle.is_due():
-                self._report.progress(f"downloading {name}: {format_bytes(size)}")
-
-        return report
 
     def _connect(self) -> Connection:
         failure = None
         for _ in Poll(_NAME, START_TIMEOUT_S, 0.1):
             unix = socket.socket(socket.AF_UNIX)
             try:
-                unix.connect(str(self._directory / _SOCKET))
+                unix.connect(str(self.directory / _SOCKET))
             except OSError as error:
                 unix.close()
                 failure = error
@@ -137,7 +127,7 @@ class Scratch:
                 return Connection(_NAME, unix, remedy=_MEMORY_REMEDY)
         raise PermanentError(
             f"{_NAME} did not start",
-            cause=_log_since(self._directory / _LOG, 0) or str(failure),
+            cause=_log_since(self.directory / _LOG, 0) or str(failure),
             remedy="Check the instance's image and modules, and the log of the container `scratch`.",
         ) from failure
 
@@ -153,7 +143,7 @@ class ScratchFile:
     path: Path
     server: Connection
     _monitor: Connection
-    _report: Reporter
+    _report: Operation
     _log_start: int = 0
 
     def load(self, excerpt: Iterable[bytes] | None = None) -> None:
@@ -188,15 +178,14 @@ class ScratchFile:
     def as_commands(self) -> Generator[BinaryIO]:
         """Yield an AOF of the server's dataset. A child process writes it to disk, which needs no further memory."""
         self.path.with_name(_RDB).unlink()
-        status, throttle = "", Throttle()
+        status, throttle = "", Throttle(self._report)
         with self._explaining_failure():
             self.server.call(("BGREWRITEAOF",))
             for _ in Poll("the AOF rewrite", REWRITE_TIMEOUT_S, 0.01):
                 if (info := self.server.info())["aof_rewrite_in_progress"] == "0":
                     status = info["aof_last_bgrewrite_status"]
                     break
-                if throttle.is_due():
-                    self._report.progress(f"dividing a large key: {info['aof_current_rewrite_time_sec']}s")
+                throttle.progress(f"dividing a large key: {info['aof_current_rewrite_time_sec']}s")
         if status != "ok":
             cause = _log_since(self.path.with_name(_LOG), self._log_start) or "BGREWRITEAOF did not finish"
             raise PermanentError(f"{_NAME} cannot divide a large key", cause=cause, remedy=_DISK_REMEDY)

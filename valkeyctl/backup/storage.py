@@ -12,16 +12,19 @@ import os
 import re
 import subprocess
 import tempfile
-from collections.abc import Callable, Generator, Mapping
-from contextlib import AbstractContextManager, contextmanager, suppress
+from collections.abc import Generator, Iterable, Iterator, Mapping
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
+from io import BufferedReader
 from pathlib import Path
 from typing import IO, Protocol, cast
 
 from valkeyctl.backup.names import AZURE_KEY, GCS_KEY, KEY_ID_VARIABLE, SECRET_KEY_VARIABLE
-from valkeyctl.backup.report import PermanentError
+from valkeyctl.backup.report import PermanentError, Throttle
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.operation import Operation
+from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.wait import Poll
 
 #: The environment variable with the location: the URL of a path in a bucket (see `SERVICES`), or a directory.
@@ -75,20 +78,6 @@ class EndpointError(StorageError, PermanentError):
     """The server's protocol, certificate or region does not match the settings."""
 
 
-@dataclass(frozen=True)
-class Reader:
-    """An open file. `read(n)` returns at most `n` bytes, and b"" at the end. It raises StorageError."""
-
-    read: Callable[[int], bytes]
-
-
-@dataclass(frozen=True)
-class Writer:
-    """A file that is being written. `write` takes all the bytes, or raises StorageError."""
-
-    write: Callable[[bytes], None]
-
-
 class Storage(Protocol):
     """A tree of files. All methods raise StorageError."""
 
@@ -108,12 +97,12 @@ class Storage(Protocol):
         """Return the size of a file in bytes. Raises NotFoundError, also for a directory."""
         ...
 
-    def open_read(self, path: str) -> AbstractContextManager[Reader]:
-        """Open a file for reading. Opening or reading it raises NotFoundError if it does not exist."""
+    def read(self, path: str, chunk_bytes: int = CHUNK_BYTES) -> Generator[bytes]:
+        """Yield the contents of a file. Raises NotFoundError if it does not exist."""
         ...
 
-    def open_write(self, path: str) -> AbstractContextManager[Writer]:
-        """Create or replace a file. It is durable when the block ends, and is discarded if the block raises."""
+    def write(self, path: str, chunks: Iterable[bytes]) -> None:
+        """Create or replace a file. It is durable on return, and is discarded if `chunks` raises."""
         ...
 
     def delete(self, path: str) -> None:
@@ -121,26 +110,36 @@ class Storage(Protocol):
         ...
 
 
-def copy_to_file(
-    storage: Storage, path: str, target: Path, on_progress: Callable[[int], None] | None = None
-) -> tuple[int, str]:
+class Meter:
+    """The measurements of a file in transit: its first chunk, its size in bytes and its SHA-256 checksum."""
+
+    def __init__(self) -> None:
+        self.first_chunk, self.size, self.digest = b"", 0, sha256()
+
+    def measure(self, chunks: Iterable[bytes], activity: str, report: Operation) -> Iterator[bytes]:
+        """Yield the file's chunks, and report their total size as the progress of `activity`."""
+        throttle = Throttle(report)
+        for chunk in chunks:
+            yield chunk
+            self.first_chunk = self.first_chunk or chunk
+            self.digest.update(chunk)
+            self.size += len(chunk)
+            throttle.progress(f"{activity}: {format_bytes(self.size)}")
+
+
+def copy_to_file(storage: Storage, path: str, target: Path, report: Operation) -> tuple[int, str]:
     """Copy a file to the local file `target`, and return its size and its SHA-256 checksum in hexadecimal.
 
-    `on_progress` receives the number of bytes so far. Raises StorageError.
+    Raises StorageError.
     """
-    digest, size = sha256(), 0
+    meter = Meter()
     try:
-        with storage.open_read(path) as source, target.open("wb") as file:
-            while chunk := source.read(CHUNK_BYTES):
-                file.write(chunk)
-                digest.update(chunk)
-                size += len(chunk)
-                if on_progress is not None:
-                    on_progress(size)
+        with closing(storage.read(path)) as chunks, target.open("wb") as file:
+            file.writelines(meter.measure(chunks, f"downloading {storage.location}/{path}", report))
     except OSError as error:
         remedy = f"Provide enough ephemeral storage for {path} on the Job's Kubernetes node."
         raise StorageError(f"cannot write {target}", cause=error.strerror or str(error), remedy=remedy) from error
-    return size, digest.hexdigest()
+    return meter.size, meter.digest.hexdigest()
 
 
 def service_of(url: str) -> Service | None:
@@ -186,43 +185,28 @@ class DirectoryStorage:
         with self._translating("read", path), (self._root / path).open("rb") as file:
             return os.fstat(file.fileno()).st_size
 
-    @contextmanager
-    def open_read(self, path: str) -> Generator[Reader]:
-        with self._translating("read", path):
-            file = (self._root / path).open("rb")
+    def read(self, path: str, chunk_bytes: int = CHUNK_BYTES) -> Generator[bytes]:
+        with self._translating("read", path), (self._root / path).open("rb") as file:
+            while chunk := file.read(chunk_bytes):
+                yield chunk
 
-        def read(size: int) -> bytes:
-            with self._translating("read", path):
-                return file.read(size)
-
-        with file:
-            yield Reader(read)
-
-    @contextmanager
-    def open_write(self, path: str) -> Generator[Writer]:
+    def write(self, path: str, chunks: Iterable[bytes]) -> None:
         target = self._root / path
         partial = target.with_name(target.name + PARTIAL_SUFFIX)
-        with self._translating("write", path):
-            target.parent.mkdir(parents=True, exist_ok=True)
-            file = partial.open("wb")
-
-        def write(data: bytes) -> None:
-            with self._translating("write", path):
-                file.write(data)
-                if file.tell() % _FLUSH_BYTES < len(data):
-                    os.fsync(file.fileno())
-
         try:
-            yield Writer(write)
             with self._translating("write", path):
-                file.flush()
-                os.fsync(file.fileno())
+                target.parent.mkdir(parents=True, exist_ok=True)
+                with partial.open("wb") as file:
+                    for chunk in chunks:
+                        file.write(chunk)
+                        if file.tell() % _FLUSH_BYTES < len(chunk):
+                            os.fsync(file.fileno())
+                    file.flush()
+                    os.fsync(file.fileno())
                 partial.replace(target)
                 for directory in (target.parent, self._root):
                     _sync_directory(directory)
         finally:
-            with suppress(OSError):  # On a full volume, `close` fails again to flush.
-                file.close()
             with suppress(StorageError):
                 self.delete(path + PARTIAL_SUFFIX)
 
@@ -377,42 +361,31 @@ class BucketStorage:
             )
         return int(entry["Size"])
 
-    @contextmanager
-    def open_read(self, path: str) -> Generator[Reader]:
-        with self._start("read", path, "cat") as process:
-            is_empty = True
+    def read(self, path: str, chunk_bytes: int = CHUNK_BYTES) -> Generator[bytes]:
+        with self._start("read", path, "cat") as output:
+            is_empty = not output.peek()
+            while chunk := output.read(chunk_bytes):
+                yield chunk
+        if is_empty:
+            self.size(path)  # `rclone cat` succeeds for a missing object.
 
-            def read(size: int) -> bytes:
-                nonlocal is_empty
-                if data := process.stdout.read(size):
-                    is_empty = False
-                    return data
-                process.finish()
-                if is_empty:
-                    self.size(path)  # `rclone cat` succeeds for a missing object.
-                return b""
-
-            yield Reader(read)
-
-    @contextmanager
-    def open_write(self, path: str) -> Generator[Writer]:
-        with self._start("write", path, "rcat") as process:
-            yield Writer(process.write)
-            process.finish()
+    def write(self, path: str, chunks: Iterable[bytes]) -> None:
+        self._run("write", path, "rcat", sent=chunks)
 
     def delete(self, path: str) -> None:
         with suppress(NotFoundError):
             self._run("delete", path, "deletefile")
 
-    def _run(self, action: str, path: str, *command: str) -> bytes:
-        with self._start(action, path, *command) as process:
-            output = process.stdout.read()
-            process.finish()
-        return output
+    def _run(self, action: str, path: str, *command: str, sent: Iterable[bytes] = ()) -> bytes:
+        with self._start(action, path, *command, sent=sent) as output:
+            return output.read()
 
     @contextmanager
-    def _start(self, action: str, path: str, *command: str) -> Generator[_Rclone]:
-        """Run an rclone command on `path`, and stop it at the end of the block unless it has finished."""
+    def _start(self, action: str, path: str, *command: str, sent: Iterable[bytes] = ()) -> Generator[BufferedReader]:
+        """Run an rclone command on `path` with the input `sent`, and yield its output, which the block must exhaust.
+
+        Raises StorageError unless the command succeeds. Stops it if `sent` or the block raises.
+        """
         what = f"cannot {action} {self._url}/{path}".rstrip("/")
         arguments = [self._rclone, *command, f":{self._service.backend}:{self._root}/{path}".rstrip("/")]
         with tempfile.TemporaryFile() as log:
@@ -423,7 +396,10 @@ class BucketStorage:
             except OSError as error:
                 raise StorageError(what, cause=f"cannot run {self._rclone}: {error.strerror}") from error
             try:
-                yield _Rclone(process, log, what)
+                is_sent = _send(cast("IO[bytes]", process.stdin), sent)
+                yield cast("BufferedReader", process.stdout)
+                if process.wait() or not is_sent:
+                    raise _rclone_error(what, process.returncode, log)
             finally:
                 # Stop rclone before closing its input, which would mark the end of a complete file. On SIGTERM, it
                 # aborts its multipart upload.
@@ -435,43 +411,36 @@ class BucketStorage:
                     pass
 
 
-class _Rclone:
-    """A running rclone process. `what` describes its failure."""
-
-    def __init__(self, process: subprocess.Popen[bytes], log: IO[bytes], what: str) -> None:
-        self._process, self._log, self._what = process, log, what
-        self._stdin, self.stdout = cast("IO[bytes]", process.stdin), cast("IO[bytes]", process.stdout)
-
-    def write(self, data: bytes) -> None:
+def _send(pipe: IO[bytes], chunks: Iterable[bytes]) -> bool:
+    """Write `chunks` to rclone, and then close its input. Returns False if rclone exits before the last one."""
+    for chunk in chunks:
         try:
-            self._stdin.write(data)
+            pipe.write(chunk)
         except BrokenPipeError:
-            raise self._error(self._process.wait()) from None
+            return False
+    with suppress(BrokenPipeError):
+        pipe.close()
+    return True
 
-    def finish(self) -> None:
-        """Close the input and wait for the exit. Raises StorageError unless the command succeeded."""
-        with suppress(BrokenPipeError):
-            self._stdin.close()
-        if code := self._process.wait():
-            raise self._error(code)
 
-    def _error(self, code: int) -> StorageError:
-        cause = self._last_message() or f"rclone exited with code {code}"
-        statuses = _HTTP_STATUS.findall(cause)
-        kind, remedy = StorageError, "Check `endpoint`, `region`, `caSecret` and the credentials, and the network path."
-        if code in _NOT_FOUND_EXIT_CODES or "404" in statuses:
-            kind, remedy = NotFoundError, "Check `path` and `endpoint`. The container or bucket must exist."
-        elif any(status in _DENIED_STATUSES for status in statuses):
-            kind = StorageDeniedError
-            remedy = "Check `credentialsSecret` or the workload identity, and its permissions on the bucket."
-        else:
-            kind, remedy = next((known for text, known in _MISTAKES.items() if re.search(text, cause)), (kind, remedy))
-        return kind(self._what, cause=_NOISE.sub("", cause)[:_MAX_CAUSE_LENGTH], remedy=remedy)
+def _rclone_error(what: str, code: int, log: IO[bytes]) -> StorageError:
+    cause = _last_message(log) or f"rclone exited with code {code}"
+    statuses = _HTTP_STATUS.findall(cause)
+    kind, remedy = StorageError, "Check `endpoint`, `region`, `caSecret` and the credentials, and the network path."
+    if code in _NOT_FOUND_EXIT_CODES or "404" in statuses:
+        kind, remedy = NotFoundError, "Check `path` and `endpoint`. The container or bucket must exist."
+    elif any(status in _DENIED_STATUSES for status in statuses):
+        kind = StorageDeniedError
+        remedy = "Check `credentialsSecret` or the workload identity, and its permissions on the bucket."
+    else:
+        kind, remedy = next((known for text, known in _MISTAKES.items() if re.search(text, cause)), (kind, remedy))
+    return kind(what, cause=_NOISE.sub("", cause)[:_MAX_CAUSE_LENGTH], remedy=remedy)
 
-    def _last_message(self) -> str:
-        self._log.seek(0)
-        line = self._log.read().decode(errors="replace").strip().rpartition("\n")[2]
-        try:
-            return " ".join(json.loads(line)["msg"].split())
-        except (ValueError, KeyError, TypeError):
-            return line
+
+def _last_message(log: IO[bytes]) -> str:
+    log.seek(0)
+    line = log.read().decode(errors="replace").strip().rpartition("\n")[2]
+    try:
+        return " ".join(json.loads(line)["msg"].split())
+    except (ValueError, KeyError, TypeError):
+        return line

@@ -7,11 +7,11 @@ from contextlib import AbstractContextManager
 from functools import partial
 
 from valkeyctl.backup.connection import Connection
-from valkeyctl.backup.dataset import format_keys
 from valkeyctl.backup.manifest import Manifest, ShardFile, download
 from valkeyctl.backup.report import PermanentError, Reporter
 from valkeyctl.backup.scratch import Scratch, ScratchFile
-from valkeyctl.backup.storage import CHUNK_BYTES, Storage, StorageDeniedError, StorageError
+from valkeyctl.backup.storage import Storage, StorageDeniedError, StorageError
+from valkeyctl.dataplane.model import pluralize
 
 
 def verify_destination(storage: Storage, report: Reporter) -> None:
@@ -20,12 +20,9 @@ def verify_destination(storage: Storage, report: Reporter) -> None:
     A denied deletion is only a warning, because an append-only bucket can still store backups.
     """
     path = f"write-test-{secrets.token_hex(4)}"
-    with storage.open_write(path) as target:
-        target.write(path.encode())
+    storage.write(path, [path.encode()])
     try:
-        with storage.open_read(path) as source:
-            content = source.read(CHUNK_BYTES)
-        if content != path.encode() or path not in storage.files():
+        if b"".join(storage.read(path)) != path.encode() or path not in storage.files():
             raise StorageError(
                 f"{storage.location}/{path} was not stored correctly",
                 cause="the storage accepted the file, but does not list it or returns other contents",
@@ -35,10 +32,10 @@ def verify_destination(storage: Storage, report: Reporter) -> None:
         try:
             storage.delete(path)
         except StorageDeniedError as error:
-            report.warning(f"`retention` will have no effect: {error.problem}")
+            report.warn(f"`retention` will have no effect: {error.problem}")
 
 
-def verify_backup(storage: Storage, manifest: Manifest, scratch: Scratch, report: Reporter) -> dict[str, object]:
+def verify_backup(storage: Storage, manifest: Manifest, scratch: Scratch) -> dict[str, object]:
     """Load each file of a backup, and return the Job's result. Changes nothing. Raises ValkeyctlError.
 
     For each shard, the result has the `keys` that a restore would copy now, those that have `expired` since the backup,
@@ -51,7 +48,7 @@ def verify_backup(storage: Storage, manifest: Manifest, scratch: Scratch, report
             file.load()
             keys, expired = load_counts(file.server)
         require_key_count(file.name, shard, keys + expired)
-        report.progress(f"verified {manifest.path_of(shard)}: {format_keys(keys)}")
+        scratch.report.progress(f"verified {manifest.path_of(shard)}: {pluralize(keys, 'key')}")
         shards.append({"file": shard.file, "keys": keys, "expired": expired, "expected": shard.keys})
         total += keys
     return {"backup": manifest.name, "keys": total, "shards": shards}
@@ -62,7 +59,9 @@ def downloaded_shard(
 ) -> AbstractContextManager[ScratchFile]:
     """Provide the file of a shard. Raises PermanentError if it is damaged, StorageError, and UnavailableError."""
     name = f"{storage.location}/{manifest.path_of(shard)}"
-    return scratch.downloaded(name, partial(download, storage, manifest, shard), manifest.encoding)
+    return scratch.downloaded(
+        name, partial(download, storage, manifest, shard, report=scratch.report), manifest.encoding
+    )
 
 
 def require_key_count(name: str, shard: ShardFile, found: int) -> None:
@@ -70,7 +69,7 @@ def require_key_count(name: str, shard: ShardFile, found: int) -> None:
     if shard.keys_exact and not shard.keys - shard.volatile_hashes <= found <= shard.keys:
         raise PermanentError(
             f"{name} does not match its manifest",
-            cause=f"it has {format_keys(found)}, and the manifest records {shard.keys:,}",
+            cause=f"it has {pluralize(found, 'key')}, and the manifest records {shard.keys:,}",
             remedy="Use another backup.",
         )
 

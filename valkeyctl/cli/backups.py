@@ -15,7 +15,6 @@ from rich.status import Status as Spinner
 from rich.table import Table
 from rich.text import Text
 
-from valkeyctl.backup.dataset import format_keys
 from valkeyctl.backup.names import SAFETY_SUFFIX
 from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.operation import Operation
@@ -224,7 +223,7 @@ def print_verified(result: Mapping[str, Any]) -> None:
     for shard in result["shards"]:
         table.add_row(Text(shard["file"]), f"{shard['keys']:,}", f"{shard['expired']:,}")
     console.print(table)
-    keys, files = format_keys(result["keys"]), pluralize(len(result["shards"]), "file")
+    keys, files = pluralize(result["keys"], "key"), pluralize(len(result["shards"]), "file")
     console.print(Text(f"Backup {result['backup']} is intact: loaded {keys} from {files}."))
 
 

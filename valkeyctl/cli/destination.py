@@ -6,8 +6,8 @@ import os
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Generator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Mapping
+from contextlib import ExitStack
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, cast
@@ -15,7 +15,6 @@ from typing import Any, cast
 import yaml
 
 from valkeyctl.backup.manifest import download, find_backup, read_listing
-from valkeyctl.backup.report import Reporter
 from valkeyctl.backup.scratch import Scratch, server_arguments
 from valkeyctl.backup.storage import S3, SERVICES, URL_VARIABLE, DirectoryStorage, Storage, service_of
 from valkeyctl.backup.verify import verify_backup
@@ -139,18 +138,6 @@ def open_destination(url: str) -> Storage:
     return DirectoryStorage(Path(url))
 
 
-class _OperationReporter(Reporter):
-    def __init__(self, operation: Operation) -> None:
-        super().__init__()
-        self._operation = operation
-
-    def progress(self, message: str, **_fields: object) -> None:
-        self._operation.progress(message)
-
-    def warning(self, message: str) -> None:
-        self._operation.warn(message)
-
-
 @dataclass(frozen=True)
 class LocalBackups:
     """The read-only operations of `Backups`, with the same results. They raise StorageError or PermanentError."""
@@ -164,23 +151,18 @@ class LocalBackups:
 
     def verify(self, name: str) -> Mapping[str, Any]:
         """Check a backup's checksums and, if `valkey-server` is on PATH, load its files. Otherwise `keys` is None."""
-        manifest, report = find_backup(self.storage, name, allow_shrunken=True), _OperationReporter(self.operation)
+        manifest, report = find_backup(self.storage, name, allow_shrunken=True), self.operation
         if manifest.shrunk_from:
-            report.warning(f"backup {manifest.name} is far smaller than {', '.join(manifest.shrunk_from)}")
+            report.warn(f"backup {manifest.name} is far smaller than {', '.join(manifest.shrunk_from)}")
         with tempfile.TemporaryDirectory() as directory:
             if server := shutil.which("valkey-server"):
-                with _running([server, *server_arguments({}, (), directory)]):
-                    return verify_backup(self.storage, manifest, Scratch(Path(directory), report), report)
+                command = [server, *server_arguments({}, (), directory)]
+                with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
+                    try:
+                        return verify_backup(self.storage, manifest, Scratch(Path(directory), report))
+                    finally:
+                        process.kill()
             for shard in manifest.shards:
                 report.progress(f"checking {manifest.path_of(shard)}")
                 download(self.storage, manifest, shard, Path(directory, "shard.rdb"))
         return {"backup": manifest.name, "keys": None, "shards": []}
-
-
-@contextmanager
-def _running(command: list[str]) -> Generator[None]:
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL) as process:
-        try:
-            yield
-        finally:
-            process.kill()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import io
 import secrets
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -21,7 +21,7 @@ from valkeyctl.backup import create
 from valkeyctl.backup.manifest import list_backups
 from valkeyctl.backup.report import Reporter
 from valkeyctl.backup.sources import Servers, ServerState
-from valkeyctl.backup.storage import DirectoryStorage, Writer
+from valkeyctl.backup.storage import DirectoryStorage
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member
@@ -37,7 +37,7 @@ class OnMessage(Reporter):
         self._prefix, self._action = prefix, action
         self.messages: list[str] = []
 
-    def progress(self, message: str, **_fields: object) -> None:
+    def progress(self, message: str) -> None:
         is_first = not any(earlier.startswith(self._prefix) for earlier in self.messages)
         self.messages.append(message)
         if is_first and message.startswith(self._prefix):
@@ -112,12 +112,10 @@ def test_transfer_is_repeated_if_its_source_dies(tmp_path: Path) -> None:
     with group(NEWEST, 1) as servers:
 
         class KillingStorage(DirectoryStorage):
-            @contextmanager
-            def open_write(self, path: str) -> Generator[Writer]:
+            def write(self, path: str, chunks: Iterable[bytes]) -> None:
                 if servers.servers[SECOND].process is not None:
                     servers.kill(SECOND)
-                with super().open_write(path) as writer:
-                    yield writer
+                super().write(path, chunks)
 
         # Large enough to fill the server's write buffer, so that the transfer starts long before it would end.
         keys = {str(number): secrets.token_hex(4096) for number in range(500)}

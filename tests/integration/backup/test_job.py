@@ -277,13 +277,12 @@ def test_destination_test_writes_and_leaves_no_file(job: JobPod) -> None:
 @each_storage
 def test_missing_file_is_an_error(job: JobPod) -> None:
     """rclone reads a missing object as an empty directory."""
-    with job.storage.open_write("present.rdb") as file:
-        file.write(b"")
+    job.storage.write("present.rdb", ())
     assert job.storage.size("present.rdb") == 0
     with pytest.raises(NotFoundError):
         job.storage.size("missing.rdb")
-    with pytest.raises(NotFoundError), job.storage.open_read("missing.rdb") as missing:
-        missing.read(1)
+    with pytest.raises(NotFoundError):
+        list(job.storage.read("missing.rdb"))
 
 
 @pytest.mark.parametrize("stop", [signal.SIGKILL, signal.SIGTERM], ids=lambda stop: stop.name)

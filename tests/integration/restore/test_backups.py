@@ -235,7 +235,7 @@ def test_scratch_server_loads_the_modules_and_has_no_port(tmp_path: Path, origin
     module = (str(example_module.compile_module(tmp_path)), "two words")
     with (
         scratch_server(modules=[module]) as server,
-        Scratch(server.directory, Reporter()).downloaded("file", lambda path, _: save(origin.first, path), {}) as file,
+        Scratch(server.directory, Reporter()).downloaded("file", lambda path: save(origin.first, path), {}) as file,
     ):
         assert file.server.call((example_module.COMMAND,)) == b"two words"
         assert file.server.info()["tcp_port"] == "0"
@@ -246,7 +246,7 @@ def test_scratch_server_that_is_killed_while_loading_suggests_more_memory(
 ) -> None:
     monkeypatch.setattr(scratch_module, "PROGRESS_INTERVAL_S", 0.01)
     monkeypatch.setattr(Reporter, "progress", lambda _, message: "loading" in message and scratch.process.kill())
-    with Scratch(scratch.directory, Reporter()).downloaded("file", lambda to, _: save(origin.first, to), {}) as file:
+    with Scratch(scratch.directory, Reporter()).downloaded("file", lambda to: save(origin.first, to), {}) as file:
         file.server.call(("CONFIG", "SET", "key-load-delay", 10_000, "loading-process-events-interval-bytes", 1024))
         with pytest.raises(ValkeyctlError, match=r"stopped while it loaded file.*memory"):
             file.load()

@@ -373,7 +373,7 @@ def test_failure_before_the_first_write_returns_the_instance_to_its_clients(dama
         elif fault == "does not fit":
             damaged.execute("CONFIG", "SET", "maxmemory", "3mb")
         else:
-            patch.setattr(BackupRun, "_upload", fail)
+            patch.setattr(BackupRun, "_store", fail)
         with pytest.raises(ValkeyctlError, match=f"(?s){fault}.*The data is unchanged"):
             damaged.env.update()
     assert (damaged.keys, damaged.is_locked, damaged.state) == (1, False, "Canceled")

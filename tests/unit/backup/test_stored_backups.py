@@ -61,8 +61,7 @@ def store(
         finished_at=timestamp(start),
         shards=(shard,),
     )
-    with storage.open_write(manifest.path_of(shard)) as file:
-        file.write(DATA)
+    storage.write(manifest.path_of(shard), [DATA])
     manifest, _ = hold_before_drop(storage, list_backups(storage), manifest, 50)
     write_manifest(storage, manifest)
     return manifest
@@ -245,14 +244,14 @@ def test_backup_of_a_newer_release_is_neither_skipped_by_latest_nor_deleted(stor
 def test_denied_manifest_stops_neither_backups_nor_retention(
     storage: DirectoryStorage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    _, denied, open_read = store(storage, 2), store(storage, 1), storage.open_read
+    _, denied, read = store(storage, 2), store(storage, 1), storage.read
 
     def deny(path: str) -> object:
         if path.startswith(denied.name):
             raise StorageDeniedError(f"cannot read {path}")
-        return open_read(path)
+        return read(path)
 
-    monkeypatch.setattr(storage, "open_read", deny)
+    monkeypatch.setattr(storage, "read", deny)
     with pytest.raises(StorageDeniedError, match=denied.name):
         find_backup(storage, "latest")
     newest = store(storage, 0)

@@ -14,15 +14,15 @@ from valkeyctl.backup.dataset import (
     Capacity,
     Dataset,
     check_fit,
-    format_keys,
 )
-from valkeyctl.backup.report import PermanentError, Reporter
+from valkeyctl.backup.report import PermanentError, Reporter, Throttle
 from valkeyctl.backup.restore.counts import Info, Tally, library_count
 from valkeyctl.backup.restore.origin import Origin, OriginFile
 from valkeyctl.backup.restore.target import Instance, Primary
 from valkeyctl.backup.restore.transfer import Transfer, check_file
 from valkeyctl.dataplane.cluster.slots.layout import SLOTS
 from valkeyctl.dataplane.info import key_count
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 RETRY_DELAYS_S: Sequence[float] = (1, 4, 10, 15, 15)
@@ -90,8 +90,8 @@ def _copy(
     with origin.open() as contents:
         dataset = contents.dataset
         _check_capacity(dataset, instance, report)
-        report.progress(f"restoring {origin}: {dataset.describe()}", backup=dataset.backup)
-        transfer = Transfer(instance, primaries, tally, report, dataset.keys)
+        report.progress(f"restoring {origin}: {dataset.describe()}")
+        transfer = Transfer(instance, primaries, tally, Throttle(report), dataset.keys)
         for open_shard in contents.shards:
             with open_shard() as shard:
                 if open_shard is contents.shards[0]:
@@ -124,7 +124,7 @@ def require_empty(primaries: Sequence[Info]) -> None:
     """Raise PermanentError if the `INFO` fields of a server show a key or a function."""
     keys, libraries = sum(map(key_count, primaries)), max(map(library_count, primaries))
     if keys or libraries:
-        raise not_empty(f"it has {format_keys(keys)}" if keys else "it has functions")
+        raise not_empty(f"it has {pluralize(keys, 'key')}" if keys else "it has functions")
 
 
 def _check_capacity(
@@ -136,7 +136,7 @@ def _check_capacity(
     maxmemory, policy = int(info["maxmemory"]), info["maxmemory_policy"]
     capacity = Capacity(shards=len(primaries), maxmemory=maxmemory, policy=policy, encoding=instance.encoding)
     if warning := check_fit(dataset, capacity, max_ratio):
-        report.warning(warning)
+        report.warn(warning)
     return capacity
 
 

@@ -10,11 +10,12 @@ from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from valkeyctl.backup.dataset import MORE_MEMORY, format_keys, volatile_hash_count
+from valkeyctl.backup.dataset import MORE_MEMORY, volatile_hash_count
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.reader import Entry, payload_bytes
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import is_database, parse_subfields
+from valkeyctl.dataplane.model import pluralize
 
 Info = Mapping[str, str]
 
@@ -98,9 +99,10 @@ class Tally:
         if any(before.get(change) != after.get(change) for change in _CHANGE_FIELDS):
             self.changed_sources.append(name)
         elif copied < keyspace.persistent.total() - keyspace.volatile_hashes:
+            expected = pluralize(keyspace.persistent.total(), "key")
             raise ValkeyctlError(
                 f"not all keys of {name} were read",
-                cause=f"it has {format_keys(keyspace.persistent.total())} without a TTL, and SCAN returned {copied:,}",
+                cause=f"it has {expected} without a TTL, and SCAN returned {copied:,}",
                 remedy="Connect directly to the server instead of a proxy, as a user that can read all keys.",
             )
 
@@ -115,14 +117,14 @@ class Tally:
         missing = (self._persistent - found.persistent).total() + (self._unexpired(now_ms) - found.expiring).total()
         if missing > evicted + self.volatile_hashes:
             raise ValkeyctlError(
-                f"the instance lacks {missing:,} of the {format_keys(self.keys)} that were copied",
+                f"the instance lacks {missing:,} of the {pluralize(self.keys, 'key')} that were copied",
                 cause="a server restarted or failed over, or an administrator deleted keys",
                 remedy="Run `pulumi up` again.",
             )
         extra = (found.persistent - self._persistent).total()
         if extra and not self.changed_sources:
             raise PermanentError(
-                f"the instance has {format_keys(extra)} that the origin does not have",
+                f"the instance has {pluralize(extra, 'key')} that the origin does not have",
                 cause="an administrator wrote to the instance, or the origin changed during the copy",
                 remedy="Run `pulumi up` again, which deletes all keys and starts over.",
             )
@@ -133,12 +135,12 @@ class Tally:
                 "that time, including deletions"
             )
         if self.expired:
-            total = format_keys(self.keys + self.expired)
+            total = pluralize(self.keys + self.expired, "key")
             warnings.append(f"omitted {self.expired:,} of the origin's {total}, which had expired")
         elif not self.keys:
             warnings.append("the origin has no keys")
         if evicted:
-            warnings.append(f"the instance reached `maxmemory` and evicted {format_keys(evicted)}. {MORE_MEMORY}")
+            warnings.append(f"the instance reached `maxmemory` and evicted {pluralize(evicted, 'key')}. {MORE_MEMORY}")
         return warnings
 
     def _unexpired(self, now_ms: int) -> Counter[int]:

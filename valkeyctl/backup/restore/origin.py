@@ -1,4 +1,4 @@
-"""The three origins of a restore. Each provides its data as a sequence of servers or files to read keys from."""
+"""The origins of a restore: a backup, an RDB file, or a `Source`. Each provides servers or files to read keys from."""
 
 from __future__ import annotations
 
@@ -10,17 +10,14 @@ from mmap import ACCESS_READ, mmap
 from pathlib import Path
 from typing import Protocol
 
-from valkeyctl.backup.connection import Connection, UnavailableError
+from valkeyctl.backup.connection import Connection
 from valkeyctl.backup.dataset import Dataset
-from valkeyctl.backup.manifest import Manifest, ShardFile
+from valkeyctl.backup.manifest import Manifest, ShardFile, require_size
 from valkeyctl.backup.report import PermanentError
 from valkeyctl.backup.restore.rdb import RdbFile
-from valkeyctl.backup.restore.source import Source
 from valkeyctl.backup.scratch import Scratch, ScratchFile
 from valkeyctl.backup.storage import Storage, copy_to_file
 from valkeyctl.backup.verify import downloaded_shard
-from valkeyctl.dataplane.model import Address
-from valkeyctl.dataplane.server_info import ServerInfo
 
 
 @dataclass(frozen=True)
@@ -75,13 +72,7 @@ class BackupOrigin:
         """Check that all files exist and have their size. See `Origin.open`."""
         sizes = self.storage.files(self.manifest.name)
         for shard in self.manifest.shards:
-            if (size := sizes.get(shard.file)) != shard.size_bytes:
-                state = "missing" if size is None else "truncated" if size < shard.size_bytes else "too long"
-                raise PermanentError(
-                    f"{self.storage.location}/{self.manifest.path_of(shard)} is {state}",
-                    cause=f"it has {size or 0:,} bytes, and the manifest records {shard.size_bytes:,}",
-                    remedy="Use another backup.",
-                )
+            require_size(self.storage, self.manifest, shard, sizes.get(shard.file))
         shards = [partial(self._open_shard, shard) for shard in self.manifest.shards]
         return nullcontext(Contents(Dataset.from_manifest(self.manifest), shards))
 
@@ -110,46 +101,11 @@ class RdbOrigin:
             file.load()
             yield Contents(replace(Dataset.from_info([file.server.info()]), server=""), [partial(_opened, file)])
 
-    def _download(self, target: Path, on_progress: Callable[[int], None]) -> None:
-        _, checksum = copy_to_file(self.storage, self.path, target, on_progress)
+    def _download(self, target: Path) -> None:
+        _, checksum = copy_to_file(self.storage, self.path, target, self.scratch.report)
         if self.sha256 and checksum != self.sha256.lower():
             raise PermanentError(
                 f"{self} has the wrong checksum",
                 cause=f"its SHA-256 checksum is {checksum}, and {self.sha256} is expected",
                 remedy="Upload the file again, or correct `bootstrap.rdb.sha256`.",
             )
-
-
-@dataclass(frozen=True)
-class SourceOrigin:
-    """A running server or cluster."""
-
-    source: Source
-
-    def __str__(self) -> str:
-        return str(self.source.address)
-
-    @contextmanager
-    def open(self) -> Generator[Contents]:
-        """Query each primary. On exit, raises UnavailableError if slots have moved. See `Origin.open`."""
-        primaries = self.source.discover()
-        dataset = Dataset.from_info([self._info(address) for address in primaries])
-        # A server may close a connection that is idle while the other shards are copied, so each is opened on demand.
-        yield Contents(dataset, [partial(self.source.connect, address) for address in primaries])
-        if self.source.discover() != primaries:
-            raise UnavailableError(
-                f"the slots of the source {self} moved during the copy, so keys may have been missed",
-                remedy="Try again when no failover or slot migration is in progress.",
-            )
-
-    def _info(self, address: Address) -> dict[str, str]:
-        with self.source.connect(address) as server:
-            info = server.info()
-        if info.get("loading", "0") != "0":
-            raise UnavailableError(f"{server.name} is still loading its dataset", remedy="Try again when it is ready.")
-        if ServerInfo(info).link_status not in (None, "up"):
-            raise UnavailableError(
-                f"{server.name} is a replica that is not in sync with its primary",
-                remedy="Set `bootstrap.source` to the primary.",
-            )
-        return info

@@ -7,15 +7,19 @@ import ssl
 from collections.abc import Callable, Generator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from typing import Self
 
 from valkeyctl.backup.connection import Connection, RejectedError, UnavailableError
+from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.report import PermanentError
+from valkeyctl.backup.restore.origin import Contents
 from valkeyctl.dataplane.auth.acl import DEFAULT, SOURCE_COMMANDS
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 from valkeyctl.dataplane.model import Address
+from valkeyctl.dataplane.server_info import ServerInfo
 from valkeyctl.kube.labels import PASSWORD_KEY
 
 _CONNECT_REMEDY = (
@@ -53,6 +57,22 @@ class Source:
             tls=_tls_context(secrets) if tls else None,
             server_name=server_name,
         )
+
+    def __str__(self) -> str:
+        return str(self.address)
+
+    @contextmanager
+    def open(self) -> Generator[Contents]:
+        """Query each primary. On exit, raises UnavailableError if slots have moved. See `Origin.open`."""
+        primaries = self.discover()
+        dataset = Dataset.from_info([self._info(address) for address in primaries])
+        # A server may close a connection that is idle while the other shards are copied, so each is opened on demand.
+        yield Contents(dataset, [partial(self.connect, address) for address in primaries])
+        if self.discover() != primaries:
+            raise UnavailableError(
+                f"the slots of the source {self} moved during the copy, so keys may have been missed",
+                remedy="Try again when no failover or slot migration is in progress.",
+            )
 
     def discover(self) -> dict[Address, SlotSet]:
         """Return the servers that together have all keys, and the slots of each.
@@ -111,6 +131,18 @@ class Source:
                     cause=error.cause,
                     remedy=f"Give the user `{self.user or DEFAULT}` the ACL rules `{rules}`.",
                 ) from error
+
+    def _info(self, address: Address) -> dict[str, str]:
+        with self.connect(address) as server:
+            info = server.info()
+        if info.get("loading", "0") != "0":
+            raise UnavailableError(f"{server.name} is still loading its dataset", remedy="Try again when it is ready.")
+        if ServerInfo(info).link_status not in (None, "up"):
+            raise UnavailableError(
+                f"{server.name} is a replica that is not in sync with its primary",
+                remedy="Set `bootstrap.source` to the primary.",
+            )
+        return info
 
     def _authenticate(self, connection: Connection) -> None:
         if self.password is None and not self.user:

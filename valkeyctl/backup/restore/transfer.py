@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import chain
 
 from valkey.crc import key_slot
 
 from valkeyctl.backup.connection import Connection
-from valkeyctl.backup.dataset import Dataset, format_keys
+from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.report import Reporter, Throttle
 from valkeyctl.backup.restore.counts import Keyspace, Tally, library_count
 from valkeyctl.backup.restore.origin import OriginFile
@@ -23,6 +23,7 @@ from valkeyctl.backup.scratch import ScratchFile
 from valkeyctl.backup.verify import load_counts, require_key_count
 from valkeyctl.dataplane.connection.wire import encode
 from valkeyctl.dataplane.info import minor_version_tuple
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 
@@ -36,9 +37,8 @@ class Transfer:
     instance: Instance
     primaries: Sequence[Primary]
     tally: Tally
-    report: Reporter
+    throttle: Throttle
     expected_keys: int
-    _throttle: Throttle = field(default_factory=Throttle)
 
     def copy_server(self, server: Connection) -> None:
         """Copy what a server has, with commands that only read."""
@@ -90,12 +90,9 @@ class Transfer:
         self._count(database, [(key, expires_at, b"")])
 
     def _count(self, database: int, batch: list[Entry]) -> None:
-        tally = self.tally
-        tally.add(database, batch)
-        if self._throttle.is_due():
-            size = format_bytes(tally.size_bytes)
-            message = f"copied {tally.keys:,} of about {format_keys(self.expected_keys)} ({size})"
-            self.report.progress(message, keys=tally.keys, totalKeys=self.expected_keys)
+        self.tally.add(database, batch)
+        size = format_bytes(self.tally.size_bytes)
+        self.throttle.progress(f"copied {self.tally.keys:,} of about {pluralize(self.expected_keys, 'key')} ({size})")
 
 
 def check_file(file: OriginFile, report: Reporter, *, count_expiring: bool) -> dict[int, float]:
@@ -117,7 +114,7 @@ def check_file(file: OriginFile, report: Reporter, *, count_expiring: bool) -> d
 
 def _measured_keys(file: OriginFile, report: Reporter) -> Iterator[tuple[bytes, int, int]]:
     """Yield the name, the expiration time and the bytes of memory of each key."""
-    scratch, rdb, throttle = file.scratch, file.rdb, Throttle()
+    scratch, rdb, throttle = file.scratch, file.rdb, Throttle(report)
     large = (Batch(database, encoded=[record]) for database, record in rdb.large)
     for number, batch in enumerate(chain(rdb.batches(BATCH_BYTES), large), start=1):
         queries = b"".join(encode(("MEMORY", "USAGE", key, "SAMPLES", 0)) for key, _, _ in batch.encoded)
@@ -126,8 +123,7 @@ def _measured_keys(file: OriginFile, report: Reporter) -> Iterator[tuple[bytes, 
             yield key, expires_at, len(key) + len(value) + KEY_OVERHEAD
         for (key, expires_at, _), size in zip(batch.encoded, scratch.finish_load(len(batch.encoded)), strict=True):
             yield key, expires_at, size or 0
-        if throttle.is_due():
-            report.progress(f"checking {scratch.name}: {format_keys(rdb.keys)} in {number:,} batches")
+        throttle.progress(f"checking {scratch.name}: {pluralize(rdb.keys, 'key')} in {number:,} batches")
 
 
 def _load_rest(file: OriginFile) -> int:

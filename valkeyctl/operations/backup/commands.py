@@ -7,8 +7,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from valkeyctl.backup.dataset import format_keys
 from valkeyctl.dataplane.errors import ValkeyctlError
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.kube.api.client import Api
@@ -84,4 +84,4 @@ def require_template(api: Api, namespace: str, instance: str, cron_job: str) -> 
 
 def describe_contents(keys: int, size_bytes: int) -> str:
     """Format the contents of a backup: `203,114 keys, about 240 MB`."""
-    return f"{format_keys(keys)}, {format_bytes(size_bytes)}"
+    return f"{pluralize(keys, 'key')}, {format_bytes(size_bytes)}"

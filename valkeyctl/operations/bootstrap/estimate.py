@@ -10,7 +10,7 @@ import os
 import shutil
 import tempfile
 from collections.abc import Mapping
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -19,7 +19,6 @@ from valkeyctl.agent.server.datadir import RDB_HEADER_BYTES, parse_rdb_header
 from valkeyctl.agent.source.connection import read_password, tls_context
 from valkeyctl.backup.dataset import Dataset
 from valkeyctl.backup.manifest import Creator, find_backup
-from valkeyctl.backup.restore.origin import SourceOrigin
 from valkeyctl.backup.restore.source import Source
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, Storage, storage_from
 from valkeyctl.dataplane.connection.pool import fan_out
@@ -71,7 +70,7 @@ def estimate(api: Api, spec: BootstrapSpec, creator: Creator) -> Estimate:
 
 def _read(spec: BootstrapSpec, forwarder: Forwarder, creator: Creator) -> Estimate:
     if spec.source is not None:
-        with SourceOrigin(_source(spec.source, forwarder)).open() as contents:
+        with _source(spec.source, forwarder).open() as contents:
             return Estimate(contents.dataset.describe(), contents.dataset)
     if spec.bucket is None:
         raise NotReadableError("only a Pod can read a PVC")
@@ -143,8 +142,8 @@ def _secret(forwarder: Forwarder, reference: SecretKeyRef) -> str:
 def _estimate_rdb(storage: Storage, path: str) -> Estimate:
     """Return the file's size, and the memory that its server used. The header has no key count."""
     size = format_bytes(storage.size(path))
-    with storage.open_read(path) as file:
-        used = parse_rdb_header(file.read(RDB_HEADER_BYTES)).used_memory
+    with closing(storage.read(path, RDB_HEADER_BYTES)) as chunks:
+        used = parse_rdb_header(next(chunks, b"")).used_memory
     if used is None:
         return Estimate(f"a file of {size}", None)
     dataset = Dataset(server="", shards=1, databases={}, memory_bytes=used)

@@ -18,9 +18,9 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Any
 
-from valkeyctl.backup.dataset import format_keys
 from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
+from valkeyctl.dataplane.model import pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.kube.labels import backup_name, bootstrap_name, status_name
 from valkeyctl.kube.records.bootstrap import BootstrapRecord, BootstrapState
@@ -231,7 +231,7 @@ class BootstrapPhase:
 
     def _report(self, record: BootstrapRecord, when: str) -> None:
         selected = "" if record.backup in record.origin else f"{record.backup}, "
-        amount = f"{format_keys(record.keys)} from " if record.keys else ""
+        amount = f"{pluralize(record.keys, 'key')} from " if record.keys else ""
         previous = record.safety_backup and f"; backup {record.safety_backup} has the previous data"
         self.context.log(f"restored {amount}{record.origin} ({selected}{when}){previous}")
         for warning in record.warnings:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, encoding_settings, format_keys
+from valkeyctl.backup.dataset import Capacity, Dataset, check_fit, encoding_settings
 from valkeyctl.backup.manifest import Creator, NewerBackupError
 from valkeyctl.backup.names import LATEST
 from valkeyctl.backup.report import PermanentError
@@ -79,13 +79,13 @@ def _preview_existing_keys(
     keys = _count_keys(desired)
     if discards_data(desired, record, lockout):
         # A count of 0 may also mean that no server responded.
-        contents = f"all data ({format_keys(keys)} now)" if keys else "all data"
+        contents = f"all data ({pluralize(keys, 'key')} now)" if keys else "all data"
         backup = "after a backup of it" if spec.backup_first and record.is_preparing else "WITHOUT a backup of it"
         log.log_planned(
             f"DATA LOSS: discard {contents} {backup}, and lock clients out until the restore is verified", warn=True
         )
     elif keys and lockout is not LockoutState.DISCARDABLE:
-        raise not_empty(f"it has {format_keys(keys)}")
+        raise not_empty(f"it has {pluralize(keys, 'key')}")
 
 
 def _count_keys(desired: AssignmentInputs) -> int:
