@@ -103,7 +103,7 @@ def test_follows_through_restarts_and_a_rollout_and_resumes_a_killed_cutover(
         with pytest.raises(valkey.ReadOnlyError):
             pods.execute(FIRST, "SET", "key", "value")
         assert PrimaryAssignmentProvider().diff("id", pods.outputs, pods.inputs).changes is False
-        status = overview(pods.api, find_instances(pods.api, NAMESPACE, INSTANCE)[0], "direct")
+        status = overview(find_instances(pods.api, NAMESPACE, INSTANCE)[0], "direct")
         assert status.source is not None
         assert (status.phase, status.source.link, status.source.lag, status.source.keys) == ("Ready", "up", 0, 3)
         # The source has one replica, without an address at which its Sentinels could promote it.

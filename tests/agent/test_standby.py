@@ -56,7 +56,7 @@ class Site:
         return all(self.pods.has_keys(member, dict.fromkeys(keys, "value")) for member in self.pods.pods)
 
     def overview(self) -> Overview:
-        return overview(self.pods.api, find_instances(self.pods.api, NAMESPACE, INSTANCE)[0], "direct")
+        return overview(find_instances(self.pods.api, NAMESPACE, INSTANCE)[0], "direct")
 
     def status(self) -> SourceOverview:
         return self.overview().source or SourceOverview("")

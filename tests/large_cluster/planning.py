@@ -106,7 +106,7 @@ def run_passes(servers: Servers, scenario: Scenario) -> list[Pass]:
 def run_status(instance: Instance) -> Overview:
     """Collect and format the status of the instance as `valkeyctl status` does."""
     (found,) = find_instances(instance.api, NAMESPACE, INSTANCE)
-    result = overview(instance.api, found, "direct")
+    result = overview(found, "direct")
     with redirect_stdout(io.StringIO()):
         print_overviews([result], "")
     return result

@@ -7,18 +7,10 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field
 from functools import cached_property
-from typing import cast
 
 from valkeyctl.dataplane.cluster.parse import CLUSTER_NODES, node_table
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, coverage_problem
-from valkeyctl.dataplane.connection.client import (
-    Client,
-    Command,
-    Credentials,
-    DirectDialer,
-    raise_errors,
-    translating_errors,
-)
+from valkeyctl.dataplane.connection.client import Client, Command, Credentials, DirectDialer, translating_errors
 from valkeyctl.dataplane.errors import LoadingError, ValkeyctlError
 from valkeyctl.dataplane.info import is_loading, minor_version_tuple, parse_info, parse_subfields, server_version
 from valkeyctl.dataplane.model import Endpoint, EndpointSource
@@ -80,14 +72,14 @@ class Servers:
         """Observe one server. Raises ValkeyctlError, also if it is loading."""
         client = Client(endpoint, DirectDialer(self.credentials()), REPLY_TIMEOUT_S)
         with closing(client), translating_errors(endpoint):
-            info = parse_info(_execute(client, _INFO))
+            info = parse_info(client.call(_INFO))
             if is_loading(info):
                 raise LoadingError("the server is still loading its dataset", where=endpoint.pod)
             if info.get("cluster_enabled") != "1":
                 return ServerState(endpoint, info)
-            nodes = _execute(client, CLUSTER_NODES).decode()
+            nodes = client.call(CLUSTER_NODES).decode()
             has_atomic_migration = (minor_version_tuple(server_version(info)) or (0, 0)) >= (9, 0)
-            is_importing = has_atomic_migration and bool(_execute(client, _IMPORT_CLIENTS).strip())
+            is_importing = has_atomic_migration and bool(client.call(_IMPORT_CLIENTS).strip())
             has_open_slot = "->-" in nodes or "-<-" in nodes
             return ServerState(endpoint, info, node_table(nodes)[0].slots, has_open_slot or is_importing)
 
@@ -104,11 +96,6 @@ class Servers:
             outcomes = list(pool.map(outcome, (endpoint for _, endpoint in sorted(self.endpoints().items()))))
         states = [one for one in outcomes if isinstance(one, ServerState)]
         return states, [one for one in outcomes if isinstance(one, ValkeyctlError)]
-
-
-def _execute(client: Client, command: Command) -> bytes:
-    (reply,) = raise_errors(client.execute([command]))
-    return cast("bytes", reply)
 
 
 @dataclass(frozen=True)

@@ -28,6 +28,9 @@ from valkeyctl.operations.backup.commands import Backups, describe_contents
 from valkeyctl.operations.backup.diagnosis import failure_of, start_problem
 from valkeyctl.operations.pods.jobs import JobState, job_path, job_state, main_container, pods_of, read_template
 
+#: A Job can take long, so its command outlasts a restart of the API server.
+_JOB_API_RETRY_S = 30.0
+
 
 @dataclass(frozen=True)
 class BackupOverview:
@@ -158,7 +161,7 @@ def backups_with_progress(api: Api, namespace: str, instance: str) -> Generator[
     """Yield an instance's backups, whose Jobs report to standard error."""
     with console_output() as output:
         try:
-            yield Backups(api, namespace, instance, output)
+            yield Backups(api.with_retries(_JOB_API_RETRY_S), namespace, instance, output)
         except KeyboardInterrupt:
             output.warn(f"The Job continues; see `kubectl -n {namespace} get jobs`.")
             raise

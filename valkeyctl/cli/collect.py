@@ -29,7 +29,7 @@ from valkeyctl.dataplane.cluster.observe import observe
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.rollout import defer_migration_until_upgraded
 from valkeyctl.dataplane.cluster.slots.layout import Layout, planned_layout
-from valkeyctl.dataplane.connection.client import Credentials, Dialer
+from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S
 from valkeyctl.dataplane.errors import InvalidSlotsError, ValkeyctlError, WaitReason
 from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member, Spec, pluralize
@@ -40,7 +40,7 @@ from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Condition, NodeView, Phase, Status
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError, DesiredStateError, KubeError
-from valkeyctl.kube.api.objects import Object, path_of
+from valkeyctl.kube.api.objects import Object, owner_of, path_of
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import (
     CLUSTER,
@@ -48,7 +48,6 @@ from valkeyctl.kube.labels import (
     FAILOVER,
     INSTANCE_LABEL,
     NAME_LABEL,
-    OWNER_ANNOTATION,
     REPLICA,
     SHARD_LABEL,
     WorkloadKind,
@@ -106,19 +105,34 @@ _UNFINISHED_FENCE = Condition(
 class FoundInstance:
     """An instance that was discovered through its status ConfigMap, its workloads, or both."""
 
+    api: Api
     namespace: str
     instance: str
     status: InstanceStatus | None
     desired: DesiredState
-    architecture: str = CLUSTER
-    owner: str = ""
-    release: str = ""
+    architecture: str
+    owner: str
+    release: str
+
+    @property
+    def discovery(self) -> MemberDiscovery:
+        """The discovery of the instance's members."""
+        return MemberDiscovery(self.api, self.namespace, self.instance, self.desired.port)
+
+    @property
+    def stack(self) -> str:
+        """`<organization>/<project>/<stack>`, or "" if no stack owns the instance."""
+        return self.owner.rpartition("/")[0]
+
+    def dialer(self, transport: str) -> Dialer:
+        """Read the credentials, and return a dialer for the instance's servers. Raises KubeError."""
+        api, reference = self.api, self.desired.credentials
+        credentials = read_credentials(api, self.namespace, reference, "status ConfigMap", instance=self.instance)
+        return dialer_for(transport, api, self.namespace, credentials)
 
     def belongs_to(self, stack: str) -> bool:
         """Return whether the instance belongs to `stack`, given as `[[<organization>/]<project>/]<stack>`."""
-        parts = self.owner.split("/")[:-1]
-        wanted = stack.split("/")
-        return parts[-len(wanted) :] == wanted
+        return f"/{self.stack}".endswith(f"/{stack}")
 
 
 def find_instances(api: Api, namespace: str | None, instance: str | None) -> list[FoundInstance]:
@@ -147,23 +161,14 @@ def _find(api: Api, namespace: str | None, instance: str | None) -> list[FoundIn
     statuses = {_key(item): parse_status(item, jobs.get(_key(item))) for item in config_maps if _is_status(item)}
     releases = {_key(item): release for item in config_maps if (release := published_release(item))}
     # A workload's metadata takes precedence. The status ConfigMap covers an instance without workloads.
-    metadata = {_key(item): item["metadata"] for item in (*filter(_is_status, config_maps), *workloads)}
-    shards: dict[tuple[str, str], list[Object]] = {}
-    for item in workloads:
-        shards.setdefault(_key(item), []).append(item)
-    return [
-        FoundInstance(
-            *key,
-            statuses.get(key),
-            _desired_state(statuses.get(key), shards.get(key, [])),
-            architecture=str(
-                metadata[key]["labels"].get(COMPONENT_LABEL) or _desired_state(statuses.get(key)).architecture
-            ),
-            owner=str((metadata[key].get("annotations") or {}).get(OWNER_ANNOTATION) or ""),
-            release=releases.get(key, ""),
-        )
-        for key in sorted({*statuses, *shards})
-    ]
+    objects = {_key(item): item for item in (*filter(_is_status, config_maps), *workloads)}
+    found: list[FoundInstance] = []
+    for key, item in sorted(objects.items()):
+        status = statuses.get(key)
+        desired = _desired_state(status, [workload for workload in workloads if _key(workload) == key])
+        architecture = item["metadata"]["labels"].get(COMPONENT_LABEL) or desired.architecture
+        found.append(FoundInstance(api, *key, status, desired, architecture, owner_of(item), releases.get(key, "")))
+    return found
 
 
 def not_found_message(
@@ -174,17 +179,13 @@ def not_found_message(
     of_stack, named = f" of stack {stack}" if stack else "", f" {instance}" if instance else ""
     lines = [f"No instance{named}{of_stack} in {where} ({api.target.origin})."]
     if stack and unfiltered:
-        owners = sorted({item.owner.rpartition("/")[0] or "no stack" for item in unfiltered})
+        owners = sorted({item.stack or "no stack" for item in unfiltered})
         lines.append(f"The instances there belong to {', '.join(owners)}.")
-    elif namespace and _namespace_missing(api, namespace):
-        lines.append("The namespace does not exist.")
+    elif namespace:
+        with suppress(ValkeyctlError):
+            if api.find(path_of("v1", "namespaces", None, namespace)) is None:
+                lines.append("The namespace does not exist.")
     return " ".join(lines)
-
-
-def _namespace_missing(api: Api, namespace: str) -> bool:
-    with suppress(ValkeyctlError):
-        return api.find(path_of("v1", "namespaces", None, namespace)) is None
-    return False
 
 
 def _key(item: Object) -> tuple[str, str]:
@@ -195,7 +196,7 @@ def _is_status(item: Object) -> bool:
     return bool(item["metadata"]["name"] == status_name(_key(item)[1]))
 
 
-def _desired_state(status: InstanceStatus | None, workloads: Sequence[Object] = ()) -> DesiredState:
+def _desired_state(status: InstanceStatus | None, workloads: Sequence[Object]) -> DesiredState:
     # Agents can write the status, so a compromised one could have any Secret that it names sent to it.
     mounted = mounted_credentials(workloads)
     if status is not None and status.desired is not None:
@@ -260,29 +261,30 @@ def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
     return [condition for condition in conditions if not condition.is_healthy]
 
 
-def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
+def overview(found: FoundInstance, transport: str) -> Overview:
     """Observe one instance. A failure to reach it is reported in `Overview.problem` instead of being raised."""
-    recorded = _recorded(api, found)
-    discovery = MemberDiscovery(api, found.namespace, found.instance, found.desired.port)
-    if found.architecture not in _OBSERVERS:
+    recorded, api, discovery = _recorded(found), found.api, found.discovery
+    if found.architecture not in (CLUSTER, REPLICA, FAILOVER):
         problem = f"this version of valkeyctl does not support the architecture {found.architecture}"
         result = replace(recorded, problem=f"{problem}; use the version that created the instance")
     elif found.desired.paused:
         result = _paused(recorded, discovery)
     else:
         try:
-            observation = _OBSERVERS[found.architecture](discovery, found, transport)
+            dialer = found.dialer(transport)
+            is_cluster = found.architecture == CLUSTER
+            observation = _observe_cluster(found, dialer) if is_cluster else _observe_group(found, dialer, transport)
             limits = read_limits(discovery)
-            guard = tuple(guard_conditions(discovery, observation.dialer, observation.outcomes.values()))
+            guard = tuple(guard_conditions(discovery, dialer, observation.outcomes.values()))
         except ValkeyctlError as error:
-            result = _unreachable(recorded, discovery, found, error)
+            result = _unreachable(recorded, found, error)
         else:
             result = _current(recorded, found.status, observation, limits)
             zones = {**(found.status.zones if found.status else {}), **observation.zones}
             check = ToleranceCheck(api, found.namespace, found.desired, zones)
             tolerance = check.conditions(result.phase, observation.report.primaries, observation.pods)
             result = replace(result, conditions=(*result.conditions, *guard, *tolerance))
-            result = _with_agent_checks(api, found, result, observation)
+            result = _with_agent_checks(found, result, observation)
     if (source := found.desired.source) is not None:
         observed = None
         with suppress(ValkeyctlError):  # `problem` has the cause.
@@ -298,13 +300,13 @@ def overview(api: Api, found: FoundInstance, transport: str) -> Overview:
     return replace(result, conditions=(*result.conditions, *secrets, *code), advisories=advisories)
 
 
-def overviews(api: Api, found: Sequence[FoundInstance], transport: str) -> list[Overview]:
+def overviews(found: Sequence[FoundInstance], transport: str) -> list[Overview]:
     """Observe several instances in parallel, and return their overviews in the same order."""
     with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
-        return list(pool.map(overview, repeat(api), found, repeat(transport)))
+        return list(pool.map(overview, found, repeat(transport)))
 
 
-def _recorded(api: Api, found: FoundInstance) -> Overview:
+def _recorded(found: FoundInstance) -> Overview:
     """Build the overview from the status ConfigMap, the Lease and the Jobs, without querying any server."""
     status = found.status or InstanceStatus("")
     return Overview(
@@ -314,7 +316,7 @@ def _recorded(api: Api, found: FoundInstance) -> Overview:
         status.conditions,
         failure=status.failure,
         failed_process=status.failed_process,
-        busy=_lease_holder(api, found),
+        busy=_lease_holder(found),
         server_version=status.server_version,
         architecture=found.architecture,
         owner=found.owner,
@@ -322,7 +324,7 @@ def _recorded(api: Api, found: FoundInstance) -> Overview:
         observed_at=status.observed_at,
         failure_by_agent=status.failure_details.by_agent,
         last_failover=status.history.last_change,
-        backup=backup_overview(api, found.namespace, found.instance, status),
+        backup=backup_overview(found.api, found.namespace, found.instance, status),
     )
 
 
@@ -363,22 +365,20 @@ def _current(
     )
 
 
-def _with_agent_checks(api: Api, found: FoundInstance, current: Overview, observation: _Observation) -> Overview:
+def _with_agent_checks(found: FoundInstance, current: Overview, observation: _Observation) -> Overview:
     """Add the condition `FailoverReady`. An instance that would not fail over is Degraded."""
     desired, is_ready = found.desired, current.phase == Phase.READY
     pods = [one.endpoint.pod for one in observation.outcomes.values() if isinstance(one, NodeView | ServerView)]
     is_manual = found.architecture == REPLICA and desired.automatic_failover_s is None
     can_fail_over = desired.is_redundant and not is_manual and desired.source is None
-    added = check_agents(api, found.namespace, pods).conditions(is_ready=is_ready, can_fail_over=can_fail_over)
+    added = check_agents(found.api, found.namespace, pods).conditions(is_ready=is_ready, can_fail_over=can_fail_over)
     phase = str(Phase.DEGRADED) if is_ready and unhealthy_conditions(added) else current.phase
     return replace(current, phase=phase, conditions=(*current.conditions, *added))
 
 
-def _unreachable(
-    recorded: Overview, discovery: MemberDiscovery, found: FoundInstance, error: ValkeyctlError
-) -> Overview:
+def _unreachable(recorded: Overview, found: FoundInstance, error: ValkeyctlError) -> Overview:
     """Build the overview of an instance whose servers cannot be queried, from its Pods if those can be read."""
-    pods: Sequence[PodState] = ()
+    discovery, pods = found.discovery, list[PodState]()
     with suppress(ValkeyctlError):
         pods = read_pod_states(discovery, (*found.desired.members, *discovery.members_from_shard(found.desired.shards)))
         pods = mark_orphans(discovery.api, found.namespace, found.instance, pods)
@@ -419,10 +419,10 @@ def _failure(status: InstanceStatus, pods: Sequence[PodState]) -> str:
     return details.summary if current and current == details.pod_problems else status.failure
 
 
-def _lease_holder(api: Api, found: FoundInstance) -> str:
+def _lease_holder(found: FoundInstance) -> str:
     path = path_of("coordination.k8s.io/v1", "leases", found.namespace, found.instance)
     with suppress(KubeError):
-        lease = api.find(path)
+        lease = found.api.find(path)
         return held_by(lease) if lease is not None else ""
     return ""
 
@@ -431,7 +431,6 @@ def _lease_holder(api: Api, found: FoundInstance) -> str:
 class _Observation:
     """The result of querying an instance. `outcomes` has each server's reply or error; `todo` is the plan."""
 
-    dialer: Dialer
     report: Report | GroupReport
     pods: Sequence[PodState]
     zones: Mapping[str, str]
@@ -441,8 +440,8 @@ class _Observation:
     sentinels: Sequence[SentinelOverview] = ()
 
 
-def _observe_cluster(discovery: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
-    desired, detailed = found.desired, _desired_spec(discovery.api, found)
+def _observe_cluster(found: FoundInstance, dialer: Dialer) -> _Observation:
+    discovery, desired, detailed = found.discovery, found.desired, _desired_spec(found)
     spec = Spec(
         found.instance,
         desired.shards,
@@ -454,25 +453,23 @@ def _observe_cluster(discovery: MemberDiscovery, found: FoundInstance, transport
         leaving=discovery.members_from_shard(desired.shards),
         takeover_after_s=None if detailed is None else detailed.takeover_after_s,
     )
-    dialer = dialer_for(transport, discovery.api, found.namespace, credentials_of(discovery.api, found))
     view = observe(spec, discovery(), dialer, timeout_s=STATUS_TIMEOUT_S)
     pods, zones = _with_nodes(discovery, read_pod_states(discovery, spec.all_members))
     # Plan as `pulumi up` does, which may replace outdated Pods before it migrates slots.
     outdated = any(pod.outdated for pod in pods if pod.member in spec.members)
     todo = lines_of(plan(defer_migration_until_upgraded(spec, view, outdated=outdated), view))
     rows = cluster_rows(spec, view, pods, zones)
-    return _Observation(dialer, report(spec, view), pods, zones, view.outcomes, todo, rows)
+    return _Observation(report(spec, view), pods, zones, view.outcomes, todo, rows)
 
 
-def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance, transport: str) -> _Observation:
-    api, namespace, instance = discovery.api, found.namespace, found.instance
-    desired, status, credentials = found.desired, found.status, credentials_of(api, found)
+def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Observation:
+    api, namespace, instance, discovery = found.api, found.namespace, found.instance, found.discovery
+    desired, status, credentials = found.desired, found.status, dialer.credentials
     spec = replication_spec(desired, instance, status)
     watch = trusted_sentinel_config(desired.monitored_by, namespace, instance)
     members = GroupMembers(
         namespace, instance, desired.replicas, desired.port, desired.cluster_domain, desired.announced
     )
-    dialer = dialer_for(transport, api, namespace, credentials)
     observed = observe_replication_group(
         spec,
         discovery,
@@ -486,7 +483,6 @@ def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance,
         discovery, [*read_pod_states(discovery, observed.spec.members), *_sentinel_pods(observed)]
     )
     return _Observation(
-        dialer,
         observed.report,
         pods,
         zones,
@@ -495,15 +491,6 @@ def _observe_replication_group(discovery: MemberDiscovery, found: FoundInstance,
         replication_rows(observed, pods, zones),
         sentinel_rows(observed, pods, zones),
     )
-
-
-_OBSERVERS = {CLUSTER: _observe_cluster, REPLICA: _observe_replication_group, FAILOVER: _observe_replication_group}
-
-
-def credentials_of(api: Api, found: FoundInstance) -> Credentials:
-    """Read the credentials for the instance's servers. Raises KubeError."""
-    reference = found.desired.credentials
-    return read_credentials(api, found.namespace, reference, "status ConfigMap", instance=found.instance)
 
 
 def _with_nodes(discovery: MemberDiscovery, pods: Sequence[PodState]) -> tuple[Sequence[PodState], Mapping[str, str]]:
@@ -524,10 +511,10 @@ def _sentinel_pods(observed: ReplicationObservation) -> list[PodState]:
     return pods if observed.sentinel_access.config.own else [replace(pod, outdated=False) for pod in pods]
 
 
-def _desired_spec(api: Api, found: FoundInstance) -> Spec | None:
+def _desired_spec(found: FoundInstance) -> Spec | None:
     """Read the desired-state ConfigMap's spec, which has more detail than the status. None if missing or unreadable."""
     try:
-        desired = read_desired_state(api, found.namespace, found.instance)
+        desired = read_desired_state(found.api, found.namespace, found.instance)
     except DesiredStateError:
         return None
     return None if desired is None or desired.cluster is None else desired.spec

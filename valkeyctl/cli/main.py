@@ -46,9 +46,7 @@ from valkeyctl.version import VERSION
 if TYPE_CHECKING:
     from valkeyctl.cli.collect import FoundInstance, Overview
     from valkeyctl.cli.destination import LocalBackups
-    from valkeyctl.dataplane.connection.pool import ConnectionPool
     from valkeyctl.kube.api.client import Api
-    from valkeyctl.kube.pods.discovery import MemberDiscovery
     from valkeyctl.operations.backup.commands import Backups
 
 app = typer.Typer(no_args_is_help=True, add_completion=False, pretty_exceptions_enable=False)
@@ -56,8 +54,6 @@ backup_app = typer.Typer(no_args_is_help=True, help="Create, list, verify and re
 app.add_typer(backup_app, name="backup")
 
 _API_RETRY_S = 3.0
-#: A Job can take long, so its command outlasts a restart of the API server.
-_JOB_API_RETRY_S = 30.0
 _WATCH_INTERVAL_S = 2.0
 
 
@@ -111,7 +107,7 @@ def status(
 
     def show(api: Api) -> Sequence[Overview]:
         instances = find_instances(api, namespace, instance)
-        results = overviews(api, [item for item in instances if stack is None or item.belongs_to(stack)], transport)
+        results = overviews([item for item in instances if stack is None or item.belongs_to(stack)], transport)
         if json_output:
             # While watching, print one document per line, so that a reader can parse them as they arrive.
             typer.echo(json.dumps([as_json(item) for item in results], indent=None if watch else 2))
@@ -144,15 +140,16 @@ def top(
     transport: Transport = "portForward",
 ) -> None:
     """Show the load of each member, the slowest commands and a cluster's busiest slots, until interrupted."""
+    from valkeyctl.cli.load.sample import connections
     from valkeyctl.cli.load.top import Top, print_load
     from valkeyctl.cli.tables import camel_case
 
     refreshes = sys.stdout.isatty() and not (once or json_output)
     with _exit_on_error():
-        api = _connect(kubeconfig, context)
-        found = _find_one(api, namespace, instance)
-        with _servers(api, found, transport) as (discovery, pool):
-            samples = Top(found, discovery, pool, arguments=show_arguments)
+        found = _find_one(instance, namespace, kubeconfig, context)
+        with connections(found, transport) as pool:
+            samples = Top(found, pool, show_arguments)
+            samples.refresh()
             time.sleep(1)
             load = samples.refresh()
             if json_output:
@@ -185,32 +182,31 @@ def rebalance(
 ) -> None:
     """Propose a `slots` map that evens out a cluster's load. Nothing changes until `pulumi up` applies it."""
     from valkeyctl.cli.load.rebalance import measure, print_proposal, propose
-    from valkeyctl.cli.load.stack_config import InstanceConfig
+    from valkeyctl.cli.load.sample import connections
+    from valkeyctl.cli.load.stack_config import set_slots
     from valkeyctl.cli.tables import camel_case
     from valkeyctl.kube.labels import CLUSTER
 
     with _exit_on_error():
-        api = _connect(kubeconfig, context)
-        found = _find_one(api, namespace, instance)
+        found = _find_one(instance, namespace, kubeconfig, context)
         if found.architecture != CLUSTER:
             raise ValkeyctlError(
                 f"only a cluster has slots, and the architecture is {found.architecture}",
                 where=instance,
                 remedy=f"Run `valkeyctl top {instance}` to see its load.",
             )
-        config = InstanceConfig(instance, found.owner) if set_config else None
-        with _servers(api, found, transport) as (discovery, pool):
+        with connections(found, transport) as pool:
             if sys.stderr.isatty():
                 typer.echo(f"Sampling {instance}{f' for {duration} s' if by == 'cpu' else ''}...", err=True)
-            measured = measure(pool, discovery(), instance, found.desired.shards, duration if by == "cpu" else 0)
+            measured = measure(pool, found.discovery(), instance, found.desired.shards, duration if by == "cpu" else 0)
         proposal = propose(measured, instance, by, shards or found.desired.shards)
         if json_output:
             _print_json(camel_case(asdict(proposal)))
         else:
             print_proposal(proposal, instance)
-        if proposal.slots and config:
-            config.set_slots(proposal.slots)
-            typer.echo(f"\nWrote the map to the config of stack {config.stack}. Run `pulumi up` to apply it.", err=True)
+        if proposal.slots and set_config:
+            set_slots(found.stack, instance, proposal.slots)
+            typer.echo(f"\nWrote the map to the config of stack {found.stack}. Run `pulumi up` to apply it.", err=True)
         elif proposal.slots and not json_output:
             typer.echo("\nPut this into the instance's spec, or pass --set-config. Then run `pulumi up`.", err=True)
 
@@ -242,10 +238,9 @@ def connect_to_member(
     if port_forward and command:
         raise typer.BadParameter("--port-forward cannot be combined with a command.")
     with _exit_on_error():
-        api = _connect(kubeconfig, context)
-        found = _find_one(api, namespace, instance)
+        found = _find_one(instance, namespace, kubeconfig, context)
         program = kubectl(found.namespace, kubeconfig, context)
-        target = select_pod(overview(api, found, transport), shard=shard, pod=pod)
+        target = select_pod(overview(found, transport), shard=shard, pod=pod)
     if port_forward:
         typer.echo(f"Forwarding to Pod {target}. The port does not follow a failover.", err=True)
         arguments = port_forward_arguments(target, local_port, found.desired.port)
@@ -276,8 +271,8 @@ def logs(
 
     query = {name: value for name, value in (("sinceSeconds", since), ("tailLines", tail)) if value is not None}
     with _exit_on_error():
-        api = _connect(kubeconfig, context)
-        source = InstanceLogs(api, _find_one(api, namespace, instance).namespace, instance, container or ())
+        found = _find_one(instance, namespace, kubeconfig, context)
+        source = InstanceLogs(found.api, found.namespace, instance, container or ())
         if not follow and not source.containers():
             named = f" named {' or '.join(container)}" if container else ""
             raise ValkeyctlError(
@@ -327,8 +322,7 @@ def report(
 
     path = output or Path(f"{instance}-report-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}.tar.gz")
     with _exit_on_error():
-        api = _connect(kubeconfig, context)
-        result = Report(api, _find_one(api, namespace, instance), transport)
+        result = Report(_find_one(instance, namespace, kubeconfig, context), transport)
         result.collect()
         try:
             result.write(path)
@@ -362,13 +356,12 @@ def create_backup(
     from valkeyctl.cli.backups import backups_with_progress, print_created
 
     with _exit_on_error():
-        api = _connect(kubeconfig, context)
-        found = _find_one(api, namespace, instance)
+        found = _find_one(instance, namespace, kubeconfig, context)
         if found.desired.paused:
             raise ValkeyctlError(
                 "cannot back up a paused instance", where=instance, remedy="Remove `paused`, and run `pulumi up`."
             )
-        with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
+        with backups_with_progress(found.api, found.namespace, instance) as backups:
             result = backups.create(adopt)
     (_print_json if json_output else print_created)(result)
 
@@ -437,9 +430,8 @@ def release_backup(
     from valkeyctl.cli.backups import backups_with_progress
 
     with _exit_on_error():
-        api = _connect(kubeconfig, context)
-        found = _find_one(api, namespace, instance)
-        with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
+        found = _find_one(instance, namespace, kubeconfig, context)
+        with backups_with_progress(found.api, found.namespace, instance) as backups:
             backups.release(name)
     typer.echo(f"Released backup {name}. Retention applies to it from the next backup on.")
 
@@ -462,8 +454,7 @@ def _stored_backups(
         raise typer.BadParameter("pass either an instance, optionally with --config-file, or --destination.")
     if instance and config_file is None:
         try:
-            api = _connect(kubeconfig, context)
-            found = _find_one(api, namespace, instance)
+            found = _find_one(instance, namespace, kubeconfig, context)
         except ValkeyctlError as error:
             stacks = local.find_in_stacks(instance, namespace)
             if len(stacks) != 1:
@@ -474,7 +465,7 @@ def _stored_backups(
             config_file = stacks[0].file
             typer.echo(f"{error.what.rstrip('.')}. Using the destination in {config_file}.", err=True)
         else:
-            with backups_with_progress(api.with_retries(_JOB_API_RETRY_S), found.namespace, instance) as backups:
+            with backups_with_progress(found.api, found.namespace, instance) as backups:
                 yield backups
             return
     with console_output() as output, ExitStack() as cleanup:
@@ -484,23 +475,6 @@ def _stored_backups(
         else:
             storage = local.open_destination(destination or "")
         yield local.LocalBackups(storage, output)
-
-
-@contextmanager
-def _servers(api: Api, found: FoundInstance, transport: str) -> Generator[tuple[MemberDiscovery, ConnectionPool]]:
-    """Yield the discovery of an instance's members, and connections to them. Raises ValkeyctlError if it is paused."""
-    from valkeyctl.cli.collect import credentials_of
-    from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
-    from valkeyctl.kube.api.portforward import dialer_for
-    from valkeyctl.kube.pods.discovery import MemberDiscovery
-
-    if found.desired.paused:
-        raise ValkeyctlError(
-            "a paused instance has no servers", where=found.instance, remedy="Remove `paused`, and run `pulumi up`."
-        )
-    dialer = dialer_for(transport, api, found.namespace, credentials_of(api, found))
-    with ConnectionPool(dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
-        yield MemberDiscovery(api, found.namespace, found.instance, found.desired.port), pool
 
 
 def _print_json(result: Mapping[str, Any]) -> None:
@@ -514,10 +488,11 @@ def _connect(kubeconfig: str | None, context: str | None) -> Api:
     return connect(kubeconfig, context).with_retries(_API_RETRY_S)
 
 
-def _find_one(api: Api, namespace: str | None, instance: str) -> FoundInstance:
+def _find_one(instance: str, namespace: str | None, kubeconfig: str | None, context: str | None) -> FoundInstance:
     """Return the only instance with this name. Raises ValkeyctlError if there is none, or more than one."""
     from valkeyctl.cli.collect import find_instances, not_found_message
 
+    api = _connect(kubeconfig, context)
     found = find_instances(api, namespace, instance)
     if not found:
         raise ValkeyctlError(

@@ -13,24 +13,19 @@ import json
 import tarfile
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import closing
 from pathlib import Path
 from typing import Any, cast
 
 import yaml
 
-from valkeyctl.cli.collect import FoundInstance, credentials_of, overview
+from valkeyctl.cli.collect import FoundInstance, overview
 from valkeyctl.cli.logs import InstanceLogs, instance_selector
 from valkeyctl.cli.tables import as_json
-from valkeyctl.dataplane.connection.client import Client
-from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S
+from valkeyctl.dataplane.connection.pool import STATUS_TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.labels import CLUSTER
-from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.version import VERSION
 
 REDACTED = "[redacted]"
@@ -58,8 +53,8 @@ _OMITTED_FIELDS = ("managedFields", "kubectl.kubernetes.io/last-applied-configur
 class Report:
     """The files of a report. A part that cannot be collected is listed in `problems`, and does not stop the others."""
 
-    def __init__(self, api: Api, found: FoundInstance, transport: str) -> None:
-        self._api, self._found, self._transport = api, found, transport
+    def __init__(self, found: FoundInstance, transport: str) -> None:
+        self._api, self._found, self._transport = found.api, found, transport
         self._files = {"valkeyctl-version.txt": f"{VERSION}\n"}
         self._secrets: set[str] = set()
         self.problems: list[str] = []
@@ -113,7 +108,7 @@ class Report:
                 self._secrets.update(base64.b64decode(value).decode(errors="replace").splitlines())
 
     def _status(self) -> None:
-        self._files["status.json"] = json.dumps(as_json(overview(self._api, self._found, self._transport)), indent=2)
+        self._files["status.json"] = json.dumps(as_json(overview(self._found, self._transport)), indent=2)
 
     def _logs(self) -> None:
         logs = InstanceLogs(self._api, self._found.namespace, self._found.instance)
@@ -124,19 +119,18 @@ class Report:
                 self._files[f"logs/{container}.{suffix}"] = "".join(f"{line.time} {line.text}\n" for line in lines)
 
     def _servers(self) -> None:
-        api, found = self._api, self._found
+        found = self._found
         commands = [("INFO", "everything"), *([("CLUSTER", "NODES")] if found.architecture == CLUSTER else [])]
-        dialer = dialer_for(self._transport, api, found.namespace, credentials_of(api, found))
-        for endpoint in MemberDiscovery(api, found.namespace, found.instance, found.desired.port)().values():
-            try:
-                with closing(Client(endpoint, dialer, STATUS_TIMEOUT_S)) as client:
-                    replies = client.execute(commands)
-            except ValkeyctlError as error:
-                self.problems.append(str(error))
+        endpoints = found.discovery()
+        with ConnectionPool(found.dialer(self._transport), timeout_s=STATUS_TIMEOUT_S) as pool:
+            results = pool.each(endpoints, lambda client: client.execute(commands))
+        for member, replies in results.items():
+            if isinstance(replies, ValkeyctlError):
+                self.problems.append(str(replies))
                 continue
             for command, reply in zip(commands, replies, strict=True):
                 text = reply.decode(errors="replace") if isinstance(reply, bytes) else str(reply)
-                self._files[f"servers/{endpoint.pod}/{'-'.join(command).lower()}.txt"] = text
+                self._files[f"servers/{endpoints[member].pod}/{'-'.join(command).lower()}.txt"] = text
 
 
 def sanitized(value: Any) -> Any:

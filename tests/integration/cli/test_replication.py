@@ -32,7 +32,7 @@ def sentinels(fake: FakeApi, stage: GroupEnv, tmp_path: Path) -> Iterator[Sentin
 def collect_overview(stage: GroupEnv) -> Overview:
     api = connect(stage.fake.kubeconfig, None)
     (instance,) = find_instances(api, "valkey", "sessions")
-    return overview(api, instance, "direct")
+    return overview(instance, "direct")
 
 
 def status_output(stage: GroupEnv, tmp_path: Path) -> str:

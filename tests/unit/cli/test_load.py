@@ -115,7 +115,6 @@ def test_load_that_the_sample_missed_is_reported() -> None:
     measured = with_cpu({})
     memory = [replace(measured.memory[0], data=800 * MB, used=800 * MB), *measured.memory[1:]]
     assert "--shard 0 -- --memkeys" in propose(replace(measured, memory=memory), "sessions", "memory", 3).notes[-1]
-    assert "#!lua" in propose(replace(measured, command_cores=0.9), "sessions", "cpu", 3).notes[-1]
 
 
 def test_empty_cluster_is_spread_by_slots() -> None:
@@ -138,5 +137,5 @@ def test_io_threads_are_suggested_if_they_can_help(
     in_commands: float, threads: int, cpu_request: float, advice: str
 ) -> None:
     later = {"run_id": "a", "server_time_usec": "1000000", "eventloop_duration_cmd_sum": str(in_commands * 1e6)}
-    samples = ServerSample({"run_id": "a"}, threads, ()), ServerSample(later, threads, ())
+    samples = ServerSample({"run_id": "a", "server_time_usec": "0"}, threads, ()), ServerSample(later, threads, ())
     assert advice in saturation_advice(*samples, cpu_request)

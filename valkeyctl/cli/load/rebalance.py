@@ -25,8 +25,9 @@ _LARGE_KEY_SHARE, _LARGE_KEY_BYTES = 0.07, 125_000_000
 """The share of `maxmemory` and the size from which `pulumi up` may refuse to migrate a key (ADR 10)."""
 _SIZES_TIMEOUT_S = 120.0
 """The time for measuring the keys of one primary, which takes over a hundred round trips."""
-_UNEXPLAINED_BYTES, _UNEXPLAINED_CORES = 10_000_000, 0.1
+_UNEXPLAINED_BYTES = 10_000_000
 _NAMES = {"memory": "memory", "cpu": "CPU time", "keys": "keys"}
+_CAVEATS = {"memory": ", estimated from a sample of keys", "cpu": ", without scripts that lack `#!lua`", "keys": ""}
 _NEGLIGIBLE = {"memory": 1e6, "cpu": 0.001, "keys": 100}
 """The load of the busiest shard below which differences are noise, in bytes, cores and keys."""
 
@@ -38,7 +39,6 @@ class Measurement:
     Attributes:
         cores: The CPU usage of the slot's commands, if it was measured.
         sizes: The sample of each slot that has keys.
-        command_cores: The CPU usage of all commands on the primaries, including those that count for no slot.
         is_atomic: Whether the primaries migrate slots atomically, which can move a collection of any size.
     """
 
@@ -47,7 +47,6 @@ class Measurement:
     keys: Sequence[int]
     cores: Sequence[float]
     sizes: Mapping[int, SlotSize]
-    command_cores: float = 0.0
     is_atomic: bool = False
 
 
@@ -79,12 +78,11 @@ def measure(
 
     Read-only. Raises ValkeyctlError if a slot has no reachable primary or changes it, or if CPU time is not tracked.
     """
-    first = last = take_sample(pool, endpoints, cluster=True)
+    first = last = take_sample(pool, endpoints)
     layout = _layout(first, instance, shards)
-    primaries = {member: endpoints[member] for member, slots in first.slots.items() if slots.keys}
-    cores = dict[int, float]()
+    primaries = {member: endpoints[member] for member, server in first.servers.items() if server.keys}
     if cpu_s:
-        if not all(first.slots[member].cpu_s for member in primaries):
+        if not all(first.servers[member].cpu_s for member in primaries):
             raise ValkeyctlError(
                 "the servers do not track the CPU time of slots",
                 where=instance,
@@ -92,34 +90,27 @@ def measure(
             )
         pool.close()  # Idle connections may time out. The next request reconnects.
         time.sleep(cpu_s)
-        last = take_sample(pool, primaries, cluster=True)
+        last = take_sample(pool, primaries)
         if _layout(last, instance, len(layout)) != layout:
             raise ValkeyctlError("slots migrated during the sample", where=instance, remedy="Wait for `pulumi up`.")
-        for member in primaries:
-            cores |= last.slots[member].cores(first.slots[member])
-    sizes = dict[int, SlotSize]()
-    slow_pool = pool.slow_pool(_SIZES_TIMEOUT_S, lane=1)
-    for result in slow_pool.each(
-        primaries, lambda one: measure_sizes(one, last.slots[one.endpoint.member].keys)
-    ).values():
-        if isinstance(result, ValkeyctlError):
+    servers = {member: last.servers[member] for member in primaries}
+    keys, cores, sizes = [0] * SLOTS, [0.0] * SLOTS, dict[int, SlotSize]()
+    slow_pool = pool.slow_pool(_SIZES_TIMEOUT_S)
+    results = slow_pool.each(primaries, lambda one: measure_sizes(one, servers[one.endpoint.member].keys))
+    for member, server in servers.items():
+        if isinstance(result := results[member], ValkeyctlError):
             raise result
         sizes |= result
-    keys = {slot: count for slots in last.slots.values() for slot, count in slots.keys.items()}
-    memory = {member.shard: last.servers[member].memory for member in primaries}
-    return Measurement(
-        layout,
-        [memory.get(shard) or _empty(list(memory.values())) for shard in range(len(layout))],
-        [keys[slot] for slot in range(SLOTS)],
-        [cores.get(slot, 0.0) for slot in range(SLOTS)],
-        sizes,
-        sum(last.servers[member].command_cores(first.servers[member]) for member in primaries),
-        all(supports_atomic_migration(server_version(last.servers[member].info)) for member in primaries),
-    )
+        for slot, count in server.keys.items():
+            keys[slot], cores[slot] = count, server.cores(first.servers[member], slot) or 0.0
+    by_shard = {member.shard: server.memory for member, server in servers.items()}
+    memory = [by_shard.get(shard) or _empty(list(by_shard.values())) for shard in range(len(layout))]
+    is_atomic = all(supports_atomic_migration(server_version(server.info)) for server in servers.values())
+    return Measurement(layout, memory, keys, cores, sizes, is_atomic)
 
 
 def _layout(sample: Sample, instance: str, shards: int) -> Layout:
-    owned = [(member.shard, SlotSet.of(slots.keys)) for member, slots in sample.slots.items() if slots.keys]
+    owned = [(member.shard, SlotSet.of(server.keys)) for member, server in sample.servers.items() if server.keys]
     count = max([shards, *(shard + 1 for shard, _ in owned)])
     layout = tuple(union(slots for owner, slots in owned if owner == shard) for shard in range(count))
     if problem := coverage_problem(layout):
@@ -167,10 +158,6 @@ def propose(measured: Measurement, instance: str, by: str, shards: int) -> Propo
     notes = [f"The load is too low to compare {_NAMES[by]}, so the shares are those of the slots."] if is_idle else []
     notes += [] if is_idle else _limits(usage, after, pinned, instance, by)
     notes += _memory_notes(measured, memory, sizes, after, instance)
-    if measured.command_cores > max(2 * sum(measured.cores), _UNEXPLAINED_CORES):
-        notes.append("Most CPU time counts for no slot, like that of scripts without `#!lua`. The plan ignores it.")
-    if by == "cpu" and min(totals(after, sizes)[len(before) :], default=math.inf) < sum(sizes) / shards / 10:
-        notes.append("A new shard would get almost no data. To relieve memory, use `--by memory`.")
     slots = moved(before, after)
     if risky := [f"{slot} ({format_bytes(size)})" for slot, size in large.items() if slot in slots]:
         notes.append(f"`pulumi up` may refuse to migrate a large key in these slots: {join_names(risky, 3)}.")
@@ -254,8 +241,7 @@ def print_proposal(proposal: Proposal, instance: str) -> None:
     columns = {"now": proposal.before, **({"after": proposal.after} if proposal.slots else {})}
     width, highest = max(5, min(30, console.width // 2 - 14)), max(*proposal.before, *proposal.after)
     block = "#" if console.options.ascii_only else "█"
-    estimate = ", estimated from a sample of keys" if proposal.by == "memory" else ""
-    console.print(f"{instance}: each shard's share of the {_NAMES[proposal.by]}{estimate}", style="bold")
+    console.print(f"{instance}: each shard's share of the {_NAMES[proposal.by]}{_CAVEATS[proposal.by]}", style="bold")
     console.print("shard" + "".join(f"  {name:>6} {'':{width}}" for name in columns).rstrip(), style="bold")
     for shard in range(max(map(len, columns.values()))):
         shares = (column[shard] if shard < len(column) else 0.0 for column in columns.values())

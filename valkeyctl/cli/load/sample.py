@@ -6,11 +6,11 @@ https://valkey.io/commands/slowlog-get/.
 
 from __future__ import annotations
 
-import time
-from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
 from typing import Any, cast
 
+from valkeyctl.cli.collect import FoundInstance
 from valkeyctl.dataplane.cluster.slots.layout import SLOTS
 from valkeyctl.dataplane.connection.client import Client, raise_errors
 from valkeyctl.dataplane.connection.pool import ConnectionPool
@@ -20,7 +20,8 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.settings import parse_config_get
 
 SLOT_STATS_SETTING = "`cluster-slot-stats-enabled: true` under `config`"
-_SLOTS_TIMEOUT_S = 20.0
+_SAMPLE_TIMEOUT_S = 10.0
+"""The time for the sample of one server, which takes 17 round trips for the primary of a cluster."""
 _SLOTS_PER_REQUEST, _SLOW_COMMANDS = 1024, 32
 _KEYS_PER_SERVER, _KEYS_PER_REQUEST, _MIN_KEYS_PER_SLOT = 50_000, 500, 4
 # A script, so that no key name leaves the server. Its arguments are pairs of a slot and a number of keys.
@@ -40,25 +41,30 @@ return result
 
 @dataclass(frozen=True)
 class SlowCommand:
-    """An entry of a server's slow log. `words` are the command and its arguments, with unprintable bytes escaped."""
+    """An entry of a server's slow log. `command` has the arguments, with unprintable bytes escaped."""
 
-    at: int
-    duration_s: float
-    words: Sequence[str]
+    pod: str
+    seconds: float
+    age_seconds: int
+    command: str
 
 
 @dataclass(frozen=True)
 class ServerSample:
-    """The `INFO` fields of a server, its `io-threads`, and its latest slow commands, or None if ACL rules deny them."""
+    """The counters of a server. Only the primary of a cluster has those of slots.
+
+    Attributes:
+        info: The `INFO` fields.
+        slow: The latest slow commands, or None if ACL rules deny them.
+        keys: The number of keys in each slot.
+        cpu_s: The time spent on each slot's commands. It is empty without `cluster-slot-stats-enabled`.
+    """
 
     info: Mapping[str, str]
     io_threads: int
     slow: Sequence[SlowCommand] | None
-
-    @property
-    def is_primary(self) -> bool:
-        """Return whether the server is a primary."""
-        return self.info.get("role") == "master"
+    keys: Mapping[int, int] = field(default_factory=dict[int, int])
+    cpu_s: Mapping[int, float] = field(default_factory=dict[int, float])
 
     @property
     def memory(self) -> Memory:
@@ -67,36 +73,18 @@ class ServerSample:
 
     def rate(self, earlier: ServerSample, *counters: str) -> float | None:
         """Return the growth of the sum of `INFO` counters per second, or None after a restart or a reset."""
+        total = sum(float(self.info.get(name, 0)) - float(earlier.info.get(name, 0)) for name in counters)
+        return self._per_second(earlier, total)
 
-        def growth(name: str) -> float:
-            return float(self.info.get(name, 0)) - float(earlier.info.get(name, 0))
+    def cores(self, earlier: ServerSample, slot: int) -> float | None:
+        """Return the CPU usage of a slot in cores, or None if that is unknown."""
+        if slot not in self.cpu_s or slot not in earlier.cpu_s:
+            return None
+        return self._per_second(earlier, self.cpu_s[slot] - earlier.cpu_s[slot])
 
-        total, seconds = sum(map(growth, counters)), growth("server_time_usec") / 1e6
-        return total / seconds if self.info["run_id"] == earlier.info["run_id"] and total >= 0 < seconds else None
-
-    def command_cores(self, earlier: ServerSample) -> float:
-        """Return the share of the time for which the main thread ran commands, or 0 if that is unknown."""
-        return (self.rate(earlier, "eventloop_duration_cmd_sum") or 0) / 1e6
-
-
-@dataclass(frozen=True)
-class SlotSample:
-    """The counters of a primary's slots at the monotonic time `at`.
-
-    `cpu_s` is the time spent on each slot's commands. It is empty without `cluster-slot-stats-enabled`.
-    """
-
-    at: float
-    keys: Mapping[int, int]
-    cpu_s: Mapping[int, float]
-
-    def cores(self, earlier: SlotSample) -> dict[int, float]:
-        """Return the CPU usage of each slot that both samples have, in cores."""
-        return {
-            slot: max(0.0, used - earlier.cpu_s[slot]) / (self.at - earlier.at)
-            for slot, used in self.cpu_s.items()
-            if slot in earlier.cpu_s
-        }
+    def _per_second(self, earlier: ServerSample, growth: float) -> float | None:
+        seconds = (int(self.info["server_time_usec"]) - int(earlier.info["server_time_usec"])) / 1e6
+        return growth / seconds if self.info["run_id"] == earlier.info["run_id"] and growth >= 0 < seconds else None
 
 
 @dataclass(frozen=True)
@@ -109,47 +97,55 @@ class SlotSize:
 
 @dataclass(frozen=True)
 class Sample:
-    """The state of an instance. `slots` has the primaries of a cluster, and `errors` the members that failed."""
+    """The state of an instance. `errors` has the members that failed."""
 
     servers: Mapping[Member, ServerSample]
-    slots: Mapping[Member, SlotSample]
     errors: Mapping[Member, ValkeyctlError]
 
 
-def take_sample(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint], *, cluster: bool) -> Sample:
+def connections(found: FoundInstance, transport: str) -> ConnectionPool:
+    """Return a pool for the samples of an instance. Raises ValkeyctlError if it is paused, or KubeError."""
+    if found.desired.paused:
+        raise ValkeyctlError(
+            "a paused instance has no servers", where=found.instance, remedy="Remove `paused`, and run `pulumi up`."
+        )
+    return ConnectionPool(found.dialer(transport), timeout_s=_SAMPLE_TIMEOUT_S)
+
+
+def take_sample(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint]) -> Sample:
     """Query all members in parallel. Does not raise for a member's failure."""
     replies = pool.each(endpoints, _query_server)
-    servers = {member: reply for member, reply in replies.items() if isinstance(reply, ServerSample)}
-    primaries = {member: endpoints[member] for member, server in servers.items() if cluster and server.is_primary}
-    counted = pool.slow_pool(_SLOTS_TIMEOUT_S).each(primaries, _query_slots)
     return Sample(
-        servers,
-        {member: reply for member, reply in counted.items() if isinstance(reply, SlotSample)},
-        {member: reply for member, reply in {**replies, **counted}.items() if isinstance(reply, ValkeyctlError)},
+        {member: reply for member, reply in replies.items() if isinstance(reply, ServerSample)},
+        {member: reply for member, reply in replies.items() if isinstance(reply, ValkeyctlError)},
     )
 
 
 def _query_server(client: Client) -> ServerSample:
     *replies, log = client.execute([("INFO",), ("CONFIG", "GET", "io-threads"), ("SLOWLOG", "GET", _SLOW_COMMANDS)])
-    info, config = raise_errors(replies)
-    slow = None
+    fields, config = raise_errors(replies)
+    info, slow = parse_info(fields), None
     if isinstance(log, list):  # The ACL rules of release 0.2 deny the command.
-        entries = cast("list[list[Any]]", log)
-        slow = [SlowCommand(at, used / 1e6, [repr(word)[2:-1] for word in words]) for _, at, used, words, *_ in entries]
-    return ServerSample(parse_info(info), int(parse_config_get(cast("list[object]", config))["io-threads"]), slow)
+        pod, now = client.endpoint.pod, int(info["server_time_usec"]) // 10**6
+        slow = [
+            SlowCommand(pod, used / 1e6, now - at, repr(b" ".join(words))[2:-1])
+            for _, at, used, words, *_ in cast("list[list[Any]]", log)
+        ]
+    slots = dict(_slot_stats(client)) if info["cluster_enabled"] == "1" and info["role"] == "master" else {}
+    return ServerSample(
+        info,
+        int(parse_config_get(cast("list[object]", config))["io-threads"]),
+        slow,
+        keys={slot: stats[b"key-count"] for slot, stats in slots.items()},
+        cpu_s={slot: stats[b"cpu-usec"] / 1e6 for slot, stats in slots.items() if b"cpu-usec" in stats},
+    )
 
 
-def _query_slots(client: Client) -> SlotSample:
+def _slot_stats(client: Client) -> Iterator[tuple[int, dict[bytes, int]]]:
     # A reply omits the slots of other shards. A pipeline would block the server for all requests together.
-    started, keys, cpu_s = time.monotonic(), dict[int, int](), dict[int, float]()
     for first in range(0, SLOTS, _SLOTS_PER_REQUEST):
-        command = ("CLUSTER", "SLOT-STATS", "SLOTSRANGE", first, first + _SLOTS_PER_REQUEST - 1)
-        for slot, fields in cast("list[list[Any]]", raise_errors(client.execute([command]))[0]):
-            stats = dict(zip(fields[::2], fields[1::2], strict=True))
-            keys[slot] = stats[b"key-count"]
-            if b"cpu-usec" in stats:
-                cpu_s[slot] = stats[b"cpu-usec"] / 1e6
-    return SlotSample(started, keys, cpu_s)
+        for slot, fields in client.call(("CLUSTER", "SLOT-STATS", "SLOTSRANGE", first, first + _SLOTS_PER_REQUEST - 1)):
+            yield slot, dict(zip(fields[::2], fields[1::2], strict=True))
 
 
 def measure_sizes(client: Client, keys: Mapping[int, int]) -> dict[int, SlotSize]:
@@ -157,14 +153,9 @@ def measure_sizes(client: Client, keys: Mapping[int, int]) -> dict[int, SlotSize
 
     `keys` has the key count of each slot. The result omits slots without keys in database 0.
     """
-    share = _KEYS_PER_SERVER / (sum(keys.values()) or 1)
-    wanted = {
-        slot: min(count, _KEYS_PER_REQUEST, max(_MIN_KEYS_PER_SLOT, int(count * share))) for slot, count in keys.items()
-    }
     sizes: dict[int, SlotSize] = {}
-    for batch in _batches(wanted):
-        (reply,) = raise_errors(client.execute([("EVAL_RO", _MEASURE_SLOTS, 0, *batch)]))
-        for slot, count, total, largest in cast("list[list[int]]", reply):
+    for batch in _batches(keys):
+        for slot, count, total, largest in client.call(("EVAL_RO", _MEASURE_SLOTS, 0, *batch)):
             if count:
                 # One huge key in the sample must not stand for all the keys outside it.
                 typical = (total - largest) / (count - 1) if count > 1 else total
@@ -172,11 +163,11 @@ def measure_sizes(client: Client, keys: Mapping[int, int]) -> dict[int, SlotSize
     return sizes
 
 
-def _batches(wanted: Mapping[int, int]) -> Iterable[list[int]]:
-    """Return the arguments of the scripts that together measure the `wanted` number of keys in each slot."""
-    batches, total = dict[int, list[int]](), 0
-    for slot, count in wanted.items():
-        if count:
+def _batches(keys: Mapping[int, int]) -> Iterable[list[int]]:
+    """Return the arguments of the scripts that together measure the same share of the `keys` in each slot."""
+    batches, total, share = dict[int, list[int]](), 0, _KEYS_PER_SERVER / (sum(keys.values()) or 1)
+    for slot, stored in keys.items():
+        if count := min(stored, _KEYS_PER_REQUEST, max(_MIN_KEYS_PER_SLOT, int(stored * share))):
             batches.setdefault(total // _KEYS_PER_REQUEST, []).extend((slot, count))
             total += count
     return batches.values()

@@ -3,27 +3,26 @@
 from __future__ import annotations
 
 import heapq
-import time
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 
 from rich.console import Console
 from rich.text import Text
 
 from valkeyctl.cli.collect import FoundInstance
-from valkeyctl.cli.load.sample import SLOT_STATS_SETTING, Sample, ServerSample, take_sample
+from valkeyctl.cli.load.sample import SLOT_STATS_SETTING, Sample, ServerSample, SlowCommand, take_sample
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.model import Member, join_names, pod_name
 from valkeyctl.dataplane.reconcile.progress import format_age
+from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import CLUSTER, SERVER_CONTAINER
-from valkeyctl.kube.pods.discovery import MemberDiscovery
 
 SATURATED = 0.85
 """The share of the time from which a main thread counts as saturated."""
 _COMMAND_BOUND = 0.7
 """The share of the time spent in commands above which I/O threads have too little to take over."""
-_MAX_IO_THREADS, _SHOWN, _SLOW_LOG_AGE_S, _DISCOVERY_TTL_S, _MIB = 8, 5, 3600, 30.0, 1 << 20
+_MAX_IO_THREADS, _SHOWN, _SLOW_LOG_AGE_S, _MIB = 8, 5, 3600, 1 << 20
 _MEMBER_COLUMNS = (
     *("pod", "role", "ops/s", "CPU", "main", "memory"),
     *("hits", "evicted/s", "clients", "in MB/s", "out MB/s"),
@@ -67,16 +66,6 @@ class SlotLoad:
 
 
 @dataclass(frozen=True)
-class SlowEntry:
-    """A slow command, with its arguments only on request."""
-
-    pod: str
-    seconds: float
-    age_seconds: int
-    command: str
-
-
-@dataclass(frozen=True)
 class Load:
     """The load of an instance between two samples, as `top --json` prints it."""
 
@@ -84,71 +73,61 @@ class Load:
     instance: str
     members: Sequence[MemberLoad]
     slots: Sequence[SlotLoad]
-    slow_commands: Sequence[SlowEntry]
+    slow_commands: Sequence[SlowCommand]
     hints: Sequence[str]
 
 
+@dataclass
 class Top:
-    """A series of samples of one instance. The constructor takes the first. It and `refresh` raise KubeError."""
+    """A series of samples of one instance. Slow commands keep their arguments only with `arguments`."""
 
-    def __init__(
-        self, found: FoundInstance, discovery: MemberDiscovery, pool: ConnectionPool, *, arguments: bool
-    ) -> None:
-        self._found, self._discovery, self._pool = found, discovery, pool
-        self._words = None if arguments else 1
-        self._discover()
-        self._last = take_sample(pool, self._endpoints, cluster=found.architecture == CLUSTER)
+    found: FoundInstance
+    pool: ConnectionPool
+    arguments: bool
+    _last: Sample = field(default_factory=lambda: Sample({}, {}))
 
     def refresh(self) -> Load:
-        """Take a sample, and return the load since the previous one."""
-        is_incomplete = len(self._last.servers) < len(self._found.desired.members)
-        if is_incomplete or time.monotonic() - self._discovered_at > _DISCOVERY_TTL_S:
-            self._discover()
-        before, name = self._last, self._found.instance
-        now = self._last = take_sample(self._pool, self._endpoints, cluster=self._found.architecture == CLUSTER)
+        """Take a sample, and return the load since the previous one. The first has no rates. Raises KubeError."""
+        before, name = self._last, self.found.instance
+        now = self._last = take_sample(self.pool, self.found.discovery())
         members = [
             _member_load(pod_name(name, member), member, before, now)
-            for member in sorted({*self._found.desired.members, *self._endpoints})
+            for member in sorted({*self.found.desired.members, *now.servers, *now.errors})
         ]
         slow = (
-            SlowEntry(pod_name(name, member), entry.duration_s, age_s, " ".join(entry.words[: self._words]))
-            for member, server in now.servers.items()
+            entry if self.arguments else replace(entry, command=entry.command.partition(" ")[0])
+            for server in now.servers.values()
             for entry in server.slow or ()
-            if (age_s := int(server.info["server_time_usec"]) // 10**6 - entry.at) < _SLOW_LOG_AGE_S
+            if entry.age_seconds < _SLOW_LOG_AGE_S
         )
         slowest = heapq.nlargest(_SHOWN, slow, key=lambda entry: entry.seconds)
         slots = heapq.nlargest(_SHOWN, _slot_loads(name, before, now), key=lambda slot: (slot.cpu or 0, slot.keys))
-        return Load(self._found.namespace, name, members, slots, slowest, list(self._hints(before, now)))
-
-    def _discover(self) -> None:
-        self._endpoints, self._discovered_at = self._discovery(), time.monotonic()
-        self._cpu_requests: dict[Member | None, float] = {}
+        return Load(self.found.namespace, name, members, slots, slowest, list(self._hints(before, now)))
 
     def _hints(self, before: Sample, now: Sample) -> Iterator[str]:
-        saturated: dict[str, list[str]] = {}
-        for member, server in now.servers.items():
-            if (earlier := before.servers.get(member)) and (_main_thread(earlier, server) or 0) >= SATURATED:
-                advice = saturation_advice(earlier, server, self._cpu_request(member))
-                saturated.setdefault(advice, []).append(pod_name(self._found.instance, member))
-        for advice, pods in saturated.items():
+        saturated = {
+            member: (earlier, server)
+            for member, server in now.servers.items()
+            if (earlier := before.servers.get(member)) and (_main_thread(earlier, server) or 0) >= SATURATED
+        }
+        discovery, pods_by_advice = self.found.discovery, dict[str, list[str]]()
+        for pod in discovery.pods() if saturated else ():
+            if (member := discovery.member_of(pod)) and member in saturated:
+                advice = saturation_advice(*saturated[member], _cpu_request(pod))
+                pods_by_advice.setdefault(advice, []).append(pod["metadata"]["name"])
+        for advice, pods in pods_by_advice.items():
             yield f"The main thread of {join_names(pods, 3)} is saturated. {advice}"
-        if saturated and now.slots:
-            yield f"If other shards are idle, run `valkeyctl rebalance {self._found.instance} --by cpu`."
-        if any(slots.keys and not slots.cpu_s for slots in now.slots.values()):
+        if saturated and self.found.architecture == CLUSTER:
+            yield f"If other shards are idle, run `valkeyctl rebalance {self.found.instance} --by cpu`."
+        if any(server.keys and not server.cpu_s for server in now.servers.values()):
             yield f"To rank slots by CPU time instead of keys, set {SLOT_STATS_SETTING}."
         if any(server.slow is None for server in now.servers.values()):
             yield "Some servers deny `SLOWLOG GET`. Run `pulumi up` with this release to see their slow commands."
 
-    def _cpu_request(self, member: Member) -> float:
-        self._cpu_requests = self._cpu_requests or {
-            self._discovery.member_of(pod): float(
-                quantity(one.get("resources", {}).get("requests", {}).get("cpu", "0"))
-            )
-            for pod in self._discovery.pods()
-            for one in pod["spec"].get("containers", ())
-            if one["name"] == SERVER_CONTAINER
-        }
-        return self._cpu_requests.get(member, 0.0)
+
+def _cpu_request(pod: Object) -> float:
+    server: Object = next((one for one in pod["spec"].get("containers", ()) if one["name"] == SERVER_CONTAINER), {})
+    return float(quantity(server.get("resources", {}).get("requests", {}).get("cpu", "0")))
 
 
 def _main_thread(earlier: ServerSample, server: ServerSample) -> float | None:
@@ -163,7 +142,7 @@ def saturation_advice(earlier: ServerSample, server: ServerSample, cpu_request: 
 
     `io-threads` includes the main thread, and valkey.conf recommends leaving one core spare.
     """
-    if server.command_cores(earlier) > _COMMAND_BOUND:
+    if (server.rate(earlier, "eventloop_duration_cmd_sum") or 0) / 1e6 > _COMMAND_BOUND:
         return "It spends its time in commands, so `io-threads` would not help."
     threads = min(int(cpu_request) - 1, _MAX_IO_THREADS)
     if threads > server.io_threads:
@@ -181,7 +160,7 @@ def _member_load(pod: str, member: Member, before: Sample, now: Sample) -> Membe
     hits, lookups = server.rate(earlier, "keyspace_hits"), server.rate(earlier, "keyspace_hits", "keyspace_misses")
     return MemberLoad(
         pod,
-        "primary" if server.is_primary else "replica",
+        "primary" if server.info["role"] == "master" else "replica",
         operations=server.rate(earlier, "total_commands_processed"),
         cpu=server.rate(earlier, "used_cpu_user", "used_cpu_sys"),
         main_thread=_main_thread(earlier, server),
@@ -192,16 +171,15 @@ def _member_load(pod: str, member: Member, before: Sample, now: Sample) -> Membe
         hit_rate=(hits or 0) / lookups if lookups else None,
         evictions=server.rate(earlier, "evicted_keys"),
         clients=int(server.info["connected_clients"]),
-        problem=error.problem if error else "",
     )
 
 
 def _slot_loads(instance: str, before: Sample, now: Sample) -> Iterator[SlotLoad]:
-    for member, slots in now.slots.items():
-        pod, cores = pod_name(instance, member), slots.cores(before.slots[member]) if member in before.slots else {}
-        for slot, keys in slots.keys.items():
-            if keys or cores.get(slot):
-                yield SlotLoad(slot, pod, keys, cores.get(slot))
+    for member, server in now.servers.items():
+        pod, earlier = pod_name(instance, member), before.servers.get(member, server)
+        for slot, keys in server.keys.items():
+            if (cores := server.cores(earlier, slot)) or keys:
+                yield SlotLoad(slot, pod, keys, cores)
 
 
 def print_load(load: Load, *, clear: bool) -> None:
@@ -229,9 +207,7 @@ def print_load(load: Load, *, clear: bool) -> None:
             console.clear()
         console.print(Text(f"{load.namespace}/{load.instance}", "bold"))
         _print_table(console, _MEMBER_COLUMNS, [_member_cells(one) for one in members])
-        _print_table(
-            console, ("busiest slots", "pod", "keys", "CPU")[: 4 if any(row[3] for row in slots) else 3], slots
-        )
+        _print_table(console, ("busiest slots", "pod", "keys", "CPU"), slots)
         _print_table(console, ("slowest commands", "took", "when", "command"), slow)
         for note in notes:
             console.print(Text(note, "yellow"))

@@ -9,7 +9,7 @@ from collections.abc import Callable, Generator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Protocol, cast
+from typing import Any, Protocol, cast
 
 import valkey
 from valkey import exceptions as valkey_errors
@@ -283,6 +283,10 @@ class Client:
                 except valkey_errors.ResponseError as e:
                     replies.append(translate_reply(e, self.endpoint))
         return replies[len(preamble) :]
+
+    def call(self, command: Command) -> Any:
+        """Send one command and return its reply. Raises like `execute`, and also raises an error reply."""
+        return raise_errors(self.execute([command]))[0]
 
     def send(self, command: Command) -> None:
         """Send a command that has no reply. Raises `errors.UnreachableError`."""

@@ -12,7 +12,7 @@ from typing import TypeVar, cast
 from valkeyctl.backup.restore.copy import require_empty
 from valkeyctl.dataplane.auth.acl import DEFAULT
 from valkeyctl.dataplane.auth.users import SYSTEM_PREFIX
-from valkeyctl.dataplane.connection.client import Client, Command, raise_errors
+from valkeyctl.dataplane.connection.client import Client
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count, parse_info
@@ -48,7 +48,7 @@ class Lockout:
 
     def require_empty(self) -> None:
         """Raise PermanentError if a member has a key or a function."""
-        infos = self._on_all_members("count their keys", lambda one: parse_info(cast("bytes", _call(one, ("INFO",)))))
+        infos = self._on_all_members("count their keys", lambda one: parse_info(one.call(("INFO",))))
         fullest = {member.shard: infos[member] for member in sorted(infos, key=lambda one: key_count(infos[one]))}
         require_empty(list(fullest.values()))
 
@@ -99,26 +99,21 @@ class Lockout:
 
 def _disconnect_clients(client: Client) -> None:
     """Close the connections of the disabled users. The agent does too, but may not have got that far yet."""
-    _call(client, ("PING",))  # Fails while the server loads its data, during which its ACL is not final.
+    client.call(("PING",))  # Fails while the server loads its data, during which its ACL is not final.
     for name, enabled in _client_users(client).items():
         if enabled:
             raise ValkeyctlError(f"its agent has not disabled user {name}")
-        _call(client, ("CLIENT", "KILL", "USER", name))
+        client.call(("CLIENT", "KILL", "USER", name))
 
 
 def _client_users(client: Client) -> dict[str, bool]:
     """Return whether each user is enabled, omitting the system users."""
-    lines = (line.decode(errors="replace").split() for line in cast("list[bytes]", _call(client, ("ACL", "LIST"))))
+    lines = (line.decode(errors="replace").split() for line in client.call(("ACL", "LIST")))
     return {name: state == "on" for _, name, state, *_ in lines if not name.startswith(SYSTEM_PREFIX)}
 
 
 def _offset(client: Client) -> int:
-    info = parse_info(cast("bytes", _call(client, ("INFO", "replication"))))
+    info = parse_info(client.call(("INFO", "replication")))
     if ServerInfo(info).link_status not in (None, "up"):
         raise ValkeyctlError("the replica is not connected to its primary")
     return int(info["master_repl_offset"])
-
-
-def _call(client: Client, command: Command) -> object:
-    (reply,) = raise_errors(client.execute([command]))
-    return reply
