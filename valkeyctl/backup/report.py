@@ -49,33 +49,28 @@ class RecordType(StrEnum):
 
 @dataclass(frozen=True)
 class Record:
-    """One parsed line. `fields` is the whole JSON object."""
+    """One parsed line.
+
+    Attributes:
+        message: The text of a progress or warning record.
+        result: The value of a result record.
+        error: The error of an error record.
+    """
 
     type: RecordType
-    fields: Mapping[str, Any] = field(hash=False)
-
-    @property
-    def message(self) -> str:
-        """The text of a progress or warning record."""
-        return str(self.fields.get("message", ""))
-
-    @property
-    def result(self) -> dict[str, Any]:
-        """The value of a result record."""
-        return dict(self.fields.get("result") or {})
-
-    @property
-    def error(self) -> ValkeyctlError:
-        """The error of an error record."""
-        what, where, cause, remedy = (str(self.fields.get(name, "")) for name in _ERROR_FIELDS)
-        return ValkeyctlError(what, where=where, cause=cause, remedy=remedy)
+    message: str
+    result: dict[str, Any]
+    error: ValkeyctlError
 
 
 def parse_record(line: str | bytes) -> Record | None:
     """Parse a log line or a termination message. Returns None for anything else, such as a line of a traceback."""
     try:
         fields = json.loads(line)
-        return Record(RecordType(fields["type"]), fields)
+        kind = RecordType(fields["type"])
+        what, where, cause, remedy = (str(fields.get(name, "")) for name in _ERROR_FIELDS)
+        error = ValkeyctlError(what, where=where, cause=cause, remedy=remedy)
+        return Record(kind, str(fields.get("message", "")), dict(fields.get("result") or {}), error)
     except (ValueError, KeyError, TypeError):
         return None
 
