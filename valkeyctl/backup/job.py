@@ -63,10 +63,10 @@ class Job:
         """The scratch server in the Job's Pod."""
         return Scratch(Path(self.variables.get("SCRATCH_DIR", DIRECTORY)), self.report)
 
-    @property
+    @cached_property
     def scope(self) -> tuple[Api, str, str]:
-        """The first arguments of the functions that read and write the instance's records."""
-        return self.api(), self.namespace, self.instance
+        """A client for the Pod's ServiceAccount or $KUBECONFIG, `namespace` and `instance`. Raises KubeconfigError."""
+        return connect(None, None).with_retries(API_RETRY_S), self.namespace, self.instance
 
     def required(self, name: str) -> str:
         """Return the value of an environment variable that must be set."""
@@ -86,10 +86,6 @@ class Job:
         if isinstance(storage, BucketStorage):
             storage.await_response()
         return storage
-
-    def api(self) -> Api:
-        """Return a Kubernetes client for the Pod's ServiceAccount, or for $KUBECONFIG. Raises KubeconfigError."""
-        return self._api
 
     def endpoints(self) -> Mapping[Member, Endpoint]:
         """Return the endpoints of the members that have a Pod now.
@@ -115,7 +111,3 @@ class Job:
         except OSError as error:
             raise ValkeyctlError(f"cannot read {error.filename}", cause=error.strerror or "") from error
         return Credentials(user, password, Certificates(*pems) if pems else None)
-
-    @cached_property
-    def _api(self) -> Api:
-        return connect(None, None).with_retries(API_RETRY_S)

@@ -79,12 +79,13 @@ class EndpointError(StorageError, PermanentError):
 
 
 class Storage(Protocol):
-    """A tree of files. All methods raise StorageError."""
+    """A tree of files. All methods raise StorageError.
 
-    @property
-    def location(self) -> str:
-        """The URL or directory, for messages."""
-        ...
+    Attributes:
+        location: The URL or directory, for messages.
+    """
+
+    location: str
 
     def files(self, directory: str = "") -> dict[str, int]:
         """Return the size in bytes of each file in `directory` and its direct subdirectories, by path relative to it.
@@ -165,11 +166,7 @@ class DirectoryStorage:
     """A directory, which is created on the first write. See `Storage` for the methods."""
 
     def __init__(self, root: Path) -> None:
-        self._root = root
-
-    @property
-    def location(self) -> str:
-        return str(self._root)
+        self._root, self.location = root, str(root)
 
     def files(self, directory: str = "") -> dict[str, int]:
         parent, sizes = self._root / directory, dict[str, int]()
@@ -314,8 +311,8 @@ class BucketStorage:
 
     def __init__(self, service: Service, url: str, variables: Mapping[str, str]) -> None:
         """`url` has the scheme of `service`. `variables` is rclone's environment, with the endpoint and credentials."""
-        self._service, self._url = service, url.rstrip("/")
-        self._root = self._url.removeprefix(service.scheme)
+        self._service, self.location = service, url.rstrip("/")
+        self._root = self.location.removeprefix(service.scheme)
         self._rclone = variables.get(RCLONE_VARIABLE) or "rclone"
         ca_file = variables.get(CA_FILE_VARIABLE)
         self._environment = {**_RCLONE_SETTINGS, **({"RCLONE_CA_CERT": ca_file} if ca_file else {}), **variables}
@@ -324,18 +321,14 @@ class BucketStorage:
             # Azure's default credentials, such as a workload identity, would take precedence over the key.
             self._environment["RCLONE_AZUREBLOB_ENV_AUTH"] = str(AZURE_KEY_VARIABLE not in variables).lower()
 
-    @property
-    def location(self) -> str:
-        return self._url
-
     def await_response(self) -> None:
         """Wait until the server responds to a request. Raises StorageError with the cause within about 20 seconds.
 
         A refusal counts as a response, because reading one file does not require the permission to list.
         """
-        probe = BucketStorage(self._service, self._url, self._environment | _PROBE_SETTINGS)
+        probe = BucketStorage(self._service, self.location, self._environment | _PROBE_SETTINGS)
         failures: list[StorageError] = []
-        for _ in Poll(self._url, RESPONSE_RETRY_S, 1.0):
+        for _ in Poll(self.location, RESPONSE_RETRY_S, 1.0):
             try:
                 with suppress(NotFoundError, StorageDeniedError):
                     probe._run("reach", "", "lsf", "--dirs-only")
@@ -357,7 +350,7 @@ class BucketStorage:
         # A bucket has no directories, so rclone takes any path that is not an object for an empty one.
         if not entry or entry["IsDir"]:
             raise NotFoundError(
-                f"cannot read {self._url}/{path}", cause="the object does not exist", remedy="Check the path."
+                f"cannot read {self.location}/{path}", cause="the object does not exist", remedy="Check the path."
             )
         return int(entry["Size"])
 
@@ -386,7 +379,7 @@ class BucketStorage:
 
         Raises StorageError unless the command succeeds. Stops it if `sent` or the block raises.
         """
-        what = f"cannot {action} {self._url}/{path}".rstrip("/")
+        what = f"cannot {action} {self.location}/{path}".rstrip("/")
         arguments = [self._rclone, *command, f":{self._service.backend}:{self._root}/{path}".rstrip("/")]
         with tempfile.TemporaryFile() as log:
             try:

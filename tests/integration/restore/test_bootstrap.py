@@ -69,8 +69,9 @@ class Killed(BaseException):
 class BootstrapJob(LocalJob):
     kubeconfig: str = ""
 
-    def api(self) -> Api:
-        return connect(self.kubeconfig, None)
+    @property
+    def scope(self) -> tuple[Api, str, str]:
+        return connect(self.kubeconfig, None), self.namespace, self.instance
 
     def credentials(self) -> Credentials:
         return Credentials("default", replication_env.PASSWORD)
