@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import threading
 import time
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -12,7 +11,7 @@ from dataclasses import dataclass
 from functools import partial
 
 from valkeyctl.agent.config.passwords import CONFIRM_TIMEOUT_S, list_hashes
-from valkeyctl.agent.config.user_sync import SecretWatches
+from valkeyctl.agent.config.watches import Watches
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import read_system_secret
 from valkeyctl.agent.local_member import LocalMember, PodEvents
@@ -71,19 +70,18 @@ class ConnectionSecretSync:
     def __init__(self, local: LocalMember) -> None:
         self._environment = local.environment
         self._events = PodEvents(local, SOURCE)
-        self._changed = threading.Event()
-        self._sources = SecretWatches(self._environment.namespace, local.log, self._changed.set)
+        self._sources = Watches(local, "secrets")
         self._desired: DesiredState | None = None
         self._due_at, self._retry_s = math.inf, MIN_RETRY_S
         self._errors: dict[tuple[str, str], str] = {}  # The last one reported, by namespace and name.
 
     def set_desired(self, config_map: Object | None) -> None:
-        """Accept the desired-state ConfigMap. A deleted or invalid one changes nothing. Thread-safe."""
+        """Accept the desired-state ConfigMap. A deleted or invalid one changes nothing."""
         with suppress(DesiredStateError):
             desired = parse_desired_state(config_map or {}, self._environment.instance)
             if desired not in (None, self._desired):
                 self._desired = desired
-                self._changed.set()
+                self._sources.changed.set()
 
     def stop(self) -> None:
         """Stop watching the Secrets."""
@@ -91,8 +89,8 @@ class ConnectionSecretSync:
 
     def sync(self, api: Api) -> None:
         """Update the Secrets if a source has changed or a retry is due. Otherwise sends no request. Not thread-safe."""
-        if self._changed.is_set():
-            self._changed.clear()
+        if self._sources.changed.is_set():
+            self._sources.changed.clear()
             self._due_at, self._retry_s = -math.inf, MIN_RETRY_S
         desired, env = self._desired, self._environment
         if desired is None or time.monotonic() < self._due_at:

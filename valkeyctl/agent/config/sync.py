@@ -11,10 +11,10 @@ import json
 import os
 import threading
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from hashlib import sha256
 from pathlib import Path
-from typing import Any, TypeAlias
+from typing import TypeAlias
 
 from valkeyctl.agent.config import render
 from valkeyctl.agent.config.credential_sync import ConnectionSecretSync
@@ -31,6 +31,7 @@ from valkeyctl.agent.config.live import (
 )
 from valkeyctl.agent.config.passwords import PasswordSync, RotationTimeouts
 from valkeyctl.agent.config.user_sync import UserSync
+from valkeyctl.agent.config.watches import Watches
 from valkeyctl.agent.counters import counters
 from valkeyctl.agent.files import DEFAULTS, LIVE, MEMORY, NEWER, USERS, VOLUME, AppliedConfig, read_consistent
 from valkeyctl.agent.local_member import LocalMember, PodEvents
@@ -41,8 +42,6 @@ from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
 from valkeyctl.dataplane.settings import changed_settings
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.api.objects import path_of
-from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import (
     CLUSTER,
     DRIFT_REASON,
@@ -52,6 +51,7 @@ from valkeyctl.kube.labels import (
     system_secret_name,
 )
 from valkeyctl.kube.records.desired_state import published_paused
+from valkeyctl.kube.records.lockout import parse_lockout
 
 SOURCE = "config"
 INTERVAL_S = 0.5
@@ -60,7 +60,6 @@ CHECK_S = 5.0
 """Seconds between checks for configuration drift and changed certificates."""
 RETRY_S = 60.0
 """Seconds before rejected directives are retried. Whether they are valid may depend on other changes."""
-RECONNECT_S = 30.0
 DEFAULT_TIMEOUTS = RotationTimeouts()
 READ_ONLY = "replica-read-only"
 
@@ -161,7 +160,7 @@ class ConfigSync:
         timeouts: RotationTimeouts = DEFAULT_TIMEOUTS,
         check_s: float = CHECK_S,
     ) -> None:
-        self._local, self._check_s = local, check_s
+        self._local, self._log, self._check_s = local, local.log, check_s
         self._api: Api | None = None
         self._environment = local.environment
         self._secret = variables.get("PASSWORD_SECRET", "")
@@ -169,30 +168,34 @@ class ConfigSync:
         self._applied = AppliedConfig(self._environment.run, self._environment.spec_memory_limit)
         self._events = PodEvents(local, SOURCE)
         self._changed = threading.Event()
+        self._config_maps = Watches(local, "configmaps", self._changed)
+        self._secrets = Watches(local, "secrets", self._changed)
         self._config_map: dict[str, str] | None = None  # The ConfigMap's data.
         self._password = b""
         self._system_secret: SystemSecret | None = None
         self._passwords = PasswordSync(local, peers, timeouts)
-        self._users = UserSync(self._environment, local.log, self._events, self._changed)
+        self._users = UserSync(local, self._events, self._changed)
         self._connection_secrets = ConnectionSecretSync(local)
         self._certificates = CertificateReloader()
         self._tried: dict[str, str] | None = None
         self._tried_at = self._checked_at = float("-inf")
-        self._drifted = self._needs_full_sync = self._paused = False
+        self._drifted = self._needs_full_sync = self._paused = self._users_due = False
         self._awaited_replicas = 0  # See `DesiredConfig.awaited_replicas`.
         self._process: tuple[str, int | None] | None = None  # The server's `run_id` and memory limit.
         self._zone: tuple[object, dict[str, str]] | None = None  # The `_process`, and the zone that it was given.
-        self._last_logged: dict[str, str] = {}
+        self._refusal = ""  # The server's objection to the directives that were last `_tried`.
 
     def run(self, worker: Worker) -> None:
         """Apply changes until the agent stops."""
-        watches: list[ObjectWatch] = []
-        connect_at = float("-inf")
         try:
             while worker.keep_running():
-                if not watches and time.monotonic() >= connect_at:
-                    connect_at = time.monotonic() + RECONNECT_S
-                    watches = self._connect()
+                if self._api is None:
+                    self._connect()
+                if self._changed.is_set():
+                    self._changed.clear()
+                    self._read_config_maps()
+                    self._read_secrets()
+                    self._users_due = True
                 state = self._local.monitor.state
                 if state.is_fenced:
                     self._process = None  # A switchover suspends `min-replicas-to-write`. Restore it as after a start.
@@ -201,67 +204,44 @@ class ConfigSync:
                 if self._api is not None:
                     self._connection_secrets.sync(self._api)
                 self._changed.wait(INTERVAL_S)
-                self._changed.clear()
         finally:
-            self._users.stop()
-            self._connection_secrets.stop()
-            for watch in watches:
-                watch.stop()
+            for part in (self._config_maps, self._secrets, self._users, self._connection_secrets):
+                part.stop()
 
-    def _connect(self) -> list[ObjectWatch]:
-        """Start the watches and return them. Without API access, return none; the drift checks still run."""
+    def _connect(self) -> None:
+        """Start the watches. Without API access, the drift checks still run."""
         try:
             self._api = self._local.api()
         except KubeError as error:
-            self._log_once("api", f"cannot watch for configuration changes: {error.problem}", warning=True)
-            return []
-        namespace, instance = self._environment.namespace, self._environment.instance
-        objects: list[tuple[str, str, Callable[[dict[str, Any] | None], None]]] = [
-            ("configmaps", config_name(instance), self._on_config_map),
-            ("configmaps", desired_state_name(instance), self._on_desired_state),
-            ("secrets", system_secret_name(instance), self._on_system_secret),
-        ]
-        if self._secret:
-            objects.append(("secrets", self._secret, self._on_secret))
-        watches: list[ObjectWatch] = []
-        for plural, name, on_change in objects:
-            watch = ObjectWatch(
-                self._api,
-                path_of("v1", plural, namespace),
-                name,
-                on_change=on_change,
-                on_error=lambda error, name=name: self._log_once(name, f"cannot watch {name}: {error}", warning=True),
-                on_recovery=lambda name=name: self._log_once(name, f"watching {name} again"),
-            )
-            threading.Thread(target=watch.run, name=f"follow {name}", daemon=True).start()
-            watches.append(watch)
-        return watches
+            self._log.warning("watch", f"cannot watch for configuration changes: {error.problem}")
+            return
+        instance = self._environment.instance
+        self._config_maps.watch(self._api, {config_name(instance), desired_state_name(instance)})
+        self._secrets.watch(self._api, {system_secret_name(instance), self._secret} - {""})
 
-    def _on_config_map(self, resource: dict[str, Any] | None) -> None:
-        data: dict[str, str] = (resource or {}).get("data") or {}
-        if LIVE in data:  # Ignore a ConfigMap that was deleted or emptied.
-            self._config_map = data
-            self._users.set_desired(data.get(USERS))
-            self._changed.set()
+    def _read_config_maps(self) -> None:
+        """Take the latest contents of the ConfigMaps. Deleting one, or one of its keys, keeps the previous values."""
+        instance, received = self._environment.instance, self._config_maps.objects
+        data: dict[str, str] = (received.get(config_name(instance)) or {}).get("data") or {}
+        if LIVE in data:
+            self._config_map, self._users.desired = data, data.get(USERS, self._users.desired)
+        desired_state = received.get(desired_state_name(instance))
+        if (locked := parse_lockout(desired_state)) is not None:
+            self._users.locked = locked
+        self._paused = published_paused(desired_state)
+        self._connection_secrets.set_desired(desired_state)
 
-    def _on_desired_state(self, resource: dict[str, Any] | None) -> None:
-        self._users.set_lockout(resource)
-        self._paused = published_paused(resource)
-        self._connection_secrets.set_desired(resource)
-
-    def _on_secret(self, resource: dict[str, Any] | None) -> None:
-        if password := decode_data(resource).get(self._key):
+    def _read_secrets(self) -> None:
+        """Take the latest passwords. Those of a deleted Secret are kept until `pulumi up` replaces it."""
+        received = self._secrets.objects
+        if (system := received.get(system_secret_name(self._environment.instance))) is not None:
+            self._system_secret = SystemSecret.from_object(system)
+        if self._secret not in received:
+            return
+        if password := decode_data(received[self._secret]).get(self._key):
             self._password = password
-            self._changed.set()
         else:
-            self._log_once(
-                "password", f"keeping the current password: Secret {self._secret} has no key {self._key}", warning=True
-            )
-
-    def _on_system_secret(self, resource: dict[str, Any] | None) -> None:
-        if resource is not None:  # Keep the passwords until `pulumi up` replaces a deleted Secret.
-            self._system_secret = SystemSecret.from_object(resource)
-            self._changed.set()
+            self._log.warning(SOURCE, f"keeping the current password: Secret {self._secret} has no key {self._key}")
 
     def _sync(self) -> None:
         now = time.monotonic()
@@ -272,7 +252,7 @@ class ConfigSync:
             self._passwords.sync(self._password, self._system_secret)
             started = process != self._process
             spec_changed = self._config_map is not None and self._config_map != self._tried
-            refused = bool(self._last_logged.get(LIVE)) and now - self._tried_at >= RETRY_S
+            refused = bool(self._refusal) and now - self._tried_at >= RETRY_S
             retry = self._config_map == self._tried and (refused or 0 < self._awaited_replicas <= in_sync)
             if spec_changed or retry or check_due or started:
                 with self._local.connect() as link:
@@ -290,18 +270,16 @@ class ConfigSync:
                         self._report_drift(self._passwords.revert_replication_auth(link))
                         self._reload_certificates(link)
                         self._apply_zone(link)
-            if check_due or self._users.has_changes:
+            if check_due or self._users_due:
                 with self._local.connect() as link:
+                    self._users_due = False
                     self._users.sync(link, self._api, periodic=check_due)
         except (OSError, MalformedReplyError) as error:
             # The server has exited or is busy. The monitor reports which, and the next pass retries.
-            self._log_once("server", f"cannot query the server: {error}", warning=True)
+            self._log.warning(SOURCE, f"cannot query the server: {error}")
         except render.RenderError as error:
             # The server has the change, but its file does not. The next pass writes the file again.
-            self._log_once("file", f"cannot write the server's configuration files: {error}", warning=True)
-        else:
-            for topic in ("server", "file"):
-                self._last_logged.pop(topic, None)
+            self._log.warning(SOURCE, f"cannot write the server's configuration files: {error}")
 
     def _apply_directives(self, link: ServerConnection, in_sync: float) -> None:
         """Apply all directives of the ConfigMap that this Pod supports, or none if the server rejects one."""
@@ -320,28 +298,26 @@ class ConfigSync:
             changed = config_set(link, self._applied.fit(desired.settings))
         except ConfigSetError as error:
             self._tried, self._awaited_replicas = data, 0
-            self._report(LIVE, f"{self._environment.member}: the server rejected the settings in the spec: {error}")
+            if str(error) != self._refusal:
+                self._refusal = str(error)
+                self._report_refusal(f"the server rejected the settings in the spec: {error}")
             return
         self._note_writable(changed)
         self._applied.write_live(desired.text)
         render.write(self._environment)
-        self._tried, self._awaited_replicas = data, desired.awaited_replicas
-        self._last_logged.pop(LIVE, None)
+        self._tried, self._awaited_replicas, self._refusal = data, desired.awaited_replicas, ""
         if changed:
-            self._local.log.info(SOURCE, "applied: " + ", ".join(f"{n} {v!r}" for n, v in changed.items()))
+            self._log.info(SOURCE, "applied: " + ", ".join(f"{n} {v!r}" for n, v in changed.items()))
         else:
-            self._log_once("up to date", "the server's settings are up to date")
+            self._log.info(SOURCE, "the server's settings are up to date")
         self._log_postponed(desired)
 
     def _log_postponed(self, desired: DesiredConfig) -> None:
         for name, reason in desired.postponed.items():
-            self._log_once(name, f"postponed {name}: {reason}")
+            self._log.info(SOURCE, f"postponed {name}: {reason}")
         if desired.without_default:
             names = ", ".join(desired.without_default)
-            self._log_once(
-                "default",
-                f"postponed the reset of {names} until the next start: the default of this version is unknown",
-            )
+            self._log.info(SOURCE, f"postponed the reset of {names} until the next start: its default is unknown")
 
     def _revert_drift(self, link: ServerConnection, *, started: bool = False) -> None:
         """Revert manual changes to directives. This takes two checks, because a change may be meant to be temporary.
@@ -359,12 +335,12 @@ class ConfigSync:
                 if not started:
                     self._report_drift(restored)
                 elif restored:
-                    self._local.log.info(SOURCE, f"applied after a start or resize: {', '.join(restored)}")
+                    self._log.info(SOURCE, f"applied after a start or resize: {', '.join(restored)}")
             else:
                 self._drifted = bool(changed_settings(applied, config_get(link, applied)))
         except ConfigSetError as error:
             self._drifted = False
-            self._log_once("drift", f"cannot revert a manual change: {error}", warning=True)
+            self._log.warning(SOURCE, f"cannot revert a manual change: {error}")
 
     def _note_writable(self, changed: Collection[str]) -> None:
         """Schedule a full sync if `replica-read-only` was changed. Cluster replicas redirect writes regardless."""
@@ -374,7 +350,7 @@ class ConfigSync:
         """Discard the writes that the replica may have accepted while it was writable."""
         if self._needs_full_sync and force_full_sync(link):
             self._needs_full_sync = False
-            self._local.log.warning(
+            self._log.warning(
                 SOURCE, "replica-read-only was changed: a replica does a full sync to discard local writes"
             )
 
@@ -388,31 +364,22 @@ class ConfigSync:
             return
         try:
             for name, value in config_set(link, settings).items():
-                self._local.log.info(SOURCE, f"applied: {name} {value!r}")
+                self._log.info(SOURCE, f"applied: {name} {value!r}")
             self._zone = (self._process, settings)
         except ConfigSetError as error:
-            self._log_once("zone", f"cannot set the server's zone: {error}", warning=True)
+            self._log.warning(SOURCE, f"cannot set the server's zone: {error}")
 
     def _reload_certificates(self, link: ServerConnection) -> None:
         try:
             if self._certificates.reload_if_changed(link):
-                self._last_logged.pop("certificates", None)
-                self._local.log.info(SOURCE, "reloaded the changed TLS certificates")
+                self._log.info(SOURCE, "reloaded the changed TLS certificates")
         except ConfigSetError as error:
-            text = f"{self._environment.member}: the server rejected the changed TLS certificates: {error}"
-            self._report("certificates", text)
+            self._report_refusal(f"the server rejected the changed TLS certificates: {error}")
 
-    def _log_once(self, topic: str, line: str, *, warning: bool = False) -> None:
-        """Log a line, unless it repeats the last line for `topic`."""
-        if self._last_logged.get(topic) != line:
-            self._last_logged[topic] = line
-            (self._local.log.warning if warning else self._local.log.info)(SOURCE, line)
-
-    def _report(self, topic: str, line: str) -> None:
+    def _report_refusal(self, problem: str) -> None:
         """Log a warning and record it as a Pod Event for `pulumi up`. It may quote values, which are not secret."""
-        if self._last_logged.get(topic) == line:
-            return
-        self._log_once(topic, line, warning=True)
+        line = f"{self._environment.member}: {problem}"
+        self._log.warning(SOURCE, line)
         self._events.record(REFUSED_REASON, line)
 
     def _report_drift(self, restored: Collection[str]) -> None:

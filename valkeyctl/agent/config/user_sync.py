@@ -7,67 +7,24 @@ atomically, and closes only the connections of users that no longer exist or hav
 from __future__ import annotations
 
 import threading
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 
 from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.render import RenderError
 from valkeyctl.agent.config.users import SOURCE, AppliedUsers, parse_users
+from valkeyctl.agent.config.watches import Watches
 from valkeyctl.agent.counters import counters
-from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import read_shared
-from valkeyctl.agent.local_member import PodEvents
-from valkeyctl.agent.log import Log
+from valkeyctl.agent.local_member import LocalMember, PodEvents
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, Reply, ServerConnection, string_reply
 from valkeyctl.dataplane.auth.system_secret import decode_data
 from valkeyctl.dataplane.auth.users import UserSpec, dry_run_commands, password_hashes
 from valkeyctl.dataplane.model import one_line
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import DRIFT_REASON, REFUSED_REASON, SECRET_MISSING_REASON
-from valkeyctl.kube.records.lockout import parse_lockout
 
 _LIST = ("ACL", "LIST")
-
-
-class SecretWatches:
-    """The contents of a changing set of Secrets, with one watch and thread for each."""
-
-    def __init__(self, namespace: str, log: Log, on_change: Callable[[], None]) -> None:
-        self._collection, self._log, self._on_change = path_of("v1", "secrets", namespace), log, on_change
-        self._watches: dict[str, ObjectWatch] = {}
-        self._values: dict[str, Mapping[str, bytes]] = {}
-
-    def values(self, name: str) -> Mapping[str, bytes]:
-        """Return the values of a Secret by key. There are none if it is missing or has not been received yet."""
-        return self._values.get(name, {})
-
-    def watch(self, api: Api, names: set[str]) -> None:
-        """Watch exactly these Secrets. Idempotent."""
-        for name in self._watches.keys() - names:
-            self._watches.pop(name).stop()
-            self._values.pop(name, None)
-        for name in names - self._watches.keys():
-            self._watches[name] = ObjectWatch(
-                api,
-                self._collection,
-                name,
-                on_change=lambda secret, name=name: self._receive(name, secret),
-                on_error=lambda error, name=name: self._log.warning(SOURCE, f"cannot watch {name}: {error.problem}"),
-                # Pulumi updates the ConfigMap and the agent's Role at the same time.
-                access_pending=True,
-            )
-            threading.Thread(target=self._watches[name].run, name=f"watch {name}", daemon=True).start()
-
-    def stop(self) -> None:
-        """Stop all watches."""
-        for watch in self._watches.values():
-            watch.stop()
-
-    def _receive(self, name: str, secret: Object | None) -> None:
-        self._values[name] = decode_data(secret)
-        self._on_change()
 
 
 @dataclass(frozen=True)
@@ -82,38 +39,25 @@ class _Loaded:
 
 
 class UserSync:
-    """The part of `ConfigSync` that keeps the server's ACL equal to the desired one. `sync` is not thread-safe."""
+    """The part of `ConfigSync` that keeps the server's ACL equal to the desired one. Not thread-safe.
 
-    def __init__(self, environment: Environment, log: Log, events: PodEvents, wake: threading.Event) -> None:
-        """Create the part. `wake` is set, from any thread, when `has_changes` becomes true."""
-        self._environment, self._log, self._events, self._wake = environment, log, events, wake
-        self._applied = AppliedUsers(environment)
-        self._secrets = SecretWatches(environment.namespace, log, self._note_change)
-        self._changed = threading.Event()
-        self._desired: str | None = None  # The `USERS` key of the ConfigMap.
+    Attributes:
+        desired: The `USERS` key of the ConfigMap, or None until it has been received.
+        locked: Whether a restore locks clients out, or None until the desired-state ConfigMap has the key.
+    """
+
+    def __init__(self, local: LocalMember, events: PodEvents, changed: threading.Event) -> None:
+        """Create the part. `changed` is set, from any thread, when the Secret of a user changes."""
+        self._environment, self._log, self._events = local.environment, local.log, events
+        self._applied = AppliedUsers(local.environment)
+        self._secrets = Watches(local, "secrets", changed)
+        self.desired: str | None = None
+        self.locked: bool | None = None
         self._tried: str | None = None
-        self._locked: bool | None = None
         self._stored_locked: bool | None = None
         self._loaded: _Loaded | None = None
         self._load_error = ""
         self._checks_without_password: dict[str, int] = {}
-
-    @property
-    def has_changes(self) -> bool:
-        """Return whether the ConfigMap's users or one of their Secrets have changed since the last `sync`."""
-        return self._changed.is_set()
-
-    def set_desired(self, text: str | None) -> None:
-        """Accept the `USERS` key of the ConfigMap. A missing key changes nothing. Thread-safe."""
-        if text is not None and text != self._desired:
-            self._desired = text
-            self._note_change()
-
-    def set_lockout(self, desired_state: Object | None) -> None:
-        """Accept the desired-state ConfigMap. Deleting it or its key does not end a lockout. Thread-safe."""
-        if (locked := parse_lockout(desired_state)) not in (None, self._locked):
-            self._locked = locked
-            self._note_change()
 
     def stop(self) -> None:
         """Stop watching the Secrets."""
@@ -125,7 +69,6 @@ class UserSync:
         `periodic` marks the calls at the interval of the drift check. Raises RenderError, MalformedReplyError or
         OSError; the next call resumes the work.
         """
-        self._changed.clear()
         try:
             self._store_lockout()
             self._store_specs(link)
@@ -139,12 +82,8 @@ class UserSync:
         if periodic:
             self._warn_of_missing_passwords(users)
 
-    def _note_change(self) -> None:
-        self._changed.set()
-        self._wake.set()
-
     def _store_lockout(self) -> None:
-        if (locked := self._locked) is not None and locked != self._stored_locked:
+        if (locked := self.locked) is not None and locked != self._stored_locked:
             if locked != self._applied.is_locked:
                 self._log.info(SOURCE, "locking clients out for a restore" if locked else "admitting clients")
             self._applied.write_locked(locked=locked)
@@ -152,7 +91,7 @@ class UserSync:
 
     def _store_specs(self, link: ServerConnection) -> None:
         """Store the desired users if the server accepts the rules of all of them."""
-        text = self._desired
+        text = self.desired
         if text is None or text == self._tried:
             return
         try:
@@ -171,19 +110,16 @@ class UserSync:
     def _store_hashes(self, users: tuple[UserSpec, ...]) -> None:
         """Store the hashes from the Secrets. A user keeps its passwords while its Secret has none of its keys."""
         stored = self._applied.hashes
-        current = {
-            user.name: password_hashes(user, self._secrets.values(user.secret)) or stored.get(user.name, ())
-            for user in users
-            if user.secret
-        }
+        current = {user.name: self._secret_hashes(user) or stored.get(user.name, ()) for user in users if user.secret}
         if (hashes := {name: digests for name, digests in current.items() if digests}) != stored:
             self._applied.write_hashes(hashes)
 
+    def _secret_hashes(self, user: UserSpec) -> tuple[str, ...]:
+        return password_hashes(user, decode_data(self._secrets.objects.get(user.secret or "")))
+
     def _warn_of_missing_passwords(self, users: tuple[UserSpec, ...]) -> None:
         """Warn once about each Secret without a password, at the second check: its watch may have just started."""
-        missing = [
-            user for user in users if user.secret and not password_hashes(user, self._secrets.values(user.secret))
-        ]
+        missing = [user for user in users if user.secret and not self._secret_hashes(user)]
         checks = {user.name: self._checks_without_password.get(user.name, 0) + 1 for user in missing}
         self._checks_without_password = checks
         for user in missing:

@@ -6,6 +6,7 @@ import math
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
+from contextlib import suppress
 
 from prometheus_client import CONTENT_TYPE_PLAIN_0_0_4, REGISTRY, generate_latest
 from prometheus_client.metrics_core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
@@ -13,6 +14,7 @@ from prometheus_client.registry import Collector
 from prometheus_client.utils import floatToGoString
 
 from valkeyctl.agent.config.users import AppliedUsers
+from valkeyctl.agent.config.watches import Watches
 from valkeyctl.agent.counters import counters
 from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.local_member import LocalMember
@@ -22,12 +24,9 @@ from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, validity_periods
 from valkeyctl.dataplane.view import Phase, Role, Status
 from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.api.objects import Object, path_of
-from valkeyctl.kube.api.watch import ObjectWatch
 from valkeyctl.kube.labels import job_status_name, status_name
 from valkeyctl.kube.records.status import InstanceStatus, parse_status
 
-SOURCE = "metrics"
 FAILOVER_BUCKETS_S = (0.5, 1, 2.5, 5, 10, 15, 30, 60, 120, math.inf)
 STATUS_SHARDS = 8
 """The number of shards whose agents report the instance's status.
@@ -42,32 +41,14 @@ class StatusWatch:
     def __init__(self, local: LocalMember) -> None:
         self._local = local
         self._names = status_name(local.environment.instance), job_status_name(local.environment.instance)
-        self._running = {name: threading.Lock() for name in self._names}
-        self._config_maps: dict[str, Object | None] = {}
+        self._watches, self._lock = Watches(local, "configmaps"), threading.Lock()
 
     def current(self) -> InstanceStatus | None:
         """Return the latest status, or None if none was received. Never blocks. Starts the watches unless they run."""
-        status, jobs = map(self._config_maps.get, self._names)
-        for name, running in self._running.items():
-            if running.acquire(blocking=False):
-                threading.Thread(target=self._run, args=(name,), name="status-watch", daemon=True).start()
+        with self._lock, suppress(KubeError):  # The config sync logs that there is no access to the API server.
+            self._watches.watch(self._local.api(), set(self._names))
+        status, jobs = map(self._watches.objects.get, self._names)
         return None if status is None else parse_status(status, jobs)
-
-    def _run(self, name: str) -> None:
-        def on_change(config_map: Object | None) -> None:
-            self._config_maps[name] = config_map
-
-        def on_error(error: KubeError) -> None:
-            self._local.log.warning(SOURCE, f"cannot watch the instance's status: {error.problem}")
-
-        env = self._local.environment
-        try:
-            collection = path_of("v1", "configmaps", env.namespace)
-            ObjectWatch(self._local.api(), collection, name, on_change=on_change, on_error=on_error).run()
-        except KubeError as error:
-            on_error(error)
-        finally:
-            self._running[name].release()
 
 
 class AgentCollector(Collector):

@@ -124,11 +124,10 @@ class HostSync:
         return True
 
     def _start_watch(self) -> None:
-        watch = ObjectWatch(
+        ObjectWatch(
             self._local.api(),
             slice_path(self._env.namespace),
             self._selector,
             on_change=lambda _slice: self._changed.set(),
             on_error=lambda _error: None,  # `_refresh` logs the cause.
-        )
-        threading.Thread(target=watch.run, name="hosts-watch", daemon=True).start()
+        ).start()

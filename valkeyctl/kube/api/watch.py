@@ -36,9 +36,9 @@ class LabelSelector(str):
 
 
 class ObjectWatch:
-    """A reconnecting watch on the object `name` under the API path `collection`. Call `run` in a dedicated thread.
+    """A reconnecting watch on the object `name` under the API path `collection`.
 
-    The callbacks run in that thread:
+    The callbacks run in the thread that `start` creates, or that calls `run`:
 
     - `on_change` receives the object initially and after every change, and None after a deletion. It may receive the
       same state twice.
@@ -71,6 +71,11 @@ class ObjectWatch:
         self._stopped = threading.Event()
         self._stream: ResponseStream | None = None
         self._failures = 0
+
+    def start(self) -> ObjectWatch:
+        """Call `run` in a new daemon thread, and return this watch."""
+        threading.Thread(target=self.run, name=f"watch {self._name}", daemon=True).start()
+        return self
 
     def run(self) -> None:
         """Watch until `stop` is called. API errors go to `on_error`; other errors of the callbacks propagate."""
