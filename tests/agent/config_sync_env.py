@@ -22,7 +22,6 @@ from tests.unit.kube.fake_api import FakeApi
 from valkey_components import ClusterArgs
 from valkey_components.config.render import config_data
 from valkeyctl.agent.config import render
-from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.config.passwords import RotationTimeouts
 from valkeyctl.agent.config.sync import ConfigSync
 from valkeyctl.agent.env import Environment
@@ -36,6 +35,7 @@ from valkeyctl.dataplane.auth.acl import ADMIN, DEFAULT, OPERATOR
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.info import minor_version_tuple
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.settings import read_directives
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.serialization import encode
 

@@ -237,6 +237,14 @@ def read_shared(path: Path) -> bytes:
         return file.read()
 
 
+def read_text(file: Path) -> str:
+    """Return the text of a file, or "" if the file does not exist. Otherwise raises as `read_shared`."""
+    try:
+        return read_shared(file).decode("utf-8", "replace")
+    except FileNotFoundError:
+        return ""
+
+
 def replace_file(path: Path, content: bytes, *, durable: bool = False) -> None:
     """Replace a file atomically, with mode 0640, so that the server container can read it through the Pod's fsGroup.
 

@@ -12,10 +12,8 @@ from typing import Protocol
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.peers.desired_state import DesiredStateCache
-from valkeyctl.agent.server.datadir import NodeTableError, owners, shard_replicas
+from valkeyctl.agent.server.datadir import NodeTableError, status_in_table
 from valkeyctl.agent.server.state import ReplicaOffsets, ReplicationServerState, ServerPhase, ServerState
-from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.replication.model import ServerView, is_relay
@@ -182,23 +180,14 @@ class ClusterStatusReporter(StatusReporter):
         return self._local.files.status_on_disk()
 
     def _serving(self, state: ServerState) -> MemberStatus:
-        node = parse.node_view(self.endpoint, (state.nodes, state.cluster_info, state.info))
-        peers = [peer for peer in node.peers.values() if not peer.handshake]
+        status = status_in_table(state.nodes.decode(), self.endpoint.member, self._local.environment.member_of)
         # A replica that has not synced since it started has only the data that it loaded.
-        never_synced = node.link is not None and not node.link.was_up and not self._has_replicated
-        return MemberStatus(
-            member=node.member,
-            server=ProcessState.UP,
-            role=node.role,
-            data=self.loaded if never_synced else DataState(DataKind.IN_MEMORY, node.replication_id, node.offset),
-            node_id=node.node_id,
-            primary_id=node.primary_id,
-            slots=node.slots,
-            importing=SlotSet.of(node.importing),
-            config_epoch=node.config_epoch,
-            current_epoch=node.current_epoch,
-            owners=owners(node.primary_id, peers, self._local.environment.member_of),
-            shard_replicas=shard_replicas(node.primary_id or node.node_id, peers, self._local.environment.member_of),
+        never_synced = (link := state.link) is not None and not link.was_up and not self._has_replicated
+        data = (
+            self.loaded if never_synced else DataState(DataKind.IN_MEMORY, state.fields["master_replid"], state.offset)
+        )
+        return replace(
+            status, server=ProcessState.UP, data=data, current_epoch=int(state.fields["cluster_current_epoch"])
         )
 
     def _without_server(self) -> MemberStatus:

@@ -81,7 +81,7 @@ class Servers:
             has_atomic_migration = (minor_version_tuple(server_version(info)) or (0, 0)) >= (9, 0)
             is_importing = has_atomic_migration and bool(client.call(_IMPORT_CLIENTS).strip())
             has_open_slot = "->-" in nodes or "-<-" in nodes
-            return ServerState(endpoint, info, node_table(nodes)[0].slots, has_open_slot or is_importing)
+            return ServerState(endpoint, info, node_table(nodes).myself.slots, has_open_slot or is_importing)
 
     def observe_all(self) -> tuple[list[ServerState], list[ValkeyctlError]]:
         """Return the states of the reachable servers, and the errors of the others. Raises the errors of discovery."""

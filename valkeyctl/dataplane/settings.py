@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 
 from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits, without_loan
@@ -12,6 +13,7 @@ MULTI_ARG_SETTINGS = frozenset({"bind", "save", OUTPUT_BUFFER_LIMIT, "latency-tr
 ZONE_DIRECTIVE, ZONE_MIN_VERSION = "availability-zone", (8, 1)
 #: The event classes that `A` stands for in `notify-keyspace-events`.
 _ALL_EVENTS = "g$lshzxetd"
+_LINE = re.compile(r'(?P<name>[\w-]+) (?:"(?P<quoted>(?:[^"\\]|\\.)*)"|(?P<plain>.+))')
 
 
 def directive(name: str, value: str) -> str:
@@ -19,6 +21,17 @@ def directive(name: str, value: str) -> str:
     if name in MULTI_ARG_SETTINGS and value:
         return f"{name} {value}"
     return f"{name} {_quoted(value)}"
+
+
+def read_directives(text: str) -> dict[str, str]:
+    """Parse lines written by `directive` into a map. The last entry for a name wins."""
+    directives: dict[str, str] = {}
+    for line in text.splitlines():
+        match = _LINE.fullmatch(line)
+        if match:
+            quoted = match["quoted"]
+            directives[match["name"]] = match["plain"] if quoted is None else re.sub(r"\\(.)", r"\1", quoted)
+    return directives
 
 
 def loadmodule_directive(words: Iterable[str]) -> str:

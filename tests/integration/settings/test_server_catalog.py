@@ -21,8 +21,7 @@ from valkey_components.config.reserved import (
 )
 from valkey_components.config.validate import ALIASES, canonical, value_problem
 from valkey_components.config.versions import DEFAULTS, RELEASES, SETTINGS, START_ONLY
-from valkeyctl.agent.config.live import read_directives
-from valkeyctl.dataplane.settings import changed_settings, directive
+from valkeyctl.dataplane.settings import changed_settings, directive, read_directives
 
 pytestmark = pytest.mark.core
 

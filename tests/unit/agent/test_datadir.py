@@ -15,12 +15,12 @@ from valkeyctl.agent.server.datadir import (
     loads_aof,
     node_table_as_replica,
     parse_rdb_header,
-    persistence,
     read_disk,
 )
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member, member_of_host
 from valkeyctl.dataplane.ranking import DataKind, DataState
+from valkeyctl.dataplane.settings import read_directives
 from valkeyctl.dataplane.view import Role
 
 ME, REPLICA, OTHER = Member(0, 0), Member(0, 1), Member(1, 0)
@@ -145,7 +145,10 @@ def test_newer_of_aof_and_rdb_is_loaded(
     if aof_at is not None:
         for file in write_aof(tmp_path, HEAD_WITHOUT_OFFSET + END, b"*1\r\n").iterdir():
             os.utime(file, (aof_at, aof_at))
-    assert tuple(loads_aof(tmp_path, text) for text in (AOF_CONFIG, RDB_CONFIG, NO_PERSISTENCE)) == expected
+    assert (
+        tuple(loads_aof(tmp_path, read_directives(text)) for text in (AOF_CONFIG, RDB_CONFIG, NO_PERSISTENCE))
+        == expected
+    )
 
 
 def test_file_of_an_unknown_format_is_neither_empty_nor_replaced_by_an_older_aof(tmp_path: Path) -> None:
@@ -155,7 +158,7 @@ def test_file_of_an_unknown_format_is_neither_empty_nor_replaced_by_an_older_aof
     for file in write_aof(tmp_path, compressed, b"").iterdir():
         os.utime(file, (RDB_STARTED_AT, RDB_STARTED_AT))
     assert [disk_status(tmp_path, appendonly=aof).data.kind for aof in (True, False)] == [DataKind.AOF, DataKind.RDB]
-    assert [loads_aof(tmp_path, text) for text in (AOF_CONFIG, RDB_CONFIG)] == [True, False]
+    assert [loads_aof(tmp_path, read_directives(text)) for text in (AOF_CONFIG, RDB_CONFIG)] == [True, False]
 
 
 def test_empty_files_of_never_synced_replica_are_no_data(tmp_path: Path) -> None:
@@ -223,21 +226,6 @@ def test_empty_aof_is_no_data_while_rewrite_after_full_sync_is_unfinished(
 )
 def test_parse_rdb_header(start: bytes, head: RdbHeader) -> None:
     assert parse_rdb_header(start) == head
-
-
-@pytest.mark.parametrize(
-    ("text", "expected"),
-    [
-        ("", (False, False)),
-        ('appendonly "yes"\n', (True, False)),
-        ("appendonly yes\nappendfsync always\n", (True, True)),
-        ('  AppendOnly "YES"\nappendfsync "everysec"', (True, False)),
-        ("appendonly yes\nappendonly no\n# appendonly yes", (False, False)),
-        ("appendonly-x yes", (False, False)),
-    ],
-)
-def test_persistence_settings_are_parsed(text: str, expected: tuple[bool, bool]) -> None:
-    assert persistence(text) == expected
 
 
 @pytest.mark.parametrize("successor_id", [B, "e" * 40], ids=["known", "unknown"])

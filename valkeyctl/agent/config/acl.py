@@ -12,7 +12,7 @@ from typing import TypeVar
 
 from valkeyctl.agent.config.users import AppliedUsers
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.files import AppliedConfig, read_shared, read_system_secret, replace_file
+from valkeyctl.agent.files import AppliedConfig, read_system_secret, read_text, replace_file
 from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_fields
 from valkeyctl.dataplane.auth.acl import (
     DEFAULT,
@@ -109,8 +109,7 @@ Password = TypeVar("Password", str, bytes)
 
 def applied_sentinel_hashes(environment: Environment) -> tuple[str, ...]:
     """Return the hashes that the server currently accepts, newest first. Raises OSError."""
-    file = environment.run / SENTINEL_PASSWORDS_FILE
-    return tuple(read_shared(file).decode().split()) if file.exists() else ()
+    return tuple(read_text(environment.run / SENTINEL_PASSWORDS_FILE).split())
 
 
 def desired_sentinel_hashes(environment: Environment) -> tuple[str, ...]:

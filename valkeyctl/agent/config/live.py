@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 
@@ -11,10 +10,9 @@ from valkeyctl.agent.server.client import RawErrorReply, ServerConnection, info_
 from valkeyctl.dataplane.info import listed_replicas
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, LOAN_DIRECTIVES, MAXMEMORY
 from valkeyctl.dataplane.server_info import ServerInfo
-from valkeyctl.dataplane.settings import changed_settings, is_partly_reported, parse_config_get
+from valkeyctl.dataplane.settings import changed_settings, is_partly_reported, parse_config_get, read_directives
 
 MIN_REPLICAS = "min-replicas-to-write"
-_LINE = re.compile(r'(?P<name>[\w-]+) (?:"(?P<quoted>(?:[^"\\]|\\.)*)"|(?P<plain>.+))')
 
 
 class ConfigSetError(Exception):
@@ -39,17 +37,6 @@ class DesiredConfig:
     postponed: Mapping[str, str] = field(default_factory=dict[str, str])
     without_default: tuple[str, ...] = ()
     awaited_replicas: int = 0
-
-
-def read_directives(text: str) -> dict[str, str]:
-    """Parse lines written by `dataplane.settings.directive` into a map. The last entry for a name wins."""
-    directives: dict[str, str] = {}
-    for line in text.splitlines():
-        match = _LINE.fullmatch(line)
-        if match:
-            quoted = match["quoted"]
-            directives[match["name"]] = match["plain"] if quoted is None else re.sub(r"\\(.)", r"\1", quoted)
-    return directives
 
 
 def unsupported_directives(version: str, newer: Mapping[str, str]) -> set[str]:

@@ -12,13 +12,12 @@ import threading
 from collections.abc import Mapping
 
 from valkeyctl.agent.config import acl
-from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.env import SOCKET, Environment
-from valkeyctl.agent.files import AppliedConfig, read_shared, replace_file
-from valkeyctl.agent.server.datadir import loads_aof, persistence
+from valkeyctl.agent.files import AppliedConfig, read_shared, read_text, replace_file
+from valkeyctl.agent.server.datadir import loads_aof
 from valkeyctl.dataplane.model import Address, ExternalAddress, client_announcement
 from valkeyctl.dataplane.replication.model import NO_PRIMARY
-from valkeyctl.dataplane.settings import ZONE_DIRECTIVE, ZONE_MIN_VERSION, changed_settings, directive
+from valkeyctl.dataplane.settings import ZONE_DIRECTIVE, ZONE_MIN_VERSION, changed_settings, directive, read_directives
 from valkeyctl.kube.labels import CLUSTER, FAILOVER, ZONES_KEY
 
 SERVER_FILE = "valkey.conf"
@@ -26,6 +25,7 @@ REPLICAOF_FILE = "follow"
 """The file with the `replicaof` line for the next start in a replication group. It is empty for a primary."""
 ANNOUNCE_FILE = "announce"
 """The file with the directives that announce the server's external address at its next start, if it has one."""
+_AOF_COMMENT = "# Load the newer of the AOF and the RDB file. The agent sets the configured value after the start."
 _LABEL_VALUE = re.compile(r"[\w.-]{1,63}", re.ASCII)
 _lock = threading.Lock()
 
@@ -45,8 +45,11 @@ def write(environment: Environment, *, starting: bool = False) -> None:
             applied.initialize(environment.config, environment.secret, environment.system_secret)
             text = applied.base + applied.live + _memory_lines(applied)
             text += _pod_lines(environment, applied.replication_auth)
-            text += _appendonly_override(environment, applied)
-            if starting and loads_aof(environment.data, applied.base, applied.live):
+            settings = read_directives(f"{applied.base}\n{applied.live}")
+            load_aof = loads_aof(environment.data, settings)
+            if load_aof != (settings.get("appendonly") == "yes"):
+                text += f"{_AOF_COMMENT}\nappendonly {'yes' if load_aof else 'no'}\n"
+            if starting and load_aof:
                 acl.begin_replay(environment)
             acl.write_acl_file(environment)
             replace_file(environment.run / SERVER_FILE, text.encode())
@@ -98,29 +101,11 @@ def zone_settings(environment: Environment) -> dict[str, str]:
     return {ZONE_DIRECTIVE: zone} if zone else {}
 
 
-def _external_lines(environment: Environment) -> list[str]:
-    """Return the directives from `set_external_address`. They override those that announce the Pod's DNS name."""
-    try:
-        return read_shared(environment.run / ANNOUNCE_FILE).decode().splitlines()
-    except FileNotFoundError:
-        return []
-
-
 def _memory_lines(applied: AppliedConfig) -> str:
     """Return the overrides for a container whose memory limit is lower than the one in the Pod template."""
     settings = read_directives(applied.live)
     overrides = changed_settings(applied.fit(settings, capped=False), settings)
     return "".join(f"{directive(name, value)}\n" for name, value in overrides.items())
-
-
-def _appendonly_override(environment: Environment, applied: AppliedConfig) -> str:
-    """Return an `appendonly` override if the newest data is not in the file that the configuration selects."""
-    configured, _ = persistence(applied.base, applied.live)
-    load_aof = loads_aof(environment.data, applied.base, applied.live)
-    if load_aof is configured:
-        return ""
-    comment = "# Load the newer of the AOF and the RDB file. The agent sets the configured value after the start."
-    return f"{comment}\nappendonly {'yes' if load_aof else 'no'}\n"
 
 
 def _topology_lines(environment: Environment) -> tuple[str, ...]:
@@ -156,7 +141,8 @@ def _pod_lines(environment: Environment, replication_auth: Mapping[str, bytes]) 
         f'primaryuser "{replication_auth["primaryuser"].decode()}"',
         f'primaryauth "{escaped}"',
         *_topology_lines(environment),
-        *_external_lines(environment),
+        # These override the directives that announce the Pod's DNS name.
+        *read_text(environment.run / ANNOUNCE_FILE).splitlines(),
         *(directive(name, value) for name, value in zone_settings(environment).items()),
         "",
     )

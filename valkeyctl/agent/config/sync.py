@@ -25,7 +25,6 @@ from valkeyctl.agent.config.live import (
     config_set,
     count_in_sync_replicas,
     desired_config,
-    read_directives,
     unsupported_directives,
     version_of,
 )
@@ -39,7 +38,7 @@ from valkeyctl.agent.peers.client import Peers
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection, replication_info
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.system_secret import SystemSecret, decode_data
-from valkeyctl.dataplane.settings import changed_settings
+from valkeyctl.dataplane.settings import changed_settings, read_directives
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.labels import (

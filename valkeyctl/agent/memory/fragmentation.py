@@ -2,11 +2,11 @@
 
 import time
 
-from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.memory.reading import Reading
 from valkeyctl.agent.server.client import ServerConnection
 from valkeyctl.dataplane.memory_budget import MAXMEMORY
+from valkeyctl.dataplane.settings import read_directives
 
 CONFIRM_S = 0.25
 """Seconds until the allocator's figures, which the server samples at 10 Hz, show growth. Fast writers wait."""

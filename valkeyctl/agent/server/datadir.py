@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from valkeyctl.agent.files import read_shared
+from valkeyctl.agent.files import read_text
 from valkeyctl.agent.member_status import MemberStatus, ShardReplica, SlotOwner
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
-from valkeyctl.dataplane.view import Peer, Role
+from valkeyctl.dataplane.view import Role
 
 RDB_HEADER_BYTES = 4096
 """Bytes to read from the start of an RDB file. The AUX fields take a few hundred."""
@@ -130,23 +130,10 @@ def read_disk(folder: Path, member: Member, member_of: MemberNamed, *, appendonl
     if not table.strip():
         return MemberStatus(member, data=read_data(folder, Role.PRIMARY, appendonly=appendonly, always=always))
     try:
-        epoch = _current_epoch(table)
-        myself, others = node_table(table)
+        status = replace(status_in_table(table, member, member_of), current_epoch=_current_epoch(table))
     except (ValueError, IndexError, KeyError) as error:
         raise NodeTableError(f"cannot parse {NODE_TABLE}: {error}") from error
-    return MemberStatus(
-        member=member,
-        node_id=myself.node_id,
-        role=myself.role,
-        primary_id=myself.primary_id,
-        slots=myself.slots,
-        importing=SlotSet.of(parse.importing(_nodes(table))),
-        config_epoch=myself.config_epoch,
-        current_epoch=epoch,
-        data=read_data(folder, myself.role, appendonly=appendonly, always=always),
-        owners=owners(myself.primary_id, others.values(), member_of),
-        shard_replicas=shard_replicas(myself.primary_id or myself.node_id, others.values(), member_of),
-    )
+    return replace(status, data=read_data(folder, status.role, appendonly=appendonly, always=always))
 
 
 def read_data(folder: Path, role: Role = Role.REPLICA, *, appendonly: bool, always: bool) -> DataState:
@@ -159,53 +146,44 @@ def read_data(folder: Path, role: Role = Role.REPLICA, *, appendonly: bool, alwa
     return _aof_data(folder / AOF_DIRECTORY, role, DataKind.COMPLETE_AOF if always else DataKind.AOF)
 
 
-def owners(primary_id: str, others: Iterable[Peer], member_of: MemberNamed) -> tuple[SlotOwner, ...]:
-    """Return the other nodes that own slots, and the primary `primary_id` ("" for none) even if it owns none."""
-    return tuple(
-        SlotOwner(peer.node_id, member_of(peer.host), peer.config_epoch, peer.slots)
-        for peer in others
-        if peer.slots or peer.node_id == primary_id
+def status_in_table(text: str, member: Member, member_of: MemberNamed) -> MemberStatus:
+    """Return the part of a status that `nodes.conf` and `CLUSTER NODES` both have. Raises ValueError or IndexError."""
+    table = parse.node_table(text)
+    myself, others = table.myself, [peer for peer in table.peers.values() if not peer.handshake]
+    return MemberStatus(
+        member=member,
+        node_id=myself.node_id,
+        role=myself.role,
+        primary_id=myself.primary_id,
+        slots=myself.slots,
+        importing=SlotSet.of(table.importing),
+        config_epoch=myself.config_epoch,
+        owners=tuple(
+            SlotOwner(peer.node_id, member_of(peer.host), peer.config_epoch, peer.slots)
+            for peer in others
+            if peer.slots or peer.node_id == myself.primary_id
+        ),
+        shard_replicas=tuple(
+            ShardReplica(peer.node_id, member_of(peer.host), peer.primary_id)
+            for peer in others
+            if peer.role is Role.REPLICA and peer.primary_id == (myself.primary_id or myself.node_id)
+        ),
     )
 
 
-def shard_replicas(shard_id: str, others: Iterable[Peer], member_of: MemberNamed) -> tuple[ShardReplica, ...]:
-    """Return the other nodes that are replicas of the primary with the node ID `shard_id`."""
-    return tuple(
-        ShardReplica(peer.node_id, member_of(peer.host), peer.primary_id)
-        for peer in others
-        if peer.role is Role.REPLICA and peer.primary_id == shard_id
-    )
-
-
-def persistence(*files: str) -> tuple[bool, bool]:
-    """Return whether the valkey.conf texts set `appendonly yes` and `appendfsync always`. The last entry wins."""
-    values = {"appendonly": "no", "appendfsync": "everysec"}
-    for line in (line for text in files for line in text.splitlines()):
-        name, _, value = line.strip().partition(" ")
-        if name.lower() in values:
-            values[name.lower()] = value.strip().strip("\"'").lower()
-    return values["appendonly"] == "yes", values["appendfsync"] == "always"
-
-
-def saves_rdb(*files: str) -> bool:
-    """Return whether the valkey.conf texts enable automatic RDB saves."""
-    lines = [line for text in files for line in text.splitlines()]
-    return any(line.startswith("save ") and line.removeprefix("save ").strip("\"' ") for line in lines)
-
-
-def loads_aof(folder: Path, *files: str) -> bool:
-    """Return whether a server with these valkey.conf texts should load the AOF rather than the RDB file.
+def loads_aof(folder: Path, settings: Mapping[str, str]) -> bool:
+    """Return whether a server with these directives should load the AOF rather than the RDB file.
 
     Valkey loads only the file that `appendonly` selects. After that setting changes, the server would start empty or
     with stale data. So it is started with the newer file, and gets the configured `appendonly` once it runs. If both
     kinds of persistence are disabled, a leftover AOF is ignored. Raises OSError.
     """
-    appendonly, _ = persistence(*files)
+    appendonly, saves_rdb = settings.get("appendonly") == "yes", bool(settings.get("save"))
     aof_written_at = _aof_data(folder / AOF_DIRECTORY, Role.PRIMARY, DataKind.AOF).written_at
     try:
         header, written_at = _read_rdb_header(folder / RDB_FILE)
     except FileNotFoundError:
-        return appendonly or (aof_written_at is not None and saves_rdb(*files))
+        return appendonly or (aof_written_at is not None and saves_rdb)
     if aof_written_at is None:
         return appendonly and header.empty
     # The RDB file covers the AOF only if the save began after the AOF's last write. A file received from a primary
@@ -213,16 +191,7 @@ def loads_aof(folder: Path, *files: str) -> bool:
     # If the header is unreadable, as in a compressed file, a leftover AOF must not outrank the configured RDB file.
     started_at = header.started_at or (0 if appendonly else written_at)
     newer = min(started_at, written_at) > aof_written_at
-    return not newer and (appendonly or saves_rdb(*files))
-
-
-def node_table(text: str) -> tuple[Peer, Mapping[str, Peer]]:
-    """Parse `nodes.conf` into the local node and the other nodes by ID. Raises as `parse.node_table`."""
-    return parse.node_table(_nodes(text))
-
-
-def _nodes(text: str) -> str:
-    return "\n".join(line for line in text.splitlines() if not line.startswith("vars "))
+    return not newer and (appendonly or saves_rdb)
 
 
 def node_table_as_replica(folder: Path, successor_id: str) -> str:
@@ -301,11 +270,3 @@ def _current_epoch(table: str) -> int:
     words = next(line for line in [*table.splitlines(), "vars"] if line.startswith("vars")).split()
     pairs = dict(zip(words[1::2], words[2::2], strict=True))
     return int(pairs["currentEpoch"])
-
-
-def read_text(file: Path) -> str:
-    """Return the text of a file, or "" if the file does not exist."""
-    try:
-        return read_shared(file).decode("utf-8", "replace")
-    except FileNotFoundError:
-        return ""

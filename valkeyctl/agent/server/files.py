@@ -2,23 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping
+from contextlib import suppress
 
 from valkeyctl.agent.env import Environment
 from valkeyctl.agent.files import BASE, LIVE, AppliedConfig, read_consistent
 from valkeyctl.agent.member_status import MemberStatus
-from valkeyctl.agent.server.datadir import (
-    NODE_TABLE,
-    loads_aof,
-    persistence,
-    read_data,
-    read_disk,
-    saves_rdb,
-)
+from valkeyctl.agent.server.datadir import NODE_TABLE, loads_aof, read_data, read_disk
 from valkeyctl.agent.timeouts import DEFAULT_TIMEOUTS, Timeouts
 from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.ranking import DataState
-from valkeyctl.dataplane.settings import directive
+from valkeyctl.dataplane.settings import read_directives
 
 
 class ServerFiles:
@@ -45,8 +39,7 @@ class ServerFiles:
             settings = self._settings()
         except OSError:
             return False
-        ignore_errors = directive("stop-writes-on-bgsave-error", "no")
-        return saves_rdb(*settings) and not any(ignore_errors in text.splitlines() for text in settings)
+        return bool(settings.get("save")) and settings.get("stop-writes-on-bgsave-error") != "no"
 
     def appendonly_differs(self, *, aof_enabled: bool) -> bool:
         """Return whether the server's AOF state, `aof_enabled`, differs from the configured `appendonly`.
@@ -54,22 +47,15 @@ class ServerFiles:
         That happens when the server was started with the newer of the AOF and the RDB file (ADR 0012).
         """
         try:
-            return persistence(*self._settings())[0] is not aof_enabled
+            return (self._settings().get("appendonly") == "yes") is not aof_enabled
         except OSError:
             return False
 
     def startup_rules(self) -> Timeouts:
         """Return the startup gate's timeouts, derived from the configured `cluster-node-timeout`."""
-        try:
-            lines = "".join(f"{text}\n" for text in self._settings()).splitlines()
-        except OSError:
-            return DEFAULT_TIMEOUTS
-        timeouts = [line.split()[1].strip("\"'") for line in lines if line.startswith("cluster-node-timeout ")]
-        return (
-            Timeouts.for_node_timeout(int(timeouts[-1]) / 1000)
-            if timeouts and timeouts[-1].isdigit()
-            else DEFAULT_TIMEOUTS
-        )
+        with suppress(OSError, KeyError, ValueError):
+            return Timeouts.for_node_timeout(int(self._settings()["cluster-node-timeout"]) / 1000)
+        return DEFAULT_TIMEOUTS
 
     def node_table(self) -> bytes:
         """Return the contents of `nodes.conf`, or nothing if the file is missing or unreadable."""
@@ -97,17 +83,17 @@ class ServerFiles:
     def _aof_mode(self) -> tuple[bool, bool]:
         """Return whether the next server loads the AOF, and whether the AOF has every acknowledged write."""
         settings = self._settings()
-        appendonly, always = persistence(*settings)
-        return loads_aof(self._environment.data, *settings), appendonly and always
+        is_complete = (settings.get("appendonly"), settings.get("appendfsync")) == ("yes", "always")
+        return loads_aof(self._environment.data, settings), is_complete
 
-    def _settings(self) -> Sequence[str]:
-        """Return the valkey.conf texts without the Pod-specific lines.
+    def _settings(self) -> Mapping[str, str]:
+        """Return the directives of valkey.conf without the Pod-specific ones.
 
         Raises OSError if they cannot be read, in which case the data that the server would load is unknown.
         """
         try:
-            return (self._applied.base, self._applied.live)
+            texts = [self._applied.base, self._applied.live]
         except OSError:  # No configuration has been rendered in this Pod yet.
-            pass
-        contents = read_consistent(self._environment.config / name for name in (BASE, LIVE))
-        return tuple(text.decode() for text in contents.values())
+            mounted = read_consistent(self._environment.config / name for name in (BASE, LIVE))
+            texts = [text.decode() for text in mounted.values()]
+        return read_directives("\n".join(texts))

@@ -17,13 +17,13 @@ from valkeyctl.agent.failover.cluster.startup_rules import (
     knows_other_shards,
 )
 from valkeyctl.agent.failover.cluster.upstream import UpstreamVerifier
-from valkeyctl.agent.files import replace_file
+from valkeyctl.agent.files import read_text, replace_file
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
 from valkeyctl.agent.peers.desired_state import read_mounted_state
 from valkeyctl.agent.reporter import StatusReporter
-from valkeyctl.agent.server.datadir import NODE_TABLE, NodeTableError, node_table_as_replica, read_text
+from valkeyctl.agent.server.datadir import NODE_TABLE, NodeTableError, node_table_as_replica
 from valkeyctl.agent.startup.gate import RETRY_S, StartDecision, StartPolicy, announce_external_address
 from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.model import Member

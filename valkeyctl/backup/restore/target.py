@@ -98,7 +98,11 @@ def _served_slots(member: Connection) -> SlotSet:
     if info["role"] != "master":
         return SlotSet()
     # Unlike the addresses in the node table, which may be external ones, a node's own slots are always usable.
-    return node_table(member.call(CLUSTER_NODES).decode())[0].slots if info["cluster_enabled"] == "1" else SlotSet.all()
+    return (
+        node_table(member.call(CLUSTER_NODES).decode()).myself.slots
+        if info["cluster_enabled"] == "1"
+        else SlotSet.all()
+    )
 
 
 class Target:

@@ -62,7 +62,7 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = N
 
     Raises StillLoadingError if the server is loading, and ValueError, KeyError or IndexError for a malformed reply.
     """
-    nodes = _nodes(replies[0].decode())
+    nodes = node_table(replies[0].decode())
     cluster, info = parse_info(replies[1]), parse_info(replies[2])
     myself = nodes.myself
     if is_loading(info):
@@ -138,7 +138,7 @@ def jobs(reply: object) -> tuple[Job, ...]:
 
 def is_replica(reply: bytes) -> bool:
     """Return whether the server is a replica according to its `CLUSTER NODES` reply."""
-    return _nodes(reply.decode()).myself.role is Role.REPLICA
+    return node_table(reply.decode()).myself.role is Role.REPLICA
 
 
 def is_primary(info: bytes) -> bool:
@@ -150,22 +150,8 @@ def is_empty_primary(nodes_reply: object, databases: object) -> bool:
     """Return whether the replies to `CLUSTER NODES` and `INFO keyspace` show a primary without slots or keys."""
     if not (isinstance(nodes_reply, bytes) and isinstance(databases, bytes)):
         return False
-    myself = _nodes(nodes_reply.decode()).myself
+    myself = node_table(nodes_reply.decode()).myself
     return myself.role is Role.PRIMARY and not myself.slots and not keys_by_database(parse_info(databases))
-
-
-def node_table(text: str) -> tuple[Peer, Mapping[str, Peer]]:
-    """Return the server's own entry and its peers by ID, from `CLUSTER NODES` or the same lines in nodes.conf.
-
-    Raises ValueError or IndexError for malformed text.
-    """
-    nodes = _nodes(text)
-    return nodes.myself, nodes.peers
-
-
-def importing(text: str) -> Mapping[int, str]:
-    """Return the source node ID of each IMPORTING slot, from `CLUSTER NODES` or the same lines in nodes.conf."""
-    return _nodes(text).importing
 
 
 def count_keys(slot: int) -> Command:
@@ -174,15 +160,17 @@ def count_keys(slot: int) -> Command:
 
 
 @dataclass(frozen=True)
-class _Nodes:
+class NodeTable:
+    """A server's own entry, its peers by ID, and the other node's ID of each open slot."""
+
     myself: Peer
     peers: Mapping[str, Peer]
     migrating: Mapping[int, str]
     importing: Mapping[int, str]
 
 
-def _nodes(text: str) -> _Nodes:
-    """Parse `CLUSTER NODES`.
+def node_table(text: str) -> NodeTable:
+    """Parse `CLUSTER NODES` or nodes.conf. Raises ValueError or IndexError for malformed text.
 
     Each line is `<id> <ip:port@bus[,hostname]> <flags> <primary id or -> <ping sent> <pong received> <epoch> <link>
     <slots...>`. The `myself` line also lists open slots, as `[slot->-id]` and `[slot-<-id]`.
@@ -191,7 +179,7 @@ def _nodes(text: str) -> _Nodes:
     peers: dict[str, Peer] = {}
     migrating: dict[int, str] = {}
     importing: dict[int, str] = {}
-    for line in filter(None, text.split("\n")):
+    for line in (line for line in text.split("\n") if line and not line.startswith("vars ")):
         node_id, address, flags, primary, ping, _pong, rest = line.split(" ", 6)
         if "myself" not in flags:
             peer = _peer(node_id, address, flags, primary, rest, "fail" in flags and ping != "0")
@@ -208,7 +196,7 @@ def _nodes(text: str) -> _Nodes:
                 (migrating if arrow == "->-" else importing)[int(slot)] = other
     if myself is None:
         raise ValueError("CLUSTER NODES has no `myself` entry")
-    return _Nodes(myself, peers, migrating, importing)
+    return NodeTable(myself, peers, migrating, importing)
 
 
 _TLS_PORT = "tls-port="

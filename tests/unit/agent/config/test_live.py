@@ -8,10 +8,9 @@ from valkeyctl.agent.config.live import (
     MIN_REPLICAS,
     count_in_sync_replicas,
     desired_config,
-    read_directives,
     unsupported_directives,
 )
-from valkeyctl.dataplane.settings import directive, same_value
+from valkeyctl.dataplane.settings import directive, read_directives, same_value
 
 DEFAULTS = {"hz": "10", "maxmemory": "0", "save": "3600 1 300 100 60 10000"}
 

@@ -11,10 +11,10 @@ import pytest
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret
 from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import render
-from valkeyctl.agent.config.live import read_directives
 from valkeyctl.agent.env import Environment
 from valkeyctl.dataplane.auth.acl import REPLICATION, SENTINEL
 from valkeyctl.dataplane.model import Address, ExternalAddress
+from valkeyctl.dataplane.settings import read_directives
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ import pytest
 
 from tests.unit.agent.fakes import make_environment
 from valkeyctl.agent.config import render
-from valkeyctl.agent.config.live import read_directives
+from valkeyctl.dataplane.settings import read_directives
 
 RECORD = {"node1": "north", "192.0.2.1": "north", "node2": "south", "192.0.2.2": "south"}
 INJECTED = 'x"\nenable-debug-command "yes'

@@ -16,9 +16,9 @@ from __future__ import annotations
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import MalformedReplyError
-from valkeyctl.agent.server.datadir import node_table
 from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.threads import Worker
+from valkeyctl.dataplane.cluster.parse import node_table
 
 BLOCKED_INTERVAL_S = 0.2
 CHECK_INTERVAL_S = 1.0
@@ -58,10 +58,10 @@ class UpstreamVerifier:
     def _finds_primary(self, nodes_conf: str) -> bool:
         """Return whether a server with this node table would replicate from the expected node, or not at all."""
         try:
-            me, others = node_table(nodes_conf)
+            table = node_table(nodes_conf)
         except (ValueError, IndexError, KeyError):
             return True  # a new node, or a corrupt table that prevents the start and is reported there
-        primary = others.get(me.primary_id)
+        me, primary = table.myself, table.peers.get(table.myself.primary_id)
         known = primary is not None and self._is_node(primary.address, primary.port, me.primary_id)
         return known or not me.primary_id
 
