@@ -16,22 +16,6 @@ from valkeyctl.kube.api.objects import AddedMetadata, Object, annotation_of, own
 from valkeyctl.kube.labels import FORCE_ANNOTATION, OWNER_ANNOTATION, REVISION_ANNOTATION
 from valkeyctl.kube.pods.workloads import kind_of, workload_path
 
-#: The plural resource names of the kinds in an instance. Other kinds are looked up through API discovery.
-PLURALS: Mapping[str, str] = {
-    "ConfigMap": "configmaps",
-    "Deployment": "deployments",
-    "EndpointSlice": "endpointslices",
-    "Lease": "leases",
-    "NetworkPolicy": "networkpolicies",
-    "PersistentVolumeClaim": "persistentvolumeclaims",
-    "PodDisruptionBudget": "poddisruptionbudgets",
-    "Role": "roles",
-    "RoleBinding": "rolebindings",
-    "Secret": "secrets",
-    "Service": "services",
-    "ServiceAccount": "serviceaccounts",
-    "StatefulSet": "statefulsets",
-}
 #: The kinds in an instance that belong to no namespace.
 CLUSTER_SCOPED = frozenset({"ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"})
 _MAX_PARALLEL = 4
@@ -75,7 +59,7 @@ def find_objects(api: Api, namespace: str, wanted: Collection[ObjectRef]) -> dic
 
     def list_kind(kind: tuple[str, str]) -> dict[ObjectRef, Object]:
         try:
-            items = api.items(_path_of(api, *kind, namespace), metadata_only=True)
+            items = api.items(kind_path(*kind, namespace), metadata_only=True)
         except ApiNotFoundError:  # The namespace or the CRD does not exist.
             return {}
         return {ObjectRef(*kind, str(item["metadata"]["name"])): item for item in items}
@@ -116,9 +100,9 @@ def delete_owned(api: Api, namespace: str, wanted: Collection[ObjectRef], owners
     Terminating objects are skipped. They disappear once their dependents, such as a StatefulSet's Pods, are gone.
     """
     removed: list[ObjectRef] = []
-    for ref, existing in sorted(find_objects(api, namespace, wanted).items(), key=lambda item: item[0]):
+    for ref, existing in sorted(find_objects(api, namespace, wanted).items()):
         if owner_of(existing) in owners and not terminating(existing):
-            path = _path_of(api, ref.api_version, ref.kind, namespace, ref.name)
+            path = kind_path(ref.api_version, ref.kind, namespace, ref.name)
             if api.delete(path, uid=str(existing["metadata"]["uid"])):
                 removed.append(ref)
     return removed
@@ -139,7 +123,7 @@ def replace_added_metadata(
     """
     patch = metadata_patch(old, api.added_metadata)
     for kind in sorted({("v1", "PersistentVolumeClaim"), *((ref.api_version, ref.kind) for ref in found)}):
-        collection = _path_of(api, *kind, namespace)
+        collection = kind_path(*kind, namespace)
         for item in api.items(collection, metadata_only=True):
             if owner_of(item) in owners:
                 own = _without_overridden(patch, item, old or {}) if annotation_of(item, FORCE_ANNOTATION) else patch
@@ -157,20 +141,10 @@ def _without_overridden(patch: Object, item: Object, old: AddedMetadata) -> Obje
     }
 
 
-def _path_of(api: Api, api_version: str, kind: str, namespace: str, name: str | None = None) -> str:
-    return path_of(api_version, plural_of(api, api_version, kind), None if kind in CLUSTER_SCOPED else namespace, name)
-
-
-def plural_of(api: Api, api_version: str, kind: str) -> str:
-    """Return the plural resource name of a kind. Raises ApiNotFoundError if the API server does not serve it."""
-    plural = PLURALS.get(kind)
-    if plural:
-        return plural
-    root = f"/api/{api_version}" if "/" not in api_version else f"/apis/{api_version}"
-    for resource in api.get(root).get("resources") or []:
-        if resource.get("kind") == kind and "/" not in str(resource.get("name")):
-            return str(resource["name"])
-    raise ApiNotFoundError(f"the API server does not serve {kind} in {api_version}")
+def kind_path(api_version: str, kind: str, namespace: str, name: str | None = None) -> str:
+    """Return the API path of an object, or of its collection. All kinds in an instance have regular plurals."""
+    plural = f"{kind.lower()[:-1]}ies" if kind.endswith("y") else f"{kind.lower()}s"
+    return path_of(api_version, plural, None if kind in CLUSTER_SCOPED else namespace, name)
 
 
 _PULUMI_MANAGER_PREFIX = "pulumi-kubernetes-"
@@ -191,11 +165,11 @@ def release_fields(api: Api, namespace: str, found: Mapping[ObjectRef, Object]) 
     If that state is lost, or Pulumi is killed before saving the name, it picks a new one. The former manager would then
     keep all its fields in place forever.
     """
-    for ref, item in sorted(found.items(), key=lambda pair: pair[0]):
+    for ref, item in sorted(found.items()):
         managers: list[Object] = item["metadata"].get("managedFields") or []
         released = [{**entry, "fieldsV1": _MARK} if _is_pulumi_manager(entry) else entry for entry in managers]
         if released != managers and not terminating(item):
-            path = _path_of(api, ref.api_version, ref.kind, namespace, ref.name)
+            path = kind_path(ref.api_version, ref.kind, namespace, ref.name)
             api.merge(path, {"metadata": {"managedFields": released}})
 
 

@@ -21,7 +21,7 @@ from valkeyctl.kube.api.errors import ApiConflictError, ApiForbiddenError, ApiNo
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, with_added
 from valkeyctl.kube.credential_writer import Acl, CredentialWriter, encode_data, first_value, with_uri
 from valkeyctl.kube.labels import OWNER_ANNOTATION, agent_name, connection_secret_name, instance_labels
-from valkeyctl.kube.ownership import PLURALS, metadata_patch
+from valkeyctl.kube.ownership import kind_path, metadata_patch
 from valkeyctl.kube.pods.discovery import is_ready
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec, DesiredState
 from valkeyctl.kube.sentinels import sentinel_access_of
@@ -58,7 +58,7 @@ class Target:
     @property
     def path(self) -> str:
         """The object's API path."""
-        return path_of(self.api_version, PLURALS[self.kind], self.namespace, self.name)
+        return kind_path(self.api_version, self.kind, self.namespace, self.name)
 
     def find(self, api: Api, owner_ids: Sequence[str]) -> Object | None:
         """Return the object, or None. Raises OwnershipError if it belongs to none of `owner_ids`, or KubeError."""

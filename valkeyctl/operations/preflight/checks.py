@@ -14,10 +14,10 @@ from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.dataplane.info import minor_version, minor_version_tuple
 from valkeyctl.dataplane.view import ObservedServer
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiError, ApiNotFoundError, KubeError, SecretMissingError
+from valkeyctl.kube.api.errors import ApiError, KubeError, SecretMissingError
 from valkeyctl.kube.api.objects import Object, terminating
 from valkeyctl.kube.labels import CLUSTER, WorkloadKind, desired_state_name, secret_name, sentinel_set_name
-from valkeyctl.kube.ownership import ObjectRef, plural_of
+from valkeyctl.kube.ownership import ObjectRef
 from valkeyctl.kube.pods.orphans import Orphan, find_orphans
 from valkeyctl.kube.pods.workloads import shard_of
 from valkeyctl.kube.records.status import InstanceStatus, parse_status
@@ -63,16 +63,15 @@ def check_platform(change: Change) -> None:
     api, objects = change.new.api, change.new.objects
     check_kubernetes_version(api)
     for api_version, kind in sorted({(item.api_version, item.kind) for item in objects if item.kind in _CUSTOM_KINDS}):
-        try:
-            plural_of(api, api_version, kind)
-        except ApiNotFoundError as error:
+        served: list[Object] = (api.find(f"/apis/{api_version}") or {}).get("resources") or []
+        if not any(resource.get("kind") == kind for resource in served):
             project, key = _CUSTOM_KINDS[kind]
             raise ChangeRefusedError(
                 f"cannot create a {kind}, because its CustomResourceDefinition is not installed",
                 where=key,
                 cause=f"the API server does not serve {kind} in {api_version}",
                 remedy=f"Install {project} before you deploy this instance, or remove `{key}`.",
-            ) from error
+            )
 
 
 def refuse_foreign_objects(change: Change) -> None:

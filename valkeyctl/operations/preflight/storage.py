@@ -20,7 +20,7 @@ from valkeyctl.kube.api.errors import ApiForbiddenError, ApiInvalidError
 from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import sentinel_set_name, workload_name
-from valkeyctl.kube.ownership import PLURALS, ObjectRef
+from valkeyctl.kube.ownership import ObjectRef, kind_path
 from valkeyctl.kube.pods.volumes import Claim, read_claims
 from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.change import Change, PreflightInputs
@@ -200,7 +200,7 @@ def refuse_without_last_primaries(new: PreflightInputs, last: Mapping[str, str])
         claim, workload = f"data-{pod}", workload_name(new.instance, member.shard)
         if api.find(path_of("apps/v1", "statefulsets", new.namespace, workload)) is not None:
             continue
-        if api.find(path_of("v1", PLURALS[_CLAIM], new.namespace, claim)) is None:
+        if api.find(kind_path("v1", _CLAIM, new.namespace, claim)) is None:
             continue
         raise ChangeRefusedError(
             f"cannot recreate the instance with `replicas: {replicas}`: an older copy of the data would become primary",
@@ -255,7 +255,7 @@ def _paths(new: PreflightInputs, objects: Collection[ObjectRef], kind: str, *, f
     sentinel_set = sentinel_set_name(new.instance)
     names = sorted(obj.name for obj in objects if obj.kind == kind and (sentinel_set in obj.name) is for_sentinels)
     version = "v1" if kind == _CLAIM else "apps/v1"
-    return [path_of(version, PLURALS[kind], new.namespace, name) for name in names]
+    return [kind_path(version, kind, new.namespace, name) for name in names]
 
 
 def _size_spec(size: str) -> Object:
