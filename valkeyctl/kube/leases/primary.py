@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
@@ -97,12 +97,12 @@ def ensure_primary_lease(
 
 def new_primary_lease(namespace: str, instance: str, owner: str, *, duration_s: int) -> Object:
     """Build a new Lease without a holder. A PUT of it creates the Lease, and fails if one already exists."""
-    metadata = {
-        "name": primary_lease_name(instance),
-        "namespace": namespace,
-        "labels": instance_labels(instance, REPLICA),
-        "annotations": {OWNER_ANNOTATION: owner},
-    }
+    return new_lease(namespace, primary_lease_name(instance), owner, instance_labels(instance, REPLICA), duration_s)
+
+
+def new_lease(namespace: str, name: str, owner: str, labels: Mapping[str, str], duration_s: int) -> Object:
+    """Build a primary or reconcile Lease without a holder."""
+    metadata = {"name": name, "namespace": namespace, "labels": labels, "annotations": {OWNER_ANNOTATION: owner}}
     spec = {"holderIdentity": "", "leaseDurationSeconds": duration_s, "leaseTransitions": 0}
     return {"apiVersion": API_VERSION, "kind": "Lease", "metadata": metadata, "spec": spec}
 
@@ -218,22 +218,15 @@ def with_holder(
     """
     previous = lease.holder
     member_changed = previous is None or previous.member != holder.member
-    annotations = dict((lease.body.get("metadata") or {}).get("annotations") or {})
-    for name, value in (
-        (PREVIOUS_HOLDER_ANNOTATION, previous_holder.identity(lease.instance) if previous_holder else None),
-        (CANDIDATES_ANNOTATION, ",".join(str(candidate.ordinal) for candidate in sorted(candidates))),
-        (SWITCHOVER_REQUEST_ANNOTATION, None if member_changed else annotations.get(SWITCHOVER_REQUEST_ANNOTATION)),
-        (DATA_LOSS_ANNOTATION, None if is_primary else annotations.get(DATA_LOSS_ANNOTATION)),
-        (
-            LAST_PRIMARY_ANNOTATION,
-            pod_name(lease.instance, holder.member) if is_primary else annotations.get(LAST_PRIMARY_ANNOTATION),
-        ),
-        (UNREACHABLE_FROM_ANNOTATION, None),
-    ):
-        if value is None:
-            annotations.pop(name, None)
-        else:
-            annotations[name] = value
+    changes = {
+        PREVIOUS_HOLDER_ANNOTATION: previous_holder.identity(lease.instance) if previous_holder else None,
+        CANDIDATES_ANNOTATION: ",".join(str(candidate.ordinal) for candidate in sorted(candidates)),
+        UNREACHABLE_FROM_ANNOTATION: None,
+    }
+    if member_changed:
+        changes[SWITCHOVER_REQUEST_ANNOTATION] = None
+    if is_primary:
+        changes |= {DATA_LOSS_ANNOTATION: None, LAST_PRIMARY_ANNOTATION: pod_name(lease.instance, holder.member)}
     spec = dict(lease.body.get("spec") or {})
     now = timestamp(microseconds=True)
     spec |= {
@@ -243,13 +236,19 @@ def with_holder(
         "acquireTime": now if previous != holder else spec.get("acquireTime") or now,
         "leaseTransitions": lease.transitions + member_changed,
     }
-    return {**lease.body, "metadata": {**lease.body.get("metadata", {}), "annotations": annotations}, "spec": spec}
+    return {**_with_annotations(lease, changes), "spec": spec}
 
 
 def with_unreachable_report(lease: PrimaryLease, by: HolderIdentity) -> Object:
     """Return the Lease object, with the same holder, annotated to show that replica `by` cannot reach that holder."""
-    metadata = dict(lease.body.get("metadata") or {})
-    annotations = {**(metadata.get("annotations") or {}), UNREACHABLE_FROM_ANNOTATION: by.identity(lease.instance)}
+    return _with_annotations(lease, {UNREACHABLE_FROM_ANNOTATION: by.identity(lease.instance)})
+
+
+def _with_annotations(lease: PrimaryLease, changes: Mapping[str, str | None]) -> Object:
+    """Return the Lease object with these annotations, of which None removes one."""
+    metadata: Object = lease.body.get("metadata") or {}
+    merged = {**(metadata.get("annotations") or {}), **changes}
+    annotations = {name: value for name, value in merged.items() if value is not None}
     return {**lease.body, "metadata": {**metadata, "annotations": annotations}}
 
 

@@ -26,6 +26,7 @@ from valkeyctl.kube.api.errors import ApiConflictError, ApiError, ApiNotFoundErr
 from valkeyctl.kube.api.objects import Object, age_s, annotation_of, path_of, timestamp
 from valkeyctl.kube.labels import CLUSTER, OWNER_ANNOTATION, instance_labels
 from valkeyctl.kube.leases.holder import Holder, locked_holder, parse_holder, this_process
+from valkeyctl.kube.leases.primary import API_VERSION, new_lease
 
 HOLDER_ANNOTATION = "valkeyctl/holder"
 #: The identity of a process that requests the release of the Lease. Removed whenever the Lease is acquired.
@@ -82,7 +83,7 @@ class LeaseRequest:
     @property
     def collection(self) -> str:
         """The API path of the namespace's Leases."""
-        return path_of("coordination.k8s.io/v1", "leases", self.namespace)
+        return path_of(API_VERSION, "leases", self.namespace)
 
     @property
     def path(self) -> str:
@@ -220,7 +221,8 @@ def acquire(
         current = api.find(claim.path)
         try:
             if current is None:
-                body = api.create(claim.collection, _new_lease(claim))
+                new = _new_lease(claim.namespace, claim.instance, claim.owner)
+                body = api.create(claim.collection, _acquired(new, claim, is_new=True))
                 return Lease(api, claim, body, sent_at)
             if observer.is_free(current):
                 body = api.replace(claim.path, _acquired(current, claim))
@@ -286,14 +288,10 @@ class AgentLock:
 
 def ensure_lease(api: Api, namespace: str, instance: str, owner: str, *, architecture: str = CLUSTER) -> None:
     """Create the Lease without a holder if it does not exist. Idempotent. Agents also call this."""
-    claim = LeaseRequest(namespace, instance, owner, this_process("none"), LockTiming())
-    if api.find(claim.path) is None:
-        body = _new_lease(claim)
-        body["metadata"]["annotations"].pop(HOLDER_ANNOTATION)
-        body["metadata"]["labels"] = instance_labels(instance, architecture)
-        body["spec"] = {"holderIdentity": "", "leaseDurationSeconds": claim.timing.duration_s, "leaseTransitions": 0}
+    path = path_of(API_VERSION, "leases", namespace, instance)
+    if api.find(path) is None:
         with suppress(ApiConflictError):
-            api.apply(claim.path, body)
+            api.apply(path, _new_lease(namespace, instance, owner, architecture))
 
 
 def is_held_by_agent(lease: Object) -> bool:
@@ -356,9 +354,7 @@ class _LeaseObserver:
     def is_free(self, lease: Object) -> bool:
         """Return whether the Lease is released, held by a dead local process, or unchanged for its duration."""
         spec: dict[str, Any] = lease.get("spec") or {}
-        if not spec.get("holderIdentity"):
-            return True
-        if _holder_is_dead(lease):
+        if not spec.get("holderIdentity") or _holder_is_dead(lease):
             return True
         now = time.monotonic()
         if lease["metadata"].get("resourceVersion") != self._version:
@@ -393,44 +389,25 @@ class _LeaseObserver:
         time.sleep(self._timing.poll_s)
 
 
-def _new_lease(claim: LeaseRequest) -> Object:
-    return {
-        "apiVersion": "coordination.k8s.io/v1",
-        "kind": "Lease",
-        "metadata": {
-            "name": claim.instance,
-            "namespace": claim.namespace,
-            "labels": instance_labels(claim.instance),
-            "annotations": _annotations(claim),
-        },
-        "spec": _spec(claim, transitions=0),
-    }
+def _new_lease(namespace: str, instance: str, owner: str, architecture: str = CLUSTER) -> Object:
+    return new_lease(namespace, instance, owner, instance_labels(instance, architecture), LockTiming.duration_s)
 
 
-def _annotations(claim: LeaseRequest) -> dict[str, str]:
-    """Return the annotations to set on acquisition. An agent leaves the owner annotation unchanged."""
+def _acquired(current: Object, claim: LeaseRequest, *, is_new: bool = False) -> Object:
+    """Return the Lease with the claim's holder. An agent leaves the owner annotation unchanged."""
+    stale, now = (RELEASE_REQUEST_ANNOTATION, AGENT_ANNOTATION), timestamp(microseconds=True)
+    kept: dict[str, str] = {k: v for k, v in (current["metadata"].get("annotations") or {}).items() if k not in stale}
     owner = {OWNER_ANNOTATION: claim.owner} if claim.owner else {}
     agent = {AGENT_ANNOTATION: claim.holder.identity} if claim.by_agent else {}
-    return {**owner, **agent, HOLDER_ANNOTATION: claim.holder.as_json()}
-
-
-def _acquired(current: Object, claim: LeaseRequest) -> Object:
-    metadata = dict(current["metadata"])
-    stale = (RELEASE_REQUEST_ANNOTATION, AGENT_ANNOTATION)
-    kept: dict[str, str] = {k: v for k, v in (metadata.get("annotations") or {}).items() if k not in stale}
-    metadata["annotations"] = {**kept, **_annotations(claim)}
-    return {**current, "metadata": metadata, "spec": _spec(claim, _transitions(current) + 1)}
-
-
-def _spec(claim: LeaseRequest, transitions: int) -> Object:
-    now = timestamp(microseconds=True)
-    return {
+    annotations = {**kept, **owner, **agent, HOLDER_ANNOTATION: claim.holder.as_json()}
+    spec = {
         "holderIdentity": claim.holder.identity,
         "leaseDurationSeconds": claim.timing.duration_s,
         "acquireTime": now,
         "renewTime": now,
-        "leaseTransitions": transitions,
+        "leaseTransitions": 0 if is_new else _transitions(current) + 1,
     }
+    return {**current, "metadata": {**current["metadata"], "annotations": annotations}, "spec": spec}
 
 
 def _renewed(body: Object) -> Object:
