@@ -145,12 +145,15 @@ SENTINEL_NAME = "valkey-sentinel"
 JOB_NAME, JOB_COMPONENT = "valkey-backup", "backup"
 
 
-def instance_labels(instance: str, architecture: str = CLUSTER) -> dict[str, str]:
-    """Return the labels for the objects that valkeyctl writes directly, without Pulumi's Kubernetes provider."""
+def instance_labels(instance: str, architecture: str | None = CLUSTER) -> dict[str, str]:
+    """Return the labels for the objects that valkeyctl writes directly, without Pulumi's Kubernetes provider.
+
+    If `architecture` is None, the component label is omitted, so that a merge patch leaves it unchanged.
+    """
     return {
         NAME_LABEL: "valkey",
         INSTANCE_LABEL: instance,
-        COMPONENT_LABEL: architecture,
+        **({} if architecture is None else {COMPONENT_LABEL: architecture}),
         PART_OF_LABEL: "valkey",
         MANAGED_BY_LABEL: "pulumi",
     }

@@ -21,8 +21,6 @@ from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, timestamp
 from valkeyctl.kube.labels import (
     CLUSTER,
-    COMPONENT_LABEL,
-    OWNER_ANNOTATION,
     ZONES_KEY,
     desired_state_name,
     instance_labels,
@@ -246,9 +244,9 @@ def write_finished(api: Api, namespace: str, instance: str) -> None:
 
 def write_status(api: Api, namespace: str, instance: str, owner: str, status: InstanceStatus) -> None:
     """Write the whole status, removing the keys of unset fields. Idempotent. Raises KubeError if a request fails."""
-    architecture = status.desired.architecture if status.desired else None
+    labels = instance_labels(instance, status.desired.architecture if status.desired else None)
     data = render_status(status) | _history(api, namespace, instance, status)
-    _upsert(api, namespace, instance, owner, data, architecture=architecture)
+    upsert_config_map(api, namespace, status_name(instance), owner, labels=labels, data=data)
 
 
 def ensure_status(
@@ -264,7 +262,8 @@ def ensure_status(
 
     `initial` is the data of an earlier status, with which a newly created ConfigMap is initialized.
     """
-    _upsert(api, namespace, instance, owner, {}, architecture=architecture, initial=initial)
+    labels = instance_labels(instance, architecture)
+    upsert_config_map(api, namespace, status_name(instance), owner, labels=labels, data={}, initial=initial)
 
 
 def write_observed_status(api: Api, namespace: str, instance: str, status: InstanceStatus) -> None:
@@ -373,11 +372,12 @@ def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:
     returns that owner.
     """
     config_map = api.find(_path(namespace, instance))
-    if config_map is not None and (other := parse_status(config_map).owner) not in ("", owner):
+    if config_map is not None and (other := owner_of(config_map)) not in ("", owner):
         return other
     delete_desired_state(api, namespace, instance, owner)
+    labels, data = instance_labels(instance, None), {"destroying": "true", "observedAt": timestamp()}
     with suppress(ApiNotFoundError):
-        _upsert(api, namespace, instance, owner, {"destroying": "true", "observedAt": timestamp()})
+        upsert_config_map(api, namespace, status_name(instance), owner, labels=labels, data=data)
     return ""
 
 
@@ -395,7 +395,7 @@ def delete_runtime_objects(api: Api, namespace: str, instance: str, owners: Coll
     ):
         path = path_of(version, plural, namespace, name)
         existing = api.find(path)
-        if existing is not None and (existing["metadata"].get("annotations") or {}).get(OWNER_ANNOTATION) in owners:
+        if existing is not None and owner_of(existing) in owners:
             api.delete(path, uid=str(existing["metadata"]["uid"]))
 
 
@@ -495,26 +495,6 @@ def _path(namespace: str, instance: str) -> str:
 
 def _job_path(namespace: str, instance: str) -> str:
     return path_of("v1", "configmaps", namespace, job_status_name(instance))
-
-
-def _upsert(
-    api: Api,
-    namespace: str,
-    instance: str,
-    owner: str,
-    data: Mapping[str, str | None],
-    *,
-    architecture: str | None = None,
-    initial: Mapping[str, str] | None = None,
-) -> None:
-    """Merge `data` into the status ConfigMap, or create it from `initial` and `data` if it does not exist.
-
-    If `architecture` is None, the component label is left unchanged.
-    """
-    labels = instance_labels(instance, architecture or CLUSTER)
-    if architecture is None:
-        labels.pop(COMPONENT_LABEL)
-    upsert_config_map(api, namespace, status_name(instance), owner, labels=labels, data=data, initial=initial)
 
 
 def _load(data: Mapping[str, str], key: str, kind: type[T]) -> T | None:
