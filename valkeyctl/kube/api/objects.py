@@ -34,6 +34,12 @@ def owner_of(item: Object) -> str:
     return annotation_of(item, OWNER_ANNOTATION)
 
 
+def condition_of(item: Object, kind: str) -> Object:
+    """Return the condition of this type in the object's status, or {} if there is none."""
+    conditions: list[Object] = (item.get("status") or {}).get("conditions") or []
+    return next((condition for condition in conditions if condition.get("type") == kind), {})
+
+
 def timestamp(*, microseconds: bool = False) -> str:
     """Return the current time as the API's `Time`, or as the `MicroTime` that a Lease needs."""
     return datetime.datetime.now(tz=datetime.UTC).strftime(f"%Y-%m-%dT%H:%M:%S{'.%f' if microseconds else ''}Z")

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 from valkeyctl.dataplane.model import CLIENT_PORT, Endpoint, Member, member_of_host, pod_name
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT, Sentinel, sentinel
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.kube.api.objects import Object, age_s, path_of, terminating
+from valkeyctl.kube.api.objects import Object, age_s, condition_of, path_of, terminating
 from valkeyctl.kube.labels import (
     CLUSTER_DOMAIN_VARIABLE,
     SENTINEL_CONTAINER,
@@ -207,10 +207,15 @@ def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoi
 
 def cluster_domain_of(pod: Object) -> str | None:
     """Return the cluster domain in the host name that a server or Sentinel Pod announces, if it has one."""
+    return server_variable(pod, CLUSTER_DOMAIN_VARIABLE)
+
+
+def server_variable(pod: Object, name: str) -> str | None:
+    """Return the value of an environment variable of the server or Sentinel container, or None if it is not set."""
     containers: list[Object] = (pod.get("spec") or {}).get("containers") or []
     own = (container for container in containers if container.get("name") in (SERVER_CONTAINER, SENTINEL_CONTAINER))
     variables: list[Object] = [variable for container in own for variable in container.get("env") or []]
-    return next((variable.get("value") for variable in variables if variable["name"] == CLUSTER_DOMAIN_VARIABLE), None)
+    return next((variable.get("value") for variable in variables if variable["name"] == name), None)
 
 
 def _still_serving(pod: Object) -> bool:
@@ -226,8 +231,7 @@ def _runs_within_grace_period(pod: Object) -> bool:
 
 def is_ready(pod: Object) -> bool:
     """Return whether the Pod's `Ready` condition is true."""
-    conditions: list[Object] = (pod.get("status") or {}).get("conditions") or []
-    return any((condition.get("type"), condition.get("status")) == ("Ready", "True") for condition in conditions)
+    return condition_of(pod, "Ready").get("status") == "True"
 
 
 def is_server_running(status: Object) -> bool:
@@ -287,14 +291,8 @@ class NamedMemberDiscovery(MemberDiscovery):
         missing = len(self.members) - len(self._addressed)
         found_ttl_s = max(FOUND_TTL_S, len(self._addressed) / MAX_READS_PER_S)
         missing_ttl_s = max(MISSING_TTL_S, missing / MAX_READS_PER_S)
-        self._read(
-            [
-                member
-                for member in self.members
-                if now - self._read_at.get(member, never)
-                >= (found_ttl_s if member in self._addressed else missing_ttl_s)
-            ]
-        )
+        ttl_s = {member: found_ttl_s if member in self._addressed else missing_ttl_s for member in self.members}
+        self._read([member for member in self.members if now - self._read_at.get(member, never) >= ttl_s[member]])
         return [pod for pod in self._pods.values() if pod is not None and self.member_of(pod) is not None]
 
     @property

@@ -49,11 +49,8 @@ def find_orphans(api: Api, namespace: str, name: str, is_ours: Callable[[str], b
 def mark_orphans(api: Api, namespace: str, instance: str, states: Sequence[PodState]) -> list[PodState]:
     """Return the states with `orphaned` set for Pods that outlived their StatefulSet. Raises KubeError on failure."""
     deleted = {state.pod.rpartition("-")[0] for state in states if state.reason == NO_STATEFULSET}
-    orphaned = (
-        {orphan.pod for orphan in find_orphans(api, namespace, instance, deleted.__contains__)}
-        if deleted
-        else set[str]()
-    )
+    orphans = find_orphans(api, namespace, instance, deleted.__contains__) if deleted else []
+    orphaned = {orphan.pod for orphan in orphans}
     return [
         replace(state, orphaned=True, message=f"{state.message}; the Pod is orphaned and is not queried")
         if state.pod in orphaned

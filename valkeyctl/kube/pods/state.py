@@ -6,14 +6,14 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.model import Member, Spec, one_line, pluralize
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
-from valkeyctl.kube.api.objects import Object, age_s, annotation_of, path_of, terminating
+from valkeyctl.kube.api.objects import Object, age_s, annotation_of, condition_of, path_of, terminating
 from valkeyctl.kube.labels import (
     CODE_ANNOTATION,
     CORE_CONTAINERS,
@@ -22,7 +22,7 @@ from valkeyctl.kube.labels import (
     ZONE_LABEL,
     WorkloadKind,
 )
-from valkeyctl.kube.pods.discovery import M, MemberDiscovery, PodDiscovery, is_server_running
+from valkeyctl.kube.pods.discovery import M, MemberDiscovery, PodDiscovery, is_ready, is_server_running, server_variable
 from valkeyctl.kube.pods.workloads import (
     ChangedImage,
     changed_images,
@@ -30,7 +30,6 @@ from valkeyctl.kube.pods.workloads import (
     is_outdated,
     kind_of,
     name_of,
-    replica_failure,
     replicas_of,
     requested_members,
     revision_of,
@@ -196,12 +195,11 @@ def read_pod_states(discovery: PodDiscovery[M], members: Iterable[M]) -> list[Po
     workloads = {name_of(workload): workload for workload in discovery.workloads()}
     kind = next(map(kind_of, workloads.values()), WorkloadKind.STATEFULSET)
     members = list(members)
-    missing = _MissingPods(discovery.api, discovery.namespace, members, kind)
     states: list[PodState] = []
     for member in members:
         name = discovery.workload_of(member, kind)
         workload, pod = workloads.get(name), pods.get(member)
-        state = missing.state_of(member, name, workload) if pod is None else pod_state_of(member, pod, workload)
+        state = pod_state_of(member, pod, workload) if pod else _absent(discovery, member, members, kind, workload)
         states.append(replace(state, workload=name, workload_storage=storage_of(workload)) if workload else state)
     return states
 
@@ -209,17 +207,16 @@ def read_pod_states(discovery: PodDiscovery[M], members: Iterable[M]) -> list[Po
 def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodState:
     """Derive the state of an existing Pod from the Pod and its workload. Sends no request."""
     metadata, status = pod["metadata"], pod.get("status") or {}
-    conditions = {c.get("type"): c for c in status.get("conditions") or []}
     containers = list(status.get("containerStatuses") or [])
     every = [*(status.get("initContainerStatuses") or []), *containers]
     sidecars = [container for container in every if container.get("name") not in CORE_CONTAINERS]
     # A failing sidecar must not hide a problem of the server.
-    problem = _find_problem(status, conditions, [*(c for c in every if c not in sidecars), *sidecars])
+    problem = _find_problem(pod, [*(c for c in every if c not in sidecars), *sidecars])
     node = str((pod.get("spec") or {}).get("nodeName") or "")
     reason, message = problem.reason, problem.message
     if terminating(pod):
         reason = TERMINATING
-    if _is_on_lost_node(pod, conditions):
+    if _is_on_lost_node(pod):
         reason, message = NODE_LOST, f"node {node} is unreachable"
     kind = WorkloadKind.DEPLOYMENT if is_deployment_pod(pod) else WorkloadKind.STATEFULSET
     outdated = workload is not None and is_outdated(pod, workload)
@@ -233,7 +230,7 @@ def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodSta
         zone=str((metadata.get("labels") or {}).get(ZONE_LABEL) or ""),
         scheduled=bool(node),
         started=bool(containers) and all("running" in (c.get("state") or {}) for c in containers) and not held,
-        ready=(conditions.get("Ready") or {}).get("status") == "True",
+        ready=is_ready(pod),
         outdated=outdated or bool(changed),
         changed_images=changed,
         terminating=terminating(pod),
@@ -300,22 +297,24 @@ def read_failover_modes(discovery: MemberDiscovery) -> Mapping[Member, PodFailov
     The mode is part of the Pod template, so Pods differ during a change of architecture. Raises KubeError if the
     request fails.
     """
-    modes: dict[Member, PodFailoverMode] = {}
-    for pod in discovery.pods():
-        member = discovery.member_of(pod)
-        if member is not None:
-            containers = [
-                c for c in (pod.get("spec") or {}).get("containers") or [] if c.get("name") == SERVER_CONTAINER
-            ]
-            env = {variable.get("name"): variable.get("value") for c in containers for variable in c.get("env") or []}
-            uses_lease = bool(env.get("VALKEY_AUTOMATIC_FAILOVER"))
-            modes[member] = PodFailoverMode(str(env.get("VALKEY_ARCHITECTURE") or ""), uses_lease)
-    return modes
+    return {
+        member: PodFailoverMode(
+            server_variable(pod, "VALKEY_ARCHITECTURE") or "", bool(server_variable(pod, "VALKEY_AUTOMATIC_FAILOVER"))
+        )
+        for pod in discovery.pods()
+        if (member := discovery.member_of(pod)) is not None
+    }
 
 
 def mark_lost_nodes(states: Iterable[PodState], nodes: Iterable[Object]) -> list[PodState]:
     """Return the states with `NODE_LOST` and the node's own message for each Pod on a NotReady node."""
-    lost = dict(_lost_nodes(nodes))
+    lost: dict[str, str] = {}
+    for node in nodes:
+        # A node without a Ready condition does not count as lost.
+        if (ready := condition_of(node, "Ready")) and ready.get("status") != "True":
+            name, since = name_of(node), ready.get("lastTransitionTime")
+            message = _one_line(ready.get("message")).rstrip(".")
+            lost[name] = f"node {name} is NotReady{f' since {since}' if since else ''}{message and f': {message}'}"
     return [
         replace(state, reason=NODE_LOST, message=lost[state.node], container="", image="", recent_oom_kill="")
         if state.node in lost
@@ -324,21 +323,7 @@ def mark_lost_nodes(states: Iterable[PodState], nodes: Iterable[Object]) -> list
     ]
 
 
-def _lost_nodes(nodes: Iterable[Object]) -> Iterable[tuple[str, str]]:
-    for node in nodes:
-        conditions = (node.get("status") or {}).get("conditions") or []
-        ready: Mapping[str, Any] = next((c for c in conditions if c.get("type") == "Ready"), {})
-        # A node without a Ready condition does not count as lost.
-        if ready and ready.get("status") != "True":
-            name, since = str(node["metadata"]["name"]), ready.get("lastTransitionTime")
-            message = _one_line(ready.get("message")).rstrip(".")
-            yield (
-                name,
-                f"node {name} is NotReady" + (f" since {since}" if since else "") + (f": {message}" if message else ""),
-            )
-
-
-def _is_on_lost_node(pod: Object, conditions: Mapping[Any, Any]) -> bool:
+def _is_on_lost_node(pod: Object) -> bool:
     """Infer from the Pod alone whether its node has stopped reporting.
 
     The node controller then sets the Pod's `Ready` condition to False and leaves the rest unchanged. A kubelet never
@@ -346,18 +331,8 @@ def _is_on_lost_node(pod: Object, conditions: Mapping[Any, Any]) -> bool:
     """
     if (pod.get("spec") or {}).get("readinessGates"):
         return False
-    ready, containers = (conditions.get(kind) or {} for kind in ("Ready", "ContainersReady"))
+    ready, containers = (condition_of(pod, kind) for kind in ("Ready", "ContainersReady"))
     return ready.get("status") == "False" and containers.get("status") == "True"
-
-
-def _scaled_down(workload: Object, member: Member, desired_members: Sequence[Member]) -> str:
-    kind, name = kind_of(workload), name_of(workload)
-    if "replicas" not in (workload.get("spec") or {}) or kind.member_name(name, member.ordinal) in requested_members(
-        workload
-    ):
-        return ""
-    desired = {kind.member_name(name, other.ordinal) for other in desired_members if other.shard == member.shard}
-    return f"{kind} {name} is scaled to {pluralize(replicas_of(workload), 'Pod')} instead of {len(desired)}"
 
 
 def _image_of(pod: Object, container: str) -> str:
@@ -366,35 +341,29 @@ def _image_of(pod: Object, container: str) -> str:
     return next((str(entry.get("image") or "") for entry in containers if entry.get("name") == container), "")
 
 
-@dataclass
-class _MissingPods:
-    """Diagnosis of desired Pods that are missing. Reads each StatefulSet's Events at most once."""
-
-    api: Api
-    namespace: str
-    desired_members: Sequence[Member]
-    kind: WorkloadKind
-    _creation_errors: dict[str, str] = field(default_factory=dict[str, str])
-
-    def state_of(self, member: Member, name: str, workload: Object | None) -> PodState:
-        """Return the state of a missing Pod. `workload` is the workload `name`, or None if that does not exist."""
-        pod, is_deployment = self.kind.member_name(name, member.ordinal), self.kind is WorkloadKind.DEPLOYMENT
-        absent = PodState(member, pod, "Absent", namespace=self.namespace, workload_kind=self.kind)
-        if workload is None:
-            reason = NO_DEPLOYMENT if is_deployment else NO_STATEFULSET
-            return replace(absent, reason=reason, message=f"{self.kind} {name} does not exist")
-        if scaled_down := _scaled_down(workload, member, self.desired_members):
-            return replace(absent, reason=SCALED_DOWN, message=scaled_down)
-        if is_deployment:
-            error = _one_line(replica_failure(workload))
-            return replace(absent, reason="FailedCreate" if error else "", message=error)
-        if lacks := _missing_labels(self.api, self.namespace, pod, workload):
-            message = f"the Pod lacks its StatefulSet's selector labels {' '.join(lacks)}"
-            return replace(absent, reason=NOT_SELECTED, message=message, missing_labels=lacks)
-        if name not in self._creation_errors:
-            self._creation_errors[name] = creation_error(self.api, self.namespace, "StatefulSet", name)
-        error = self._creation_errors[name]
-        return replace(absent, reason="FailedCreate" if error else "", message=error)
+def _absent(
+    discovery: PodDiscovery[M], member: M, desired_members: Sequence[M], kind: WorkloadKind, workload: Object | None
+) -> PodState:
+    """Return the state of a member without a Pod. `workload` is None if the member's workload does not exist."""
+    api, namespace, name = discovery.api, discovery.namespace, discovery.workload_of(member, kind)
+    pod, is_deployment = kind.member_name(name, member.ordinal), kind is WorkloadKind.DEPLOYMENT
+    absent = PodState(member, pod, "Absent", namespace=namespace, workload_kind=kind)
+    if workload is None:
+        reason = NO_DEPLOYMENT if is_deployment else NO_STATEFULSET
+        return replace(absent, reason=reason, message=f"{kind} {name} does not exist")
+    if "replicas" in (workload.get("spec") or {}) and pod not in requested_members(workload):
+        desired = {kind.member_name(name, other.ordinal) for other in desired_members if other.shard == member.shard}
+        message = f"{kind} {name} is scaled to {pluralize(replicas_of(workload), 'Pod')} instead of {len(desired)}"
+        return replace(absent, reason=SCALED_DOWN, message=message)
+    if is_deployment:
+        failure = condition_of(workload, "ReplicaFailure")  # Such as a quota, or Pod Security.
+        error = _one_line(failure.get("message")) if failure.get("status") == "True" else ""
+    elif lacks := _missing_labels(api, namespace, pod, workload):
+        message = f"the Pod lacks its StatefulSet's selector labels {' '.join(lacks)}"
+        return replace(absent, reason=NOT_SELECTED, message=message, missing_labels=lacks)
+    else:
+        error = creation_error(api, namespace, "StatefulSet", name)
+    return replace(absent, reason="FailedCreate" if error else "", message=error)
 
 
 def created_by(pod: Object, workload: str) -> bool:
@@ -443,8 +412,8 @@ class _PodProblem:
     out_of_memory: bool = False
 
 
-def _find_problem(status: Object, conditions: Mapping[Any, Any], containers: Sequence[Object]) -> _PodProblem:
-    scheduled = conditions.get("PodScheduled") or {}
+def _find_problem(pod: Object, containers: Sequence[Object]) -> _PodProblem:
+    status, scheduled = pod.get("status") or {}, condition_of(pod, "PodScheduled")
     if scheduled.get("status") == "False":
         reason = str(scheduled.get("reason") or "Unschedulable")
         return _PodProblem(
@@ -455,10 +424,7 @@ def _find_problem(status: Object, conditions: Mapping[Any, Any], containers: Seq
             return problem
     if status.get("phase") == "Failed":
         return _PodProblem(str(status.get("reason") or "Failed"), _one_line(status.get("message")))
-    return next(
-        (_PodProblem(container=name, killed=description) for name, description in _recent_oom_kills(containers)),
-        _PodProblem(),
-    )
+    return next(_recent_oom_kills(containers), _PodProblem())
 
 
 def _container_problem(container: Object) -> _PodProblem | None:
@@ -497,14 +463,14 @@ def _failed_start(container: Object) -> _PodProblem | None:
     )
 
 
-def _recent_oom_kills(containers: Iterable[Object]) -> Iterator[tuple[str, str]]:
-    """Yield the name and a description of each container whose previous run recently ended in an OOM kill."""
+def _recent_oom_kills(containers: Iterable[Object]) -> Iterator[_PodProblem]:
+    """Yield a problem without a reason for each container whose previous run recently ended in an OOM kill."""
     for container in containers:
         last: Object = (container.get("lastState") or {}).get("terminated") or {}
         finished_at, restarts = last.get("finishedAt"), int(container.get("restartCount") or 0)
         if last.get("reason") == OUT_OF_MEMORY and age_s(finished_at) < _RECENT_OOM_S:
             restart_note = f", {restarts} restarts" if restarts > 1 else ""
-            yield str(container.get("name") or ""), f"{OUT_OF_MEMORY} at {finished_at}{restart_note}"
+            yield _PodProblem(container=container["name"], killed=f"{OUT_OF_MEMORY} at {finished_at}{restart_note}")
 
 
 def exit_message_of(log: str) -> str:

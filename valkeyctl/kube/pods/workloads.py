@@ -241,10 +241,3 @@ def sync_paused(api: Api, namespace: str, workloads: Iterable[Object], without_p
         if not paused:
             resumed.append(name)
     return resumed
-
-
-def replica_failure(deployment: Object) -> str:
-    """Return why a Deployment cannot create its Pod, such as a quota or Pod Security, or "" if it reports nothing."""
-    conditions = (deployment.get("status") or {}).get("conditions") or []
-    failures = (c for c in conditions if c.get("type") == "ReplicaFailure" and c.get("status") == "True")
-    return next((str(condition.get("message") or "") for condition in failures), "")
