@@ -20,7 +20,7 @@ from valkeyctl.dataplane.model import (
     pod_name,
     service_of_host,
 )
-from valkeyctl.kube.labels import CLUSTER, FAILOVER, MEMORY_LIMIT_VARIABLE, REPLICA, WorkloadKind, bus_port
+from valkeyctl.kube.labels import CLUSTER, FAILOVER, MEMORY_LIMIT_VARIABLE, WorkloadKind, bus_port
 from valkeyctl.kube.pods.discovery import NamedMemberDiscovery
 
 if TYPE_CHECKING:
@@ -195,7 +195,10 @@ class Environment:
 
 
 def read_environment(variables: Mapping[str, str]) -> Environment:
-    """Parse the environment variables. Raises ValueError, naming the variable that is missing or invalid."""
+    """Parse the environment variables. Raises ValueError, naming a variable that is missing.
+
+    The component has validated their values, and a spec cannot override them.
+    """
 
     def required(name: str) -> str:
         value = variables.get(name, "")
@@ -203,23 +206,13 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
             raise ValueError(f"the environment variable {name} is missing")
         return value
 
-    def port(name: str, default: int) -> int:
-        text = variables.get(name, str(default))
-        if not text.isdigit() or not 0 < int(text) < 1 << 16:
-            raise ValueError(f"{name} is not a port: {text!r}")
-        return int(text)
-
     pod, instance = required("POD_NAME"), required("INSTANCE")
     # The name of a Deployment's Pod is its member's name, followed by the template's hash and a random suffix.
     member = member_of_host(instance, pod) or member_of_host(instance, required("POD_HOST"))
     if member is None or not f"{pod}-".startswith(f"{pod_name(instance, member)}-"):
         raise ValueError(f"POD_NAME {pod!r} is not a Pod of the instance {instance!r}")
-    log = variables.get("AGENT_LOG", "text")
-    if log not in ("text", "json"):
-        raise ValueError(f"AGENT_LOG must be text or json, got {log!r}")
     architecture = variables.get("VALKEY_ARCHITECTURE", CLUSTER)
-    if architecture not in (CLUSTER, REPLICA, FAILOVER):
-        raise ValueError(f"VALKEY_ARCHITECTURE must be {CLUSTER}, {REPLICA} or {FAILOVER}, got {architecture!r}")
+    sentinels = (text.rpartition(":") for text in variables.get("VALKEY_SENTINELS", "").split(",") if text)
     return Environment(
         pod=pod,
         namespace=required("POD_NAMESPACE"),
@@ -227,15 +220,15 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         address=required("POD_IP"),
         host=required("POD_HOST"),
         member=member,
-        json_log=log == "json",
+        json_log=variables.get("AGENT_LOG") == "json",
         pod_uid=variables.get("POD_UID", ""),
         node_address=variables.get("NODE_IP", ""),
         node_name=variables.get("NODE_NAME", ""),
         zone=variables.get("POD_ZONE", ""),
         server_version=minor_version_tuple(variables.get("SERVER_VERSION", "")) or (0, 0),
-        client_port=port("VALKEY_PORT", CLIENT_PORT),
-        bus_port=port("VALKEY_BUS_PORT", bus_port(instance, required("POD_NAMESPACE"))),
-        agent_port=port("AGENT_PORT", AGENT_PORT),
+        client_port=int(variables.get("VALKEY_PORT", CLIENT_PORT)),
+        bus_port=int(variables.get("VALKEY_BUS_PORT", bus_port(instance, required("POD_NAMESPACE")))),
+        agent_port=int(variables.get("AGENT_PORT", AGENT_PORT)),
         config=Path(variables.get("VALKEY_CONFIG_DIR", "/etc/valkey")),
         secret=Path(variables.get("VALKEY_SECRET", "/etc/valkey-secret/password")),
         system_secret=Path(variables.get("VALKEY_SYSTEM_SECRET", "/etc/valkey-system")),
@@ -244,8 +237,8 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         run=Path(variables.get("VALKEY_RUN", "/run/valkey")),
         tls=Path(variables["VALKEY_TLS"]) if variables.get("VALKEY_TLS") else None,
         architecture=architecture,
-        automatic_failover_s=_seconds("VALKEY_AUTOMATIC_FAILOVER", variables),
-        sentinels=_addresses("VALKEY_SENTINELS", variables),
+        automatic_failover_s=float(lease_s) if (lease_s := variables.get("VALKEY_AUTOMATIC_FAILOVER")) else None,
+        sentinels=tuple(Address(host, int(port)) for host, _, port in sentinels),
         sentinel_name=required("VALKEY_SENTINEL_NAME") if architecture == FAILOVER else "",
         sentinel_secret=Path(variables.get("VALKEY_SENTINEL_SECRET", "/etc/valkey-sentinel")),
         exporter_password_file=Path(file) if (file := variables.get(EXPORTER_PASSWORD_VARIABLE)) else None,
@@ -254,22 +247,3 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
         aof_checks_acl=bool(variables.get(AOF_ACL_VARIABLE)),
         spec_memory_limit=int(limit) if (limit := variables.get(MEMORY_LIMIT_VARIABLE, "")).isdigit() else None,
     )
-
-
-def _seconds(name: str, variables: Mapping[str, str]) -> float | None:
-    text = variables.get(name, "no")
-    if text in ("", "no"):
-        return None
-    if not text.isdigit() or int(text) < 1:
-        raise ValueError(f"{name} must be a number of seconds or 'no', got {text!r}")
-    return float(text)
-
-
-def _addresses(name: str, variables: Mapping[str, str]) -> tuple[Address, ...]:
-    addresses: list[Address] = []
-    for text in filter(None, variables.get(name, "").split(",")):
-        host, colon, port = text.rpartition(":")
-        if not colon or not host or not port.isdigit():
-            raise ValueError(f"{name} must be a comma-separated list of host:port, got {text!r}")
-        addresses.append(Address(host, int(port)))
-    return tuple(addresses)

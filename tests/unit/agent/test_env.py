@@ -41,14 +41,8 @@ def test_each_instance_has_its_own_bus_port() -> None:
     [
         ({"POD_NAME": "other-s0-0"}, "not a Pod of the instance"),
         ({"POD_NAME": "sessions-s0"}, "not a Pod of the instance"),
-        ({"AGENT_PORT": "0"}, "AGENT_PORT is not a port"),
-        ({"VALKEY_PORT": "70000"}, "VALKEY_PORT is not a port"),
-        ({"AGENT_LOG": "xml"}, "text or json"),
         ({"POD_IP": ""}, "POD_IP is missing"),
-        ({"VALKEY_ARCHITECTURE": "shards"}, "cluster, replica or failover"),
         ({"VALKEY_ARCHITECTURE": "failover"}, "VALKEY_SENTINEL_NAME is missing"),
-        ({"VALKEY_AUTOMATIC_FAILOVER": "soon"}, "number of seconds"),
-        ({"VALKEY_SENTINELS": "one"}, "list of host:port"),
     ],
 )
 def test_invalid_value_is_rejected(changed: dict[str, str], message: str) -> None:
