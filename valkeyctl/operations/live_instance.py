@@ -6,7 +6,6 @@ The preflight checks, scale-in and pause use it before Pulumi changes any Kubern
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.cluster.observe import observe
@@ -17,15 +16,14 @@ from valkeyctl.dataplane.replication.model import ReplicationSpec, ServerView
 from valkeyctl.dataplane.replication.observe import observe as observe_group
 from valkeyctl.dataplane.view import NodeView, View
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import DesiredStateError
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.workloads import name_of, requested_members, shard_of
-from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers, read_desired_state
+from valkeyctl.kube.records.desired_state import DesiredState, GroupMembers
 from valkeyctl.kube.records.status import InstanceStatus, read_status, recorded_primary, replication_spec
 from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
 from valkeyctl.kube.sentinels import SentinelAccess, previous_sentinel_access_of
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.session import REPLY_TIMEOUT_S, dialer_of, kube_client
+from valkeyctl.operations.session import REPLY_TIMEOUT_S, dialer_of, kube_client, read_published_state
 from valkeyctl.operations.teardown import recorded_sentinels
 
 
@@ -132,9 +130,9 @@ def find_group(ref: InstanceRef, *, retry_s: float = 0.0) -> LiveGroup | None:
     status = read_status(api, ref.namespace, ref.instance)
     recorded = status.desired if status and status.desired else DesiredState(replicas=size - 1)
     spec = replication_spec(recorded, ref.instance, status)
-    with suppress(DesiredStateError):  # An agent could add a source to the status, and a standby needs no switchover.
-        if published := read_desired_state(api, ref.namespace, ref.instance):
-            spec = replace(spec, has_source=published.source is not None)
+    # An agent could add a source to the status, and a standby needs no switchover.
+    if published := read_published_state(api, ref):
+        spec = replace(spec, has_source=published.source is not None)
     members = GroupMembers(ref.namespace, ref.instance, size - 1, ref.port, recorded.cluster_domain, recorded.announced)
     config = recorded_sentinels(status, ref)
     return LiveGroup(

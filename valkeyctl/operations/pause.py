@@ -39,10 +39,9 @@ from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.view import Role, View
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import DesiredStateError
 from valkeyctl.kube.labels import SERVER_CONTAINER
 from valkeyctl.kube.pods.state import read_pod_states
-from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state, write_desired_state
+from valkeyctl.kube.records.desired_state import write_desired_state
 from valkeyctl.kube.records.status import read_status, write_status
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
@@ -53,18 +52,7 @@ from valkeyctl.operations.primary.mode import current_strategy
 from valkeyctl.operations.primary.switchover import SwitchoverStrategy, spec_with_fresh_primary
 from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.rollout.model import serving_primary
-from valkeyctl.operations.session import hold_update_lease, kube_client
-
-
-def read_published_state(api: Api, ref: InstanceRef) -> DesiredState | None:
-    """Return the desired state published to the agents. Raises KubeError.
-
-    Returns None if it is missing or unreadable, in which case the update rewrites it.
-    """
-    try:
-        return read_desired_state(api, ref.namespace, ref.instance)
-    except DesiredStateError:
-        return None
+from valkeyctl.operations.session import hold_update_lease, kube_client, read_published_state
 
 
 def _publish_paused(api: Api, ref: InstanceRef, *, paused: bool) -> None:

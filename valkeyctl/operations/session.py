@@ -16,10 +16,11 @@ from valkeyctl.dataplane.errors import AuthFailedError, ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.api.client import Api, connect
-from valkeyctl.kube.api.errors import KubeError
+from valkeyctl.kube.api.errors import DesiredStateError, KubeError
 from valkeyctl.kube.api.portforward import dialer_for
 from valkeyctl.kube.leases.reconcile import Lease, hold
 from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.records.desired_state import DesiredState, read_desired_state
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef
@@ -94,6 +95,17 @@ def kube_client(ref: InstanceRef, *, retry_s: float = 0.0) -> Api:
     api = _connected(ref.kubeconfig, ref.context)
     api = api.with_metadata(ref.added_metadata) if ref.added_metadata else api
     return api.with_retries(retry_s) if retry_s else api
+
+
+def read_published_state(api: Api, ref: InstanceRef) -> DesiredState | None:
+    """Return the desired state published to the agents. Raises KubeError.
+
+    Returns None if it is missing or unreadable, in which case the update rewrites it.
+    """
+    try:
+        return read_desired_state(api, ref.namespace, ref.instance)
+    except DesiredStateError:
+        return None
 
 
 def hold_update_lease(api: Api, ref: InstanceRef, engine: Engine) -> AbstractContextManager[Lease]:

@@ -16,19 +16,18 @@ from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.sentinel.parse import UNKNOWN_NAME_ERROR
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import ApiNotFoundError, DesiredStateError
+from valkeyctl.kube.api.errors import ApiNotFoundError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.endpointslices import DesiredEndpoints, read_endpoints, write_endpoints
 from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, selector, status_name
 from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.ownership import ObjectRef, find_objects
 from valkeyctl.kube.pods.discovery import member_of
-from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig, read_desired_state
+from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     keep_bootstrap_progress,
     mark_destroying,
-    read_status,
     write_status,
 )
 from valkeyctl.kube.secrets import read_credentials
@@ -42,7 +41,7 @@ from valkeyctl.operations.props import (
     instance_ref_of,
     parse_inputs,
 )
-from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.session import kube_client, read_published_state
 
 
 def begin_deletion(props: Props, engine: Engine, urn: str) -> None:
@@ -101,8 +100,7 @@ def wait_for_pods_to_stop(ref: InstanceRef, engine: Engine, *, timeout_s: float 
     The Pods' preStop hooks read the mark, and then skip the switchover.
     """
     api = kube_client(ref, retry_s=WRITE_RETRY_S)
-    keep_bootstrap_progress(api, ref.namespace, ref.instance)
-    status = read_status(api, ref.namespace, ref.instance)
+    status = keep_bootstrap_progress(api, ref.namespace, ref.instance)
     if status is None or not status.destroying:
         return
     deadline, remaining = Deadline.after(timeout_s), 0
@@ -188,9 +186,7 @@ def leave_previous_sentinels(
 
 def _changes_addresses(desired: AssignmentInputs, recorded: DesiredState, api: Api) -> bool:
     """Return whether an existing member gets another address. A killed update leaves the agents behind the status."""
-    states = [recorded]
-    with suppress(DesiredStateError):
-        states += filter(None, [read_desired_state(api, desired.ref.namespace, desired.ref.instance)])
+    states = filter(None, (recorded, read_published_state(api, desired.ref)))
     return any(
         state.announced.get(member) != desired.announced.get(member)
         for state in states

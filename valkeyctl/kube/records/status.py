@@ -339,10 +339,14 @@ def write_bootstrap(api: Api, namespace: str, instance: str, record: BootstrapRe
         api.merge(_job_path(namespace, instance), {"data": {"bootstrap": None}})
 
 
-def keep_bootstrap_progress(api: Api, namespace: str, instance: str) -> None:
-    """Copy the record of partial data to the status, before Pulumi may delete the Jobs' ConfigMap. Raises KubeError."""
+def keep_bootstrap_progress(api: Api, namespace: str, instance: str) -> InstanceStatus | None:
+    """Copy the record of partial data to the status, before Pulumi may delete the Jobs' ConfigMap.
+
+    Returns the status. Raises KubeError.
+    """
     if (status := read_status(api, namespace, instance)) and status.incomplete_bootstrap:
         write_bootstrap(api, namespace, instance, status.bootstrap)
+    return status
 
 
 def write_bootstrap_progress(api: Api, namespace: str, instance: str, record: BootstrapRecord) -> None:

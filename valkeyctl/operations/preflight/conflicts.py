@@ -23,9 +23,9 @@ from valkeyctl.kube.records.storage import has_claim
 from valkeyctl.kube.secrets import is_pod_running, mounted_certificates, read_certificates
 from valkeyctl.operations.auth.pods import servers_using
 from valkeyctl.operations.change import Change, PreflightInputs
-from valkeyctl.operations.pause import read_published_state
 from valkeyctl.operations.preflight.storage import volume_sets
 from valkeyctl.operations.preflight.tls import CONFIG_PATH, check_certificates, trust_problem, wait_until_issued
+from valkeyctl.operations.session import read_published_state
 
 #: The first release whose agents keep the shutdown directives of a pause that the ConfigMap does not have.
 _MIN_RELEASE = "0.2"

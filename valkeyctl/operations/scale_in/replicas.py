@@ -29,7 +29,7 @@ from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import LiveGroup, LiveInstance, find_group, find_instance, shard_sizes
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import PulumiOperation
-from valkeyctl.operations.pause import holds_data, read_published_state
+from valkeyctl.operations.pause import holds_data
 from valkeyctl.operations.pods.dns import DnsExpiry
 from valkeyctl.operations.primary.mode import current_strategy
 from valkeyctl.operations.primary.sentinel import reconcile_sentinels
@@ -39,7 +39,7 @@ from valkeyctl.operations.rollout.execute import EXTRA_SWITCHOVER_S
 from valkeyctl.operations.rollout.interim import has_temporary_replica
 from valkeyctl.operations.rollout.model import group_switchover_candidate
 from valkeyctl.operations.rollout.plan import describe_switchover
-from valkeyctl.operations.session import hold_update_lease, kube_client
+from valkeyctl.operations.session import hold_update_lease, kube_client, read_published_state
 
 SCALE_IN_TIMEOUT_S = 60.0
 """Seconds allowed for a remaining member to synchronize and become primary. On timeout, no replica is removed."""

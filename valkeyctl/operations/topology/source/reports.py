@@ -12,13 +12,14 @@ from valkeyctl.agent.source.report import PATH, SourceReport
 from valkeyctl.dataplane.connection.wire import open_tcp
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import Api
-from valkeyctl.kube.api.errors import DesiredStateError, KubeError
+from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.api.portforward import DIRECT, SocketLike, open_tunnel
 from valkeyctl.kube.pods.discovery import MemberDiscovery
-from valkeyctl.kube.records.desired_state import SourceConfig, read_desired_state
+from valkeyctl.kube.records.desired_state import SourceConfig
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.pods.agents import request_agent
 from valkeyctl.operations.props import InstanceRef
+from valkeyctl.operations.session import read_published_state
 
 PROBLEM_TIMEOUT_S = 10.0
 """Seconds for which a problem must persist before the update fails. A new Role or NetworkPolicy takes effect later."""
@@ -31,10 +32,8 @@ def current_source(api: Api, ref: InstanceRef, recorded: SourceConfig | None) ->
 
     `recorded` is the source in Pulumi's state. It applies only if the desired-state ConfigMap is missing or invalid.
     """
-    with suppress(DesiredStateError):
-        if (published := read_desired_state(api, ref.namespace, ref.instance)) is not None:
-            return published.source
-    return recorded
+    published = read_published_state(api, ref)
+    return recorded if published is None else published.source
 
 
 def request_reports(discovery: MemberDiscovery, transport: str) -> dict[Member, SourceReport]:

@@ -22,9 +22,8 @@ from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.records.desired_state import SourceConfig, write_desired_state
 from valkeyctl.kube.records.source import SourceRecord
 from valkeyctl.kube.records.status import write_source
-from valkeyctl.operations.pause import read_published_state
 from valkeyctl.operations.primary.switchover import GroupLoop
-from valkeyctl.operations.session import ReplicationSession
+from valkeyctl.operations.session import ReplicationSession, read_published_state
 from valkeyctl.operations.topology.source import reports
 from valkeyctl.operations.topology.source.fence import Fence
 from valkeyctl.operations.topology.source.rules import (
