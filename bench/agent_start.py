@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
-from bench.checkout import checkout
+from bench.checkout import MAX_CPU_RATIO, RELEASE, checkout
 from bench.record import argument_parser, print_sample, save
 from bench.table import Row, report
 from tests.agent.pods import CHECKOUT, NAMESPACE, Pod
@@ -31,15 +31,10 @@ from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import secret_name, system_secret_name
 
-TARGET_GATE_RATIO, TARGET_TOTAL_RATIO = 0.35, 0.6
 DURATION_S = 30
-#: Older revisions have the function in the provider's module.
 PRINT_BUNDLE = """
 import sys
-try:
-    from valkeyctl.providers.bundle.archive import agent_bundle
-except ImportError:
-    from valkeyctl.providers.agent_bundle import agent_bundle
+from valkeyctl.providers.bundle.archive import agent_bundle
 sys.stdout.buffer.write(agent_bundle().content)
 """
 
@@ -125,15 +120,17 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
     gate = [sample.ours.gate_s for sample in samples], [sample.baseline.gate_s for sample in samples]
     total = [sample.ours.total_s for sample in samples], [sample.baseline.total_s for sample in samples]
     return [
-        Row("CPU time until the server may start", "s", *gate, max_ratio=TARGET_GATE_RATIO),
-        Row(f"CPU time of the first {DURATION_S} s", "s", *total, max_ratio=TARGET_TOTAL_RATIO),
+        Row("CPU time until the server may start", "s", *gate, max_ratio=MAX_CPU_RATIO),
+        Row(f"CPU time of the first {DURATION_S} s", "s", *total, max_ratio=MAX_CPU_RATIO),
     ]
 
 
 def main() -> int:
     """Run the benchmark. Returns 1 if a target is missed."""
     parser = argument_parser("agent_start", __doc__)
-    parser.add_argument("--baseline", default="d7460af1", help="Git revision to compare with (default: %(default)s)")
+    parser.add_argument(
+        "--baseline", default=RELEASE, help="revision or release to compare with (default: %(default)s)"
+    )
     parser.add_argument("--python", default=sys.executable, help="interpreter of the agents (default: this one)")
     arguments = parser.parse_args()
     samples: list[Sample] = []

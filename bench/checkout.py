@@ -7,12 +7,19 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from tests.e2e.harness.environment import CHECKOUT
+from tests.releases import commits
+
+RELEASE = "0.2.0"
+"""The release with which the benchmarks compare the working tree."""
+MAX_CPU_RATIO = 1.1
+"""The target for the CPU time of the working tree, relative to that of `RELEASE`."""
 
 
 @contextmanager
 def checkout(revision: str) -> Generator[Path]:
-    """Provide a temporary folder with the files of `revision`. Exits with a message if Git does not have it."""
-    archive = subprocess.run(["git", "archive", revision], cwd=CHECKOUT, capture_output=True, check=False)
+    """Provide a temporary folder with the files of a revision or release. Exits with a message if Git lacks it."""
+    command = ["git", "archive", commits().get(revision, revision)]
+    archive = subprocess.run(command, cwd=CHECKOUT, capture_output=True, check=False)
     if archive.returncode:
         raise SystemExit(
             f"error: cannot read revision {revision}\n"

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 from bench.baseline.cluster import REPLICAS, SHARDS
-from bench.checkout import checkout
+from bench.checkout import MAX_CPU_RATIO, RELEASE, checkout
 from bench.cluster_operations import RESOURCES
 from bench.namespaces import temporary_sandbox
 from bench.record import argument_parser, core_ms, print_sample, save
@@ -28,13 +28,6 @@ from tests.e2e.journeys.steps import delete_pods
 
 WORKING_TREE = "working tree"
 NO_OP, SWITCHOVER = "no-op up", "switchover"
-#: (operation, revision) -> target for the ratio of the wall times.
-MAX_RATIO = {
-    ("scale-out", "114b61e"): 1.0,
-    ("scale-in", "114b61e"): 1.0,
-    ("rollout", "114b61e"): 1.0,
-    ("status", "d7460af1"): 0.6,
-}
 MAX_SWITCHOVER_RATIO = 1.2
 VALUE_BYTES = 1024
 #: The updates, in order. A new cluster has its primaries on ordinal 0.
@@ -61,11 +54,7 @@ class Sample:
 def measure(sandbox: Sandbox, revision: str, keys: int) -> Iterator[Sample]:
     """Run every operation once. Raises AssertionError if a command fails, or an update loses a write."""
     timed = partial(_timed, revision)
-    spec = small(agent={}, shards=SHARDS, replicas=REPLICAS, resources=RESOURCES)
-    del spec["automaticSwitchover"]  # Older revisions reject the key.
-    stack = sandbox.stack(config=spec)
-    if '"exporter"' not in (sandbox.checkout / "docs/reference/stack-config.schema.json").read_text():
-        stack.merge(INSTANCE, exporter=None)
+    stack = sandbox.stack(config=small(agent={}, shards=SHARDS, replicas=REPLICAS, resources=RESOURCES))
     yield timed("create", stack.up)
     client = sandbox.client(stack)
     client.fill(INSTANCE, keys, VALUE_BYTES)
@@ -115,8 +104,8 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
     for operation, revision in wall:
         name, ours, theirs = f"{operation} against {revision}", (operation, WORKING_TREE), (operation, revision)
         if revision != WORKING_TREE:
-            table.append(Row(f"{name}: wall", "s", wall[ours], wall[theirs], max_ratio=MAX_RATIO.get(theirs)))
-            table.append(Row(f"{name}: CPU", "s", cpu[ours], cpu[theirs]))
+            table.append(Row(f"{name}: wall", "s", wall[ours], wall[theirs]))
+            table.append(Row(f"{name}: CPU", "s", cpu[ours], cpu[theirs], max_ratio=MAX_CPU_RATIO))
     switchover, no_op = wall[SWITCHOVER, WORKING_TREE], wall[NO_OP, WORKING_TREE]
     return [*table, Row(f"{SWITCHOVER} against {NO_OP}", "s", switchover, no_op, max_ratio=MAX_SWITCHOVER_RATIO)]
 
@@ -124,7 +113,9 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 def main() -> int:
     """Run the benchmark. Returns 1 if a target is missed."""
     parser = argument_parser("revisions", __doc__)
-    parser.add_argument("revisions", nargs="*", default=["114b61e", "d7460af1"], help="(default: 114b61e d7460af1)")
+    parser.add_argument(
+        "revisions", nargs="*", default=[RELEASE], help=f"Git revisions or releases (default: {RELEASE})"
+    )
     parser.add_argument("--keys", type=int, default=200_000, help="number of initial keys (default: %(default)s)")
     arguments = parser.parse_args()
     samples: list[Sample] = []
