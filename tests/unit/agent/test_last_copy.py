@@ -41,6 +41,7 @@ class FakeKubernetes:
         self.unreachable = False
         self.still_serving: list[bool] = []
         self.forbidden = ""
+        self.events = Mock()
 
     def with_timeout(self, _answer_s: float) -> FakeKubernetes:
         return self
@@ -80,7 +81,9 @@ def kubernetes(monkeypatch: pytest.MonkeyPatch) -> FakeKubernetes:
     monkeypatch.setattr(last_copy, "QUERY_S", 0.0)
     monkeypatch.setattr(last_copy, "QUIET_S", 0.001)
     monkeypatch.setattr(last_copy, "UNRESPONSIVE_S", 0.001)
-    return FakeKubernetes()
+    kubernetes = FakeKubernetes()
+    monkeypatch.setattr(last_copy, "PodEvents", Mock(return_value=kubernetes.events))
+    return kubernetes
 
 
 def count_polls(kubernetes: FakeKubernetes, *infos: tuple[str, ...], env: Environment = ENV) -> int:
@@ -179,6 +182,7 @@ def test_long_grace_period_extends_the_wait_unless_it_is_needed_for_saving(
     if has_volume:
         add_volume(kubernetes.objects[OWN])
     assert count_polls(kubernetes, NO_REPLICAS, NO_REPLICAS, with_replica("10.0.0.2")) == polls
+    assert [call.args[0] for call in kubernetes.events.warn.mock_calls] == ["StoppedWithoutReplica"] * has_volume
 
 
 def test_deployment_pod_waits_for_the_new_replica_without_patching_itself(kubernetes: FakeKubernetes) -> None:

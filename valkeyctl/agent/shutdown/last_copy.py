@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 from valkeyctl.agent.env import PRESTOP_SWITCHOVER_S, PRESTOP_WAIT_S
 from valkeyctl.agent.failover.switchover import SOURCE
 from valkeyctl.agent.ipc import IpcChannel
-from valkeyctl.agent.local_member import LocalMember
+from valkeyctl.agent.local_member import LocalMember, PodEvents
 from valkeyctl.agent.server.client import MalformedReplyError, info_fields
 from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
@@ -107,9 +107,9 @@ class LastCopyGuard:
             if not shard_pods.replica_expected or shard_pods.has_surviving_replica(state):
                 break
             if now - self._since >= shard_pods.wait_s:
-                self._log.warning(
-                    SOURCE, f"stopping without an in-sync replica: none synced within {shard_pods.wait_s:g} s"
-                )
+                # The log ends with the Pod, so only an Event can explain a shard that returns empty.
+                line = f"stopping without an in-sync replica: none synced within {shard_pods.wait_s:g} s"
+                PodEvents(self._local, SOURCE).warn("StoppedWithoutReplica", line)
                 break
             self._log.info(SOURCE, "delaying shutdown: no replica that outlives this Pod is in sync yet")
             annotated = annotated or (shard_pods is not UNKNOWN and self._annotate_pod("until a replica is in sync"))
