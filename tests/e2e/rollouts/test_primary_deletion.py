@@ -18,7 +18,8 @@ SPECS = {
 
 
 def test_primary_is_deleted_right_after_its_replica(sandbox: Sandbox, kube: Kube) -> None:
-    deployment = deploy(sandbox, SPECS)
+    # The primary waits only within its grace period. With eight Pods changing on two cores, a replica has taken 52 s.
+    deployment = deploy(sandbox, {name: spec | {"terminationGracePeriodSeconds": 180} for name, spec in SPECS.items()})
     stack, remaining = deployment.stack, set(SPECS)
 
     def delete_primary(mark: str) -> bool:
