@@ -12,18 +12,16 @@ from valkeyctl.dataplane.view import Condition
 from valkeyctl.kube.labels import config_name, connection_secret_name, secret_name
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.providers import Preflight, PrerequisiteGuard, PrimaryAssignment, SlotAssignment
-from valkeyctl.providers.certificate import IssuedCertificateArgs
+from valkeyctl.providers.downtime import Downtime
 
 from .children.context import Children, labeling
 from .children.prerequisites import (
     create_agent_resources,
-    create_certificate,
     create_jobs,
     create_network_policy,
     create_services,
     create_upgrade_backup,
 )
-from .children.workloads import create_downtime
 from .provider import access_of
 from .servers import Args, Servers
 
@@ -74,8 +72,6 @@ class ValkeyInstance(pulumi.ComponentResource):
             name,
             access.connection,
             servers.preflight_args(),
-            servers=servers.server_inputs(),
-            topology=servers.topology_inputs(),
             provider_id=access.provider_id,
             opts=inputs.preflight_options(self, opts),
         )
@@ -98,18 +94,6 @@ class ValkeyInstance(pulumi.ComponentResource):
             "serverVersion": self.server_version,
         }
 
-    def _create_certificate(self) -> list[pulumi.Resource]:
-        servers = self._servers
-        args = IssuedCertificateArgs(
-            namespace=servers.args.namespace,
-            instance=servers.instance,
-            architecture=servers.architecture,
-            tls=servers.derive(servers.tls_input),
-            timeout_s=servers.derive(lambda: servers.args.timeout_s),
-            allow_downtime=servers.args.may_stop_pods,
-        )
-        return create_certificate(self._children, servers.args.tls, args)
-
     def _create_prerequisites(
         self, certificate: Sequence[pulumi.Resource], *more: pulumi.Resource
     ) -> PrerequisiteGuard:
@@ -127,16 +111,11 @@ class ValkeyInstance(pulumi.ComponentResource):
             *create_jobs(children, servers, secrets),
         ]
         resources += [*create_upgrade_backup(children, servers, resources), *more]
-        self._downtime = create_downtime(children, servers, *resources)
+        if servers.args.may_stop_pods:
+            self._downtime = [Downtime(servers.instance, children.preflight, children.options(*resources))]
         # After the downtime has begun, because a Pod of the old template could not start with the new settings.
         settings = children.config_map(config_name(servers.instance), servers.derive(servers.files), *self._downtime)
-        return PrerequisiteGuard(
-            servers.instance,
-            connection=children.access.connection,
-            namespace=servers.args.namespace,
-            instance=servers.instance,
-            opts=children.options(*resources, settings),
-        )
+        return PrerequisiteGuard(servers.instance, children.preflight, children.options(*resources, settings))
 
     def _set_outputs(self, assignment: SlotAssignment | PrimaryAssignment) -> None:
         """Set the outputs that all topologies share, from the spec and the resource that reconciles the servers."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from typing import Any
 
 import pulumi
@@ -10,11 +11,12 @@ from pulumi import ResourceOptions
 
 from valkeyctl.kube.labels import CLUSTER, config_name, workload_name
 from valkeyctl.providers import ShardGuard, SlotAssignment
-from valkeyctl.providers.preflight import TopologyInputs
+from valkeyctl.providers.preflight import PreflightArgs
 
 from .args.cluster import ClusterArgs
 from .base import ValkeyInstance
 from .children.monitoring import create_monitoring
+from .children.prerequisites import create_certificate
 from .children.workloads import create_workloads
 from .config.render import node_timeout_ms
 from .input_types import ClusterArgsDict
@@ -63,7 +65,7 @@ class ValkeyCluster(ValkeyInstance):
         super().__init__(servers, opts)
         children = self._children
         with children.preflight.collecting_objects():
-            prerequisites = self._create_prerequisites(self._create_certificate())
+            prerequisites = self._create_prerequisites(create_certificate(children, servers.args.tls))
             shards = [one for shard in range(servers.shards) for one in self._create_shard(shard, prerequisites)]
             assignment = SlotAssignment(
                 name, children.access.connection, servers.desired_state(), children.options(children.preflight, *shards)
@@ -84,16 +86,8 @@ class ValkeyCluster(ValkeyInstance):
         """Create the workloads of a shard, and the guard that blocks their deletion while the shard holds data."""
         children, servers = self._children, self._servers
         workloads = create_workloads(children, servers, shard, prerequisites)
-        guard = ShardGuard(
-            workload_name(servers.instance, shard),
-            connection=children.access.connection,
-            namespace=servers.args.namespace,
-            instance=servers.instance,
-            shard=shard,
-            credentials=servers.credentials,
-            opts=children.options(*workloads),
-        )
-        return [*workloads, guard]
+        name, opts = workload_name(servers.instance, shard), children.options(*workloads)
+        return [*workloads, ShardGuard(name, children.preflight, opts, shard=shard)]
 
 
 class ClusterServers(Servers[ClusterArgs]):
@@ -111,9 +105,9 @@ class ClusterServers(Servers[ClusterArgs]):
             secret=self.password.name,
         )
 
-    def topology_inputs(self) -> TopologyInputs:
-        """Return the shards and their slots."""
-        return TopologyInputs(shards=self.shards, slots=self.derive(self._slots))
+    def preflight_args(self) -> PreflightArgs:
+        """Add the shards and their slots."""
+        return replace(super().preflight_args(), shards=self.shards, slots=self.derive(self._slots))
 
     def desired_state(self) -> dict[str, Any]:
         """Return the inputs of `SlotAssignment`."""

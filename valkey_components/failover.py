@@ -21,7 +21,7 @@ from valkeyctl.kube.labels import (
     system_credentials,
     system_secret_name,
 )
-from valkeyctl.providers.preflight import TopologyInputs
+from valkeyctl.providers.preflight import PreflightArgs
 
 from .args.deferred import lazy
 from .args.instance import Persistence
@@ -113,10 +113,10 @@ class FailoverServers(GroupServers[FailoverArgs]):
         """Return the Secrets of a replication group, and that of the Sentinels' clients."""
         return [*super().connection_sources(), self.sentinel_set]
 
-    def topology_inputs(self) -> TopologyInputs:
+    def preflight_args(self) -> PreflightArgs:
         """Return the inputs of a replication group, and those that describe its Sentinels."""
         return replace(
-            super().topology_inputs(),
+            super().preflight_args(),
             sentinels=self.derive(self._sentinel),
             sentinel_storage=self.derive(self._sentinel_storage),
             sentinel_start=self.derive(self._sentinel_start),

@@ -12,12 +12,12 @@ from pulumi import Alias, ResourceOptions
 from valkeyctl.kube.labels import FAILOVER, REPLICA, config_name, primary_service_name, replicas_service_name
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers import PrimaryAssignment
-from valkeyctl.providers.preflight import TopologyInputs
+from valkeyctl.providers.preflight import PreflightArgs
 
 from .args.replication import FailoverArgs, ReplicaArgs
 from .base import ValkeyInstance, component_type
 from .children.monitoring import create_monitoring
-from .children.prerequisites import create_role_services
+from .children.prerequisites import create_certificate, create_role_services
 from .children.workloads import create_workloads
 from .config.render import min_replicas_to_write
 from .input_types import ReplicaArgsDict
@@ -64,7 +64,7 @@ class ValkeyReplicationGroup(ValkeyInstance):
         super().__init__(servers, _with_type_alias(opts, servers.architecture))
         children = self._children
         with children.preflight.collecting_objects():
-            certificate = self._create_certificate()
+            certificate = create_certificate(children, servers.args.tls)
             prerequisites = self._create_prerequisites(certificate, *create_role_services(children, servers))
             self.sentinels = sentinels = self._create_sentinels([*certificate, *self._downtime])
             # The StatefulSets do not wait for each other's Pods. The dependency makes a pause stop the Sentinels first.
@@ -108,9 +108,9 @@ class GroupServers(Servers[GroupArgsT_co]):
             self.instance, replicas=self.max_replicas, config_map=config_name(self.instance), secret=self.password.name
         )
 
-    def topology_inputs(self) -> TopologyInputs:
-        """Return the architecture, and the source that the instance follows."""
-        return TopologyInputs(architecture=self.architecture, source=self.derive(self._source))
+    def preflight_args(self) -> PreflightArgs:
+        """Add the architecture, and the source that the instance follows."""
+        return replace(super().preflight_args(), architecture=self.architecture, source=self.derive(self._source))
 
     def desired_state(self) -> dict[str, Any]:
         """Return the inputs of `PrimaryAssignment`."""

@@ -14,8 +14,7 @@ from pulumi import ResourceOptions
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
 from valkeyctl.kube.labels import PASSWORD_KEY, SENTINEL, system_credentials
 from valkeyctl.providers import Preflight, SentinelMonitor
-from valkeyctl.providers.certificate import IssuedCertificateArgs
-from valkeyctl.providers.preflight import PreflightArgs, ServerInputs, TopologyInputs
+from valkeyctl.providers.preflight import PreflightArgs
 from valkeyctl.providers.sentinels import SentinelMonitorArgs
 
 from .args.access import Access
@@ -160,27 +159,13 @@ class ValkeySentinel(pulumi.ComponentResource):
         """Create the `Preflight` and the certificate, which an instance would provide, and then the other children."""
         name, args = self._pods.set_name, self._args
         added = inputs.read(lambda: args.added_metadata)
-        access, checked = labeling(access_of(self, name, args.connection), added), self._preflight_args()
+        access, options = labeling(access_of(self, name, args.connection), added), inputs.preflight_options(self, opts)
         preflight = Preflight(
-            name,
-            access.connection,
-            checked,
-            servers=ServerInputs(),
-            topology=TopologyInputs(architecture=SENTINEL),
-            provider_id=access.provider_id,
-            opts=inputs.preflight_options(self, opts),
+            name, access.connection, self._preflight_args(), provider_id=access.provider_id, opts=options
         )
         children = Children(self, inputs, access, self._identity, preflight, added)
-        issued = IssuedCertificateArgs(
-            namespace=args.namespace,
-            instance=name,
-            architecture=SENTINEL,
-            tls=checked.tls,
-            timeout_s=TIMEOUT_S,
-            allow_downtime=False,
-        )
         with preflight.collecting_objects():
-            certificate = create_certificate(children, args.tls, issued)
+            certificate = create_certificate(children, args.tls)
             self._create_children(InstanceContext(children, paused=False, timeout_s=TIMEOUT_S, after=certificate))
 
     def _preflight_args(self) -> PreflightArgs:
@@ -190,6 +175,8 @@ class ValkeySentinel(pulumi.ComponentResource):
             owner=self._identity.owner,
             namespace=args.namespace,
             instance=name,
+            architecture=SENTINEL,
+            timeout_s=TIMEOUT_S,
             pod_templates=derive(lambda: [(name, self._pods.key, self._template())]),
             start=derive(lambda: None if is_supported_release(args.server_image) else {"image": args.server_image}),
             dry_run_placement=derive(lambda: dry_run_placement(args.scheduling, self._template())),

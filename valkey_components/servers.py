@@ -26,7 +26,7 @@ from valkeyctl.kube.labels import (
 )
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 from valkeyctl.kube.records.serialization import encode
-from valkeyctl.providers.preflight import PreflightArgs, ServerInputs, TopologyInputs
+from valkeyctl.providers.preflight import PreflightArgs
 
 from .args.cluster import ClusterArgs
 from .args.instance import config_warnings, name_problems
@@ -188,12 +188,8 @@ class Servers(Generic[ArgsT_co]):
         """Return the RBAC rules with which the agent observes and repairs the instance."""
         raise NotImplementedError
 
-    def topology_inputs(self) -> TopologyInputs:
-        """Return the inputs of `Preflight` that depend on the topology."""
-        raise NotImplementedError
-
     def preflight_args(self) -> PreflightArgs:
-        """Return the inputs of `Preflight` that describe the Pods and their volumes."""
+        """Return the inputs of `Preflight` that all topologies have. A subclass adds its own."""
         args, derive = self.args, self.derive
         return PreflightArgs(
             owner=self.identity.owner,
@@ -209,12 +205,6 @@ class Servers(Generic[ArgsT_co]):
             version=derive(lambda: version_label(args.server_image)),
             tls=derive(self.tls_input),
             cluster_domain=derive(lambda: args.networking.cluster_domain),
-        )
-
-    def server_inputs(self) -> ServerInputs:
-        """Return the inputs with which `Preflight` checks and prepares the running servers."""
-        args, derive = self.args, self.derive
-        return ServerInputs(
             persistent=derive(lambda: persists_data(args)),
             settings=derive(lambda: settings_input(args)["live"]),
             users=derive(lambda: encode(self.users)),

@@ -25,12 +25,10 @@ from valkeyctl.kube.labels import (
     job_status_name,
 )
 from valkeyctl.providers import BackupDestination, UpgradeBackup
-from valkeyctl.providers.certificate import IssuedCertificate, IssuedCertificateArgs
-from valkeyctl.providers.upgrade_backup import UpgradeBackupArgs
+from valkeyctl.providers.certificate import IssuedCertificate
 
 from ..args.backup import JobSettings, Pvc
 from ..args.networking import Tls
-from ..config.versions import version_label
 from ..manifests import admission, rbac
 from ..manifests.jobs.backup import job_labels
 from ..manifests.jobs.bootstrap import source_config
@@ -79,10 +77,11 @@ def create_network_policy(children: Children, servers: Servers[Args]) -> list[pu
     return [children.network_policy(servers.instance, spec)]
 
 
-def create_certificate(children: Children, tls: Tls | None, args: IssuedCertificateArgs) -> list[pulumi.Resource]:
+def create_certificate(children: Children, tls: Tls | None) -> list[pulumi.Resource]:
     """Create a cert-manager Certificate if `tls` has an issuer, and return what the Pods must wait for."""
     if tls is None or tls.certificate.issuer_ref is None:
         return []
+    args = children.preflight.args
     name, namespace = tls.secret_of(args.instance), children.identity.namespace
     metadata: Any = children.identity.metadata(name, annotations=NO_WAIT)
     owned = {"labels": children.identity.labels(), "annotations": {OWNER_ANNOTATION: children.identity.owner}}
@@ -94,7 +93,7 @@ def create_certificate(children: Children, tls: Tls | None, args: IssuedCertific
     )
     # cert-manager would overwrite a foreign Secret, and never deletes its own. `Preflight` prevents both.
     children.preflight.add_object("v1", "Secret", name)
-    return [IssuedCertificate(name, children.access.connection, args, children.options(certificate))]
+    return [IssuedCertificate(name, children.preflight, children.options(certificate))]
 
 
 def create_agent_resources(children: Children, servers: Servers[Args]) -> list[pulumi.Resource]:
@@ -168,8 +167,8 @@ def create_jobs(
     if backup := args.backup:
         keys = {"destination", *JobSettings.model_fields} - {"resources"}
         settings = servers.derive(lambda: backup.model_dump(include=keys, by_alias=True, exclude_defaults=True))
-        connection, after = children.access.connection, children.options(*resources)
-        resources.append(BackupDestination(servers.instance, connection, args.namespace, settings, after))
+        after = children.options(*resources)
+        resources.append(BackupDestination(servers.instance, children.preflight, after, settings=settings))
     return resources
 
 
@@ -229,14 +228,5 @@ def create_upgrade_backup(
     args, derive = servers.args, servers.derive
     if args.backup is None or not args.backup.before_upgrade:
         return []
-    upgrade = UpgradeBackupArgs(
-        namespace=args.namespace,
-        instance=servers.instance,
-        image=derive(lambda: args.server_image),
-        version=derive(lambda: version_label(args.server_image)),
-        shards=servers.shards,
-        replicas=args.replicas,
-        paused=args.paused,
-        timeout_s=derive(lambda: args.timeout_s),
-    )
-    return [UpgradeBackup(servers.instance, children.access.connection, upgrade, children.options(*after))]
+    image = derive(lambda: args.server_image)
+    return [UpgradeBackup(servers.instance, children.preflight, children.options(*after), image=image)]

@@ -1,4 +1,4 @@
-"""The StatefulSets or Deployments of an instance's servers, their PVCs, and the `Downtime` that stops them."""
+"""The StatefulSets or Deployments of an instance's servers, and their PVCs."""
 
 from __future__ import annotations
 
@@ -9,38 +9,13 @@ import pulumi_kubernetes as kubernetes
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.labels import WorkloadKind, workload_name
-from valkeyctl.providers.downtime import Downtime, DowntimeArgs
 
-from ..config.render import persists_data, settings_input
 from ..manifests import workloads
 from ..manifests.metadata import NO_WAIT, selector
 from ..manifests.pod.template import pod_template
 from ..names import claim_name, headless_name
 from ..servers import Args, Servers
 from .context import Children
-
-
-def create_downtime(children: Children, servers: Servers[Args], *after: pulumi.Resource) -> list[pulumi.Resource]:
-    """Create the resource that stops all Pods if a change needs that and the spec allows it. It depends on `after`."""
-    args, derive = servers.args, servers.derive
-    if not args.may_stop_pods:
-        return []
-    topology = servers.topology_inputs()
-    downtime = DowntimeArgs(
-        owner=servers.identity.owner,
-        namespace=args.namespace,
-        instance=servers.instance,
-        architecture=servers.architecture,
-        shards=topology.shards,
-        sentinels=topology.sentinels,
-        tls=derive(servers.tls_input),
-        cluster_domain=derive(lambda: args.networking.cluster_domain),
-        credentials=servers.credentials,
-        persistent=derive(lambda: persists_data(args)),
-        settings=derive(lambda: {"appendonly": settings_input(args)["live"]["appendonly"]}),
-        timeout_s=derive(lambda: args.timeout_s),
-    )
-    return [Downtime(children.access.connection, downtime, children.options(*after))]
 
 
 def create_workloads(

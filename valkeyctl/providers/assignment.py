@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, ClassVar
 
@@ -31,7 +31,7 @@ from valkeyctl.operations.props import (
 )
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.deferred import client_of, kube, operations
-from valkeyctl.providers.downtime import has_downtime
+from valkeyctl.providers.preflight import InstanceResource, has_downtime
 from valkeyctl.providers.pulumi_compat import engine, requested_urn
 
 if TYPE_CHECKING:
@@ -385,30 +385,13 @@ class ShardGuardProvider(Provider):
         operations().scale_in.shards.require_shard_drained(instance_ref_of(props), int(props["shard"]), engine())
 
 
-class ShardGuard(dynamic.Resource, module="valkey", name="ShardGuard"):
+class ShardGuard(InstanceResource, module="valkey", name="ShardGuard"):
     """A deletion guard for one shard. It depends on the shard's workloads, so Pulumi must delete it first.
 
     Its deletion fails while the shard owns or imports slots or holds keys, or while that cannot be determined. The
     exception is a destroy of the whole instance, which `SlotAssignment` has recorded in the status ConfigMap by then.
+    The input `shard` is the shard's number.
     """
 
-    def __init__(
-        self,
-        name: str,
-        *,
-        connection: Connection,
-        namespace: pulumi.Input[str],
-        instance: pulumi.Input[str],
-        shard: int,
-        credentials: pulumi.Input[Mapping[str, pulumi.Input[str] | None] | None] = None,
-        opts: pulumi.ResourceOptions | None = None,
-    ) -> None:
-        """Declare the guard. `credentials` is `{"user", "secretName", "key"}`, or None if the servers need no AUTH."""
-        props: dict[str, Any] = {
-            **connection.props(),
-            "namespace": namespace,
-            "instance": instance,
-            "shard": shard,
-            "credentials": credentials,
-        }
-        super().__init__(ShardGuardProvider(), name, props, with_secret_outputs(opts))
+    provider_class = ShardGuardProvider
+    shared_keys = ("credentials",)

@@ -2,16 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
-from dataclasses import dataclass
-from typing import Any
-
-import pulumi
-from pulumi import dynamic
-
 from valkeyctl.operations.props import CONNECTION_KEYS, changed
-from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.deferred import operations
+from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.pulumi_compat import engine
 
 
@@ -33,26 +27,11 @@ class IssuedCertificateProvider(Provider):
         return news
 
 
-@dataclass(frozen=True, kw_only=True)
-class IssuedCertificateArgs:
-    """The certificate to wait for. The fields are as for `Preflight`, and the Certificate has the name of its Secret.
+class IssuedCertificate(InstanceResource, module="valkey", name="IssuedCertificate"):
+    """The result of a cert-manager Certificate: a Secret that is ready for use. The workloads depend on it.
 
-    Attributes:
-        timeout_s: Seconds to wait for cert-manager.
+    The Certificate has the name of its Secret, and cert-manager has `timeout_s` seconds to issue it.
     """
 
-    namespace: pulumi.Input[str]
-    instance: str
-    architecture: str
-    tls: pulumi.Input[Mapping[str, Any] | None]
-    timeout_s: pulumi.Input[float]
-    allow_downtime: bool
-
-
-class IssuedCertificate(dynamic.Resource, module="valkey", name="IssuedCertificate"):
-    """The result of a cert-manager Certificate: a Secret that is ready for use. The workloads depend on it."""
-
-    def __init__(
-        self, name: str, connection: Connection, args: IssuedCertificateArgs, opts: pulumi.ResourceOptions
-    ) -> None:
-        super().__init__(IssuedCertificateProvider(), name, connection.props() | vars(args), with_secret_outputs(opts))
+    provider_class = IssuedCertificateProvider
+    shared_keys = ("architecture", "tls", "timeout_s", "allow_downtime")

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import pulumi
-from pulumi import dynamic
-
 from valkeyctl.operations.props import instance_ref_of
-from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.deferred import operations
+from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.pulumi_compat import engine
 
 
@@ -23,19 +21,10 @@ class BackupDestinationProvider(Provider):
         return news
 
 
-class BackupDestination(dynamic.Resource, module="valkey", name="BackupDestination"):
+class BackupDestination(InstanceResource, module="valkey", name="BackupDestination"):
     """The proof that a Job can use the destination. It depends on the backup CronJob. Deleting it deletes no backup.
 
-    `settings` are the parts of the spec that decide whether a Job can. A change to them repeats the test.
+    The input `settings` has the parts of the spec that decide whether a Job can. A change to them repeats the test.
     """
 
-    def __init__(
-        self,
-        instance: str,
-        connection: Connection,
-        namespace: pulumi.Input[str],
-        settings: pulumi.Input[Props],
-        opts: pulumi.ResourceOptions,
-    ) -> None:
-        props = connection.props() | {"namespace": namespace, "instance": instance, "settings": settings}
-        super().__init__(BackupDestinationProvider(), instance, props, with_secret_outputs(opts))
+    provider_class = BackupDestinationProvider

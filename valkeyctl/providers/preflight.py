@@ -7,7 +7,7 @@ import json
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 import pulumi
 from pulumi import dynamic
@@ -17,7 +17,6 @@ from valkeyctl.kube.pods.mutations import with_mutations
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, urns, with_secret_outputs
 from valkeyctl.providers.deferred import operations
-from valkeyctl.providers.downtime import has_downtime
 from valkeyctl.providers.pulumi_compat import OutputState, engine, output_of, requested_urn, state_of
 
 if TYPE_CHECKING:
@@ -25,6 +24,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+#: Whether `Preflight` has planned a downtime in this run, by the instance's owner annotation. The resources that would
+#: preview a rolling update then skip that: none takes place, and they could not connect to the old Pods.
+has_downtime: dict[str, bool] = {}
 _UPDATE_KEYS = (
     "owner",
     "former_owners",
@@ -122,6 +124,9 @@ def _change(olds: Props, news: Props) -> Change:
 class PreflightArgs:
     """The location, Pods and volumes of an instance, or of a standalone set of Sentinels.
 
+    The fields from `persistent` on are the desired state of the servers, and their defaults stand for none. Only some
+    topologies have those from `architecture` on. See also `AssignmentInputs`.
+
     Attributes:
         pod_templates: The fields of a `PodTemplate` for each kind of Pod, which the API server validates in a dry
             run.
@@ -132,11 +137,25 @@ class PreflightArgs:
             tests the image and all settings.
         dry_run_placement: Scheduling fields of the Pod of that temporary server. A change causes no dry run.
         tls: The encoded `TlsInputs`, or None without TLS.
+        persistent: Whether the servers keep their data on the volumes when they stop.
+        settings: The live settings. A change is tested on a running server of the same minor version as `version`,
+            if one responds, before it is written.
+        users: The encoded `UserSpec` records. Changed rules are tested like `settings`.
+        connection_secrets: The encoded `ConnectionSecretSpec` records.
+        replicas: Number of replicas per primary.
+        client_secret: `{"secretName", "key"}` of the applications' password.
+        architecture: "replica" or "failover". None or "cluster" means a cluster. "sentinel" means a standalone set
+            of Sentinels, which skips the checks and steps for servers.
+        source: The `source` input of `PrimaryAssignment`.
+        sentinels: The `sentinel` input of `PrimaryAssignment`. Sentinels are deregistered before a scale-in.
+        sentinel_storage: Like `storage`, for the instance's own Sentinels. False if they have no PVCs.
+        sentinel_start: `{"image", "placement"}` of a temporary server that tests the image of the instance's own
+            Sentinels. None if they run the servers' image or an official one.
     """
 
     owner: pulumi.Input[str]
     namespace: pulumi.Input[str]
-    instance: pulumi.Input[str]
+    instance: str
     pod_templates: pulumi.Input[Sequence[tuple[str, str, Mapping[str, Any]]]]
     job_templates: pulumi.Input[Sequence[tuple[str, str, Mapping[str, Any]]]] = ()
     storage: pulumi.Input[Mapping[str, Any] | None]
@@ -145,22 +164,6 @@ class PreflightArgs:
     version: pulumi.Input[str | None]
     tls: pulumi.Input[Mapping[str, Any] | None]
     cluster_domain: pulumi.Input[str | None]
-
-
-@dataclass(frozen=True, kw_only=True)
-class ServerInputs:
-    """The desired state of the servers; the defaults stand for none. See also `AssignmentInputs`.
-
-    Attributes:
-        persistent: Whether the servers keep their data on the volumes when they stop.
-        settings: The live settings. A change is tested on a running server of the same minor version as `version`,
-            if one responds, before it is written.
-        users: The encoded `UserSpec` records. Changed rules are tested like `settings`.
-        connection_secrets: The encoded `ConnectionSecretSpec` records.
-        replicas: Number of replicas per primary.
-        client_secret: `{"secretName", "key"}` of the applications' password.
-    """
-
     persistent: pulumi.Input[bool] = False
     settings: pulumi.Input[Mapping[str, str] | None] = None
     users: pulumi.Input[Sequence[Mapping[str, Any]] | None] = None
@@ -177,22 +180,6 @@ class ServerInputs:
     has_bootstrap: bool = False
     may_add_replica: pulumi.Input[bool] = False
     timeout_s: pulumi.Input[float] | None = None
-
-
-@dataclass(frozen=True, kw_only=True)
-class TopologyInputs:
-    """The inputs that only some topologies have.
-
-    Attributes:
-        architecture: "replica" or "failover". None or "cluster" means a cluster. "sentinel" means a standalone set
-            of Sentinels, which skips the checks and steps for servers.
-        source: The `source` input of `PrimaryAssignment`.
-        sentinels: The `sentinel` input of `PrimaryAssignment`. Sentinels are deregistered before a scale-in.
-        sentinel_storage: Like `storage`, for the instance's own Sentinels. False if they have no PVCs.
-        sentinel_start: `{"image", "placement"}` of a temporary server that tests the image of the instance's own
-            Sentinels. None if they run the servers' image or an official one.
-    """
-
     architecture: str | None = None
     shards: pulumi.Input[int] | None = None
     slots: pulumi.Input[Mapping[str, str] | None] = None
@@ -241,8 +228,6 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
         connection: Connection,
         args: PreflightArgs,
         *,
-        servers: ServerInputs,
-        topology: TopologyInputs,
         provider_id: pulumi.Input[str] | None,
         opts: pulumi.ResourceOptions,
     ) -> None:
@@ -250,14 +235,13 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
 
         `provider_id` is the ID of the program's Kubernetes provider, if `connection` is derived from it.
         """
+        self.connection, self.args = connection, args
         self._objects: list[Mapping[str, pulumi.Input[str]]] = []
         # Not an Output, because one unknown name would make the whole list unknown.
         self._all_objects = asyncio.Future[object]()
         props: dict[str, Any] = {
             **connection.props(),
             **vars(args),
-            **vars(servers),
-            **vars(topology),
             "objects": self._all_objects,
             # As JSON, because Pulumi passes integers as floats. Not compared in `diff`, because only `check` uses it.
             "pod_templates": _as_json(args.pod_templates),
@@ -297,3 +281,20 @@ class Preflight(dynamic.Resource, module="valkey", name="Preflight"):
     def restricts_endpoints(self) -> pulumi.Output[bool]:
         """Return `restricted_endpoints`, for use in the inputs of an object."""
         return _detached(self.restricted_endpoints).apply(bool)
+
+
+class InstanceResource(dynamic.Resource):
+    """A dynamic resource with the connection, `namespace`, `instance` and `shared_keys` of the instance's `Preflight`.
+
+    It shares the values, and does not depend on `Preflight` through them.
+    """
+
+    provider_class: ClassVar[type[Provider]]
+    #: Further fields of `PreflightArgs` that are inputs of the resource.
+    shared_keys: ClassVar[Sequence[str]] = ()
+
+    def __init__(self, name: str, preflight: Preflight, opts: pulumi.ResourceOptions, **inputs: object) -> None:
+        """Declare the resource. `inputs` are those that only it has, which its class describes."""
+        shared = {key: getattr(preflight.args, key) for key in ("namespace", "instance", *self.shared_keys)}
+        props = preflight.connection.props() | shared | inputs
+        super().__init__(self.provider_class(), name, props, with_secret_outputs(opts))

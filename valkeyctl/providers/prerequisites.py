@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import pulumi
-from pulumi import dynamic
-
 from valkeyctl.operations.props import CONNECTION_KEYS, instance_ref_of
-from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.deferred import operations
+from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.pulumi_compat import engine
 
 
@@ -22,7 +20,7 @@ class PrerequisiteGuardProvider(Provider):
         operations().teardown.wait_for_pods_to_stop(instance_ref_of(props), engine())
 
 
-class PrerequisiteGuard(dynamic.Resource, module="valkey", name="PrerequisiteGuard"):
+class PrerequisiteGuard(InstanceResource, module="valkey", name="PrerequisiteGuard"):
     """A deletion guard for the ConfigMaps, Secrets, Services, NetworkPolicy and RBAC objects of an instance.
 
     The guard depends on those objects, and the workloads depend on the guard. That has two effects:
@@ -33,15 +31,4 @@ class PrerequisiteGuard(dynamic.Resource, module="valkey", name="PrerequisiteGua
       dependencies would make every workload list the objects of all shards.
     """
 
-    def __init__(
-        self,
-        name: str,
-        *,
-        connection: Connection,
-        namespace: pulumi.Input[str],
-        instance: pulumi.Input[str],
-        opts: pulumi.ResourceOptions | None = None,
-    ) -> None:
-        """Declare the guard. `opts.depends_on` lists the objects that it guards."""
-        props = {**connection.props(), "namespace": namespace, "instance": instance}
-        super().__init__(PrerequisiteGuardProvider(), name, props, with_secret_outputs(opts))
+    provider_class = PrerequisiteGuardProvider

@@ -11,7 +11,7 @@ from pulumi import dynamic
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, is_unknown
 from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
 from valkeyctl.providers.deferred import operations
-from valkeyctl.providers.downtime import has_downtime
+from valkeyctl.providers.preflight import has_downtime
 from valkeyctl.providers.pulumi_compat import engine
 
 

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
-import pulumi
 from pulumi import dynamic
 
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.operations.props import CONNECTION_KEYS, changed, instance_ref_of, is_unknown
-from valkeyctl.providers.base import Connection, Props, Provider, with_secret_outputs
+from valkeyctl.providers.base import Props, Provider
 from valkeyctl.providers.deferred import client_of, operations
+from valkeyctl.providers.preflight import InstanceResource
 from valkeyctl.providers.pulumi_compat import engine
 
 if TYPE_CHECKING:
@@ -35,7 +34,7 @@ class UpgradeBackupProvider(Provider):
             operations().backup.upgrade.require_backup_possible(
                 instance_ref_of(news),
                 upgrade,
-                shards=int(news["shards"]),
+                shards=int(news.get("shards") or 1),
                 replicas=int(news["replicas"]),
                 paused=bool(news.get("paused")),
             )
@@ -68,37 +67,15 @@ def _planned_upgrade(props: Props) -> PendingUpgrade | None:
     return None
 
 
-@dataclass(frozen=True, kw_only=True)
-class UpgradeBackupArgs:
-    """The instance to back up, and its desired version.
-
-    Attributes:
-        image: The desired server image.
-        version: The version in its tag, or None. Every change of such an image counts as a change of version.
-        shards: The desired number of shards.
-        replicas: The desired number of replicas per shard.
-        paused: Whether the instance is to be paused.
-        timeout_s: Seconds for which the backup may make no progress.
-    """
-
-    namespace: pulumi.Input[str]
-    instance: str
-    image: pulumi.Input[str]
-    version: pulumi.Input[str | None]
-    shards: int
-    replicas: int
-    paused: pulumi.Input[bool]
-    timeout_s: pulumi.Input[float]
-
-
-class UpgradeBackup(dynamic.Resource, module="valkey", name="UpgradeBackup"):
+class UpgradeBackup(InstanceResource, module="valkey", name="UpgradeBackup"):
     """The backup before a change of version. It depends on the backup CronJob, and the workloads depend on it.
 
     The backup thus uses the settings of the same update, and no Pod can start with the new image before it is complete.
     Deleting the resource deletes no backup.
+
+    The input `image` is the desired server image. If its tag has no `version`, every change of it counts as a change of
+    version. The backup may make no progress for `timeout_s` seconds.
     """
 
-    def __init__(
-        self, name: str, connection: Connection, args: UpgradeBackupArgs, opts: pulumi.ResourceOptions
-    ) -> None:
-        super().__init__(UpgradeBackupProvider(), name, connection.props() | vars(args), with_secret_outputs(opts))
+    provider_class = UpgradeBackupProvider
+    shared_keys = ("version", "shards", "replicas", "paused", "timeout_s")

@@ -20,8 +20,8 @@ from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig, r
 from valkeyctl.kube.records.status import InstanceStatus, write_status
 from valkeyctl.operations import downtime
 from valkeyctl.operations.output.progress import UpdateFailedError
-from valkeyctl.providers.downtime import DowntimeProvider, has_downtime
-from valkeyctl.providers.preflight import PreflightProvider
+from valkeyctl.providers.downtime import DowntimeProvider
+from valkeyctl.providers.preflight import PreflightProvider, has_downtime
 
 Object = dict[str, Any]
 STATE = cluster_state(OWNER, Spec("sessions", 1, 0, planned_layout(1), formed=True, persistent=True), release="0.2.0")

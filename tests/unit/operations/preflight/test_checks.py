@@ -19,7 +19,7 @@ from valkeyctl.operations.preflight.checks import (
     check_kubernetes_version,
 )
 from valkeyctl.operations.props import UNKNOWN
-from valkeyctl.providers.preflight import PreflightArgs, PreflightProvider, ServerInputs, TopologyInputs
+from valkeyctl.providers.preflight import PreflightArgs, PreflightProvider
 
 
 def serve_version(fake: FakeApi, version: dict[str, Any]) -> None:
@@ -70,7 +70,7 @@ def test_instance_can_be_deleted_after_the_crd_was_removed(api: Api) -> None:
 
 def test_every_argument_has_a_field() -> None:
     """`decode` ignores a property that has none."""
-    arguments = {one.name for record in (PreflightArgs, ServerInputs, TopologyInputs) for one in fields(record)}
+    arguments = {one.name for one in fields(PreflightArgs)}
     assert arguments - {one.name for one in fields(PreflightInputs)} == {"sentinel_start"}
 
 
