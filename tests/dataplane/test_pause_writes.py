@@ -11,11 +11,11 @@ import valkey
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.servers import Fleet, eventually
-from valkeyctl.dataplane.cluster.pause import disk_problems, pause_writes, plan_pause, set_config
-from valkeyctl.dataplane.cluster.plan import ClusterPlan
-from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.cluster.observe import observe
+from valkeyctl.dataplane.cluster.pause import disk_problems, pause_writes, set_config
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.view import Role, View
+from valkeyctl.operations.pause import SyncState
 
 AOF = {"appendonly": "yes", "appendfsync": "everysec"}
 SHUTDOWN_DIRECTIVES = {"cluster-replica-no-failover": "yes", "shutdown-on-sigterm": "default"}
@@ -51,10 +51,11 @@ def quiesce(fleet: Fleet, primaries: Collection[Member]) -> View:
     endpoints = {member: fleet.directory()[member] for member in primaries}
     assert pause_writes(fleet.dialer, endpoints, for_s=60) == {}
 
-    def planner(spec: Spec, view: View) -> ClusterPlan:
-        return plan_pause(spec, view, members=spec.members, exactly=True)
+    def observed() -> SyncState:
+        return SyncState.of_cluster(fleet.spec, observe(fleet.spec, fleet.directory(), fleet.dialer))
 
-    return reconcile_cluster(fleet.spec, fleet.directory, fleet.dialer, deadline_s=20, planner=planner)
+    eventually(lambda: not observed().pending(fleet.spec.members, exactly=True))
+    return observe(fleet.spec, fleet.directory(), fleet.dialer)
 
 
 def terminate(fleet: Fleet) -> None:

@@ -15,28 +15,24 @@ from typing import ClassVar
 from valkeyctl.dataplane.cluster.pause import (
     aof_problems,
     disk_problems,
-    in_sync_with_primary,
     pause_writes,
-    plan_pause,
-    serving_primaries,
     set_config,
-    shards_without_primary,
     unpause_writes,
 )
-from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster
+from valkeyctl.dataplane.cluster.replicas import in_sync, lag_bytes, owner_of
+from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
+from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.connection.client import Dialer
-from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError, ReconcileInterruptedError, ValkeyctlError
+from valkeyctl.dataplane.errors import BlockedError, ReconcileInterruptedError, ValkeyctlError
 from valkeyctl.dataplane.info import DiskProblem
-from valkeyctl.dataplane.model import Endpoint, Member
+from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.operation import Operation
-from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
-from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.election import decide_primary
 from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.observe import observe as observe_group
 from valkeyctl.dataplane.replication.state import ReplicationState
-from valkeyctl.dataplane.replication.steps import Action
-from valkeyctl.dataplane.view import Role, View
+from valkeyctl.dataplane.view import Role, View, join_truncated
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import SERVER_CONTAINER
@@ -51,7 +47,6 @@ from valkeyctl.operations.pods.repair import restore_selector_labels
 from valkeyctl.operations.primary.mode import current_strategy
 from valkeyctl.operations.primary.switchover import SwitchoverStrategy, spec_with_fresh_primary
 from valkeyctl.operations.props import InstanceRef
-from valkeyctl.operations.rollout.model import serving_primary
 from valkeyctl.operations.session import hold_update_lease, kube_client, read_published_state
 
 
@@ -87,6 +82,7 @@ _API_RETRY_S = 20.0
 """Seconds for which requests are retried while the API server is unavailable."""
 _SHUTDOWN_DIRECTIVES = ("cluster-replica-no-failover", "shutdown-on-sigterm")
 """Directives applied before the Pods stop, so that no shutdown causes a failover. See `paused_directives`."""
+_SYNC_POLL_S = 0.1
 _PREPARING = "preparing to pause: "
 _CANNOT_PAUSE = "cannot pause without risking data loss"
 
@@ -143,11 +139,11 @@ def pause(desired: PreflightInputs, engine: Engine) -> None:
         for step in restore_selector_labels(live.api, read_pod_states(live.discovery, sorted(instance.members))):
             engine.info(step.message)
         published = read_published_state(live.api, desired)
-        in_sync = _await_in_sync(instance, engine, persistent=bool(published and published.persistent))
+        synced = _await_in_sync(instance, engine, persistent=bool(published and published.persistent))
         lease = stack.enter_context(hold_update_lease(live.api, desired, engine))
         _publish_paused(live.api, desired, paused=True)
         try:
-            _quiesce(instance, in_sync, desired.settings, PulumiOperation(engine, lease, _PREPARING))
+            _quiesce(instance, synced, desired.settings, PulumiOperation(engine, lease, _PREPARING))
         except ValkeyctlError as error:
             # The agents revert the directives, because they differ from the ConfigMap.
             with suppress(ValkeyctlError):  # A failed cleanup must not hide the original error.
@@ -182,30 +178,39 @@ def _await_in_sync(instance: _ClusterPause | _GroupPause, engine: Engine, *, per
     This runs without the Lease, because the agents may need it for repairs. Raises BlockedError if a shard has running
     servers but no reachable primary, because their data may not be on any volume. `persistent` is as in `DesiredState`.
     """
-    try:
-        instance.wait_for_sync(
-            instance.members,
-            exactly=False,
-            timeout_s=SYNC_TIMEOUT_S,
-            operation=PulumiOperation(engine, prefix=_PREPARING),
+    operation = PulumiOperation(engine, prefix=_PREPARING)
+    observed = _observe_until_synced(instance, instance.members, SYNC_TIMEOUT_S, operation, exactly=False)
+    if not (pending := observed.pending(instance.members)):
+        return instance.members
+    shards = observed.without_primary
+    pods = read_pod_states(instance.live.discovery, sorted(m for m in instance.members if m.shard in shards))
+    safe = _safe_to_stop(instance.live, observed.view) if persistent else ()
+    if running := [pod.pod for pod in pods if pod.missing_labels or (pod.server_running and pod.member not in safe)]:
+        raise BlockedError(
+            _CANNOT_PAUSE,
+            where=instance.live.spec.instance,
+            cause=f"no primary is reachable for the running Pods {', '.join(running)}, so their data may not be "
+            "on disk",
+            remedy="Check `valkeyctl status`. Revert the change, and run `pulumi up` until the instance is Ready.",
         )
-    except DeadlineExceededError as error:
-        observed = instance.observe()
-        shards = observed.without_primary
-        pods = read_pod_states(instance.live.discovery, sorted(m for m in instance.members if m.shard in shards))
-        safe = _safe_to_stop(instance.live, observed.view) if persistent else ()
-        running = [pod.pod for pod in pods if pod.missing_labels or (pod.server_running and pod.member not in safe)]
-        if running:
-            raise BlockedError(
-                _CANNOT_PAUSE,
-                where=instance.live.spec.instance,
-                cause=f"no primary is reachable for the running Pods {', '.join(running)}, so their data may not be "
-                "on disk",
-                remedy="Check `valkeyctl status`. Revert the change, and run `pulumi up` until the instance is Ready.",
-            ) from error
-        engine.warn(f"pausing although some members are not in sync: {error.pending}")
-        return instance.members & observed.in_sync
-    return instance.members
+    engine.warn(f"pausing although some members are not in sync: {join_truncated(pending)}")
+    return instance.members.intersection(observed.lag)
+
+
+def _observe_until_synced(
+    instance: _ClusterPause | _GroupPause,
+    members: frozenset[Member],
+    timeout_s: float,
+    operation: Operation,
+    *,
+    exactly: bool,
+) -> SyncState:
+    """Return the first observation in which nothing is `pending` for `members`, or the last one before the timeout."""
+    observed = None
+    for _ in Poll("the replicas to catch up", timeout_s, _SYNC_POLL_S, operation):
+        if not (observed := instance.observe()).pending(members, exactly=exactly):
+            break
+    return observed or instance.observe()
 
 
 def _safe_to_stop(live: LiveInstance | LiveGroup, view: View | ReplicationView) -> set[Member | None]:
@@ -273,21 +278,20 @@ def _pause_primaries(
     observed = instance.observe()
     paused: dict[Member, Endpoint] = {}
     for _ in range(_WRITE_PAUSE_ATTEMPTS):
-        paused |= {member: observed.view.nodes[member].endpoint for member in observed.primaries}
+        paused |= {member: observed.view.nodes[member].endpoint for member in observed.primaries.values()}
         operation.check_interrupted()
         _refuse_on_problems(pause_writes(instance.live.dialer, paused, for_s=WRITE_PAUSE_S))
-        try:
-            observed = instance.wait_for_sync(members, exactly=True, timeout_s=CATCH_UP_TIMEOUT_S, operation=operation)
-        except DeadlineExceededError as error:
+        observed = _observe_until_synced(instance, members, CATCH_UP_TIMEOUT_S, operation, exactly=True)
+        if pending := observed.pending(members, exactly=True):
             raise BlockedError(
                 f"cannot pause: the replicas did not catch up within {CATCH_UP_TIMEOUT_S:.0f} s of CLIENT PAUSE",
                 where=instance.live.spec.instance,
-                cause=error.pending,
+                cause=join_truncated(pending),
                 remedy="Check `valkeyctl status`, and run `pulumi up` again.",
-            ) from error
-        if paused.keys() >= set(observed.primaries):
+            )
+        if paused.keys() >= set(observed.primaries.values()):
             break
-    unpaused = set(observed.primaries) - paused.keys()
+    unpaused = set(observed.primaries.values()) - paused.keys()
     _refuse_on_problems(dict.fromkeys(unpaused, "it became primary after CLIENT PAUSE; the primaries keep changing"))
     return paused
 
@@ -317,19 +321,59 @@ def _connect(desired: PreflightInputs, stack: ExitStack) -> _ClusterPause | _Gro
 
 
 @dataclass(frozen=True)
-class _Observed:
+class SyncState:
     """One observation of an instance that is about to be paused.
 
     Attributes:
-        primaries: The reachable primaries.
-        in_sync: The primaries and their in-sync replicas, allowing for the lag of ongoing writes.
-        without_primary: The shards that may hold data and do not have exactly one reachable primary.
+        primaries: The reachable primary of each shard that has exactly one, by shard.
+        without_primary: The other shards, except those that are known to have no slots.
+        lag: The lag in bytes of the primaries and their in-sync replicas, which allows for ongoing writes.
     """
 
     view: View | ReplicationView
-    primaries: Collection[Member]
-    in_sync: frozenset[Member]
+    primaries: Mapping[int, Member]
     without_primary: Collection[int]
+    lag: Mapping[Member, int]
+
+    @classmethod
+    def of_cluster(cls, spec: Spec, view: View) -> SyncState:
+        """Return the state of a cluster, in which a shard's primary is its only reachable slot owner. Pure."""
+        state = ClusterState(spec, view)
+        shards = decide_shards(state)
+        owners = {shard.index: owner for shard in shards if (owner := owner_of(state, shard))}
+        silent = [shard.index for shard in shards if shard.index not in owners and not owns_nothing(state, shard)]
+        lag = {
+            member: lag_bytes(node, owner)
+            for member, node in view.nodes.items()
+            if (owner := owners.get(member.shard)) and (node is owner or in_sync(node, owner))
+        }
+        return cls(view, {shard: owner.member for shard, owner in owners.items()}, silent, lag)
+
+    @classmethod
+    def of_group(cls, spec: ReplicationSpec, view: ReplicationView) -> SyncState:
+        """Return the state of a replication group. Pure."""
+        state = ReplicationState(spec, view)
+        if (primary := decide_primary(state).primary) is None:
+            return cls(view, {}, (0,), {})
+        copies = (node for node in state.nodes.values() if node is primary or state.in_sync(node, primary))
+        lag = {node.member: abs(primary.history.offset - node.history.offset) for node in copies}
+        return cls(view, {0: primary.member}, (), lag)
+
+    def pending(self, members: Collection[Member], *, exactly: bool = False) -> list[str]:
+        """Return what to wait for before `members` may stop. Their PVCs must be equal, because any may be needed.
+
+        `exactly` requires equal replication offsets, which happens only while writes are paused. Ignores shards without
+        slots, and shards with no member in `members`, which have already stopped.
+        """
+        caught_up = {member for member, lag in self.lag.items() if not (exactly and lag)}
+        silent = {member.shard for member in members} & set(self.without_primary)
+        waits = [Wait(Member(shard, 0), f"shard {shard} has exactly one reachable primary") for shard in sorted(silent)]
+        waits += [
+            Wait(member, f"it has caught up with its primary {self.primaries[member.shard]}")
+            for member in sorted(set(members) - caught_up)
+            if member.shard in self.primaries
+        ]
+        return [wait.describe() for wait in waits]
 
 
 @dataclass(frozen=True)
@@ -340,25 +384,9 @@ class _ClusterPause:
     live: LiveInstance
     members: frozenset[Member]
 
-    def observe(self, view: View | None = None) -> _Observed:
-        """Query every member once, unless `view` has the result."""
-        spec, view = self.live.spec, self.live.observe() if view is None else view
-        in_sync = in_sync_with_primary(spec, view)
-        return _Observed(view, serving_primaries(spec, view), in_sync, shards_without_primary(spec, view))
-
-    def wait_for_sync(
-        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, operation: Operation
-    ) -> _Observed:
-        """Wait until `members` are in sync, with equal offsets if `exactly` is set. Raises DeadlineExceededError."""
-        view = reconcile_cluster(
-            self.live.spec,
-            self.live.discovery,
-            self.live.dialer,
-            deadline_s=timeout_s,
-            operation=operation,
-            planner=lambda spec, view: plan_pause(spec, view, members=members, exactly=exactly),
-        )
-        return self.observe(view)
+    def observe(self) -> SyncState:
+        """Query every member once."""
+        return SyncState.of_cluster(self.live.spec, self.live.observe())
 
 
 @dataclass(frozen=True)
@@ -373,51 +401,6 @@ class _GroupPause:
     members: frozenset[Member]
     mode: SwitchoverStrategy
 
-    def observe(self, view: ReplicationView | None = None) -> _Observed:
-        view = self.live.observe().view if view is None else view
-        spec = self.mode.with_primary(self.live.spec)
-        primaries = () if (primary := serving_primary(spec, view)) is None else (primary,)
-        return _Observed(view, primaries, group_in_sync(spec, view), () if primaries else (0,))
-
-    def wait_for_sync(
-        self, members: frozenset[Member], *, exactly: bool, timeout_s: float, operation: Operation
-    ) -> _Observed:
-        view = reconcile_replication(
-            self.live.spec,
-            self.live.discovery,
-            self.live.dialer,
-            deadline_s=timeout_s,
-            operation=operation,
-            planner=lambda spec, view: plan_group_pause(
-                spec_with_fresh_primary(view, self.mode, spec), view, members=members, exactly=exactly
-            ),
-        )
-        return self.observe(view)
-
-
-def plan_group_pause(
-    spec: ReplicationSpec, view: ReplicationView, *, members: Collection[Member], exactly: bool = False
-) -> Plan[Action]:
-    """Return Done if the primary is reachable and all other `members` are in sync with it; otherwise the waits. Pure.
-
-    `exactly` requires equal replication offsets, which happens only while writes are paused. An empty `members` is
-    always Done.
-    """
-    if not members:
-        return Done()
-    primary = serving_primary(spec, view)
-    if primary is None:
-        return Steps((), (Wait(Member(0, 0), "exactly one primary is reachable"),))
-    offset = view.nodes[primary].history.offset
-    caught_up = {m for m in group_in_sync(spec, view) if not exactly or view.nodes[m].history.offset == offset}
-    waits = tuple(Wait(m, f"it has caught up with its primary {primary}") for m in sorted(set(members) - caught_up))
-    return Steps((), waits) if waits else Done()
-
-
-def group_in_sync(spec: ReplicationSpec, view: ReplicationView) -> frozenset[Member]:
-    """Return the primary and the replicas that are in sync with it, allowing for the lag of ongoing writes. Pure."""
-    state = ReplicationState(spec, view)
-    primary = decide_primary(state).primary
-    if primary is None:
-        return frozenset()
-    return frozenset(m for m, node in state.nodes.items() if node is primary or state.in_sync(node, primary))
+    def observe(self) -> SyncState:
+        view = observe_group(self.live.spec, self.live.discovery(), self.live.dialer)
+        return SyncState.of_group(spec_with_fresh_primary(view, self.mode, self.live.spec), view)

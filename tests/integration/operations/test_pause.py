@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import time
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -143,14 +144,14 @@ def test_pause_stops_writes_on_briefly_unresponsive_primary(
 ) -> None:
     """A primary that misses one observation must not be treated as a replica."""
     env, outs = formed
-    late, real_primaries = Member(2, int(outs["primaries"]["s2"][-1])), pause.serving_primaries
-    timeouts = iter((late,))
+    late, real_state = Member(2, int(outs["primaries"]["s2"][-1])), pause.SyncState.of_cluster
+    timeouts = iter((late, late))  # The second observation decides which servers get CLIENT PAUSE.
 
-    def omit_once(*of: Any) -> tuple[Member, ...]:
-        missing = next(timeouts, None)
-        return tuple(member for member in real_primaries(*of) if member != missing)
+    def omit_at_first(*of: Any) -> pause.SyncState:
+        state, missing = real_state(*of), next(timeouts, None)
+        return replace(state, primaries={shard: one for shard, one in state.primaries.items() if one != missing})
 
-    monkeypatch.setattr(pause, "serving_primaries", omit_once)
+    monkeypatch.setattr(pause.SyncState, "of_cluster", omit_at_first)
     assert run_preflight(env, paused=True)
     assert not takes_writes(env, late)
 

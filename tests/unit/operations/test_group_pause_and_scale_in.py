@@ -8,7 +8,7 @@ from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, chan
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.steps import Switchover
-from valkeyctl.operations.pause import group_in_sync, plan_group_pause
+from valkeyctl.operations.pause import SyncState
 from valkeyctl.operations.rollout.model import serving_primary
 from valkeyctl.operations.scale_in.replicas import plan_group_scale_in
 
@@ -27,31 +27,31 @@ def waits(result: object) -> list[str]:
 
 def test_replication_lag_blocks_pause_only_in_exact_mode() -> None:
     view = behind(formed().view(), 10)
-    assert plan_group_pause(SPEC, view, members=SPEC.members) == Done()
-    assert waits(plan_group_pause(SPEC, view, members=SPEC.members, exactly=True)) == [
+    assert SyncState.of_group(SPEC, view).pending(SPEC.members) == []
+    assert SyncState.of_group(SPEC, view).pending(SPEC.members, exactly=True) == [
         "s0-1: wait until it has caught up with its primary s0-0"
     ]
 
 
 def test_pause_ignores_members_that_are_not_being_stopped() -> None:
     view = gone(formed().view(), C)
-    assert plan_group_pause(SPEC, view, members={A, B}) == Done()
-    assert group_in_sync(SPEC, view) == {A, B}
+    assert SyncState.of_group(SPEC, view).pending({A, B}) == []
+    assert SyncState.of_group(SPEC, view).lag.keys() == {A, B}
 
 
 def test_pause_and_scale_in_wait_for_primary() -> None:
     view = gone(formed().view(), A, for_s=1.0)
-    assert waits(plan_group_pause(SPEC, view, members=SPEC.members)) == [
-        "s0-0: wait until exactly one primary is reachable"
+    assert SyncState.of_group(SPEC, view).pending(SPEC.members) == [
+        "s0-0: wait until shard 0 has exactly one reachable primary"
     ]
     assert "it may be a departing member" in waits(plan_group_scale_in(SPEC, view, keep=1))[0]
     assert serving_primary(SPEC, view) is None
-    assert group_in_sync(SPEC, view) == frozenset()
+    assert SyncState.of_group(SPEC, view).lag.keys() == frozenset()
 
 
 def test_pause_with_no_members_is_done() -> None:
     view = ReplicationView("orders", {})
-    assert plan_group_pause(SPEC, view, members=()) == plan_group_pause(SPEC, view, members=(), exactly=True) == Done()
+    assert SyncState.of_group(SPEC, view).pending(()) == SyncState.of_group(SPEC, view).pending((), exactly=True) == []
 
 
 def test_scale_in_that_keeps_primary_does_not_wait() -> None:

@@ -1,22 +1,15 @@
-"""Pausing writes with `CLIENT PAUSE`, and the planners that wait until all nodes may stop."""
+"""Pausing writes with `CLIENT PAUSE`, and the checks of the disks before all servers stop."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Mapping
 from typing import TypeVar
 
-from valkeyctl.dataplane.cluster.plan import ClusterPlan
-from valkeyctl.dataplane.cluster.replicas import in_sync, lag_bytes, owner_of
-from valkeyctl.dataplane.cluster.shards import decide_shards, owns_nothing
-from valkeyctl.dataplane.cluster.state import ClusterState
-from valkeyctl.dataplane.cluster.steps import Action
 from valkeyctl.dataplane.connection.client import Client, Command, Dialer, raise_errors
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.errors import ReplyTimeoutError, ValkeyctlError
 from valkeyctl.dataplane.info import aof_problem, parse_info, persistence_problem
-from valkeyctl.dataplane.model import Endpoint, Member, Spec
-from valkeyctl.dataplane.reconcile.plan import Done, PlanBuilder, Steps
-from valkeyctl.dataplane.view import NodeView, View
+from valkeyctl.dataplane.model import Endpoint, Member
 
 Endpoints = Mapping[Member, Endpoint]
 ResultT = TypeVar("ResultT")
@@ -87,56 +80,3 @@ def _each_with_retry(
             }
             results |= pool.each(timed_out, query)
         return results
-
-
-def plan_pause(spec: Spec, view: View, *, members: Collection[Member], exactly: bool = False) -> ClusterPlan:
-    """Return the conditions to wait for before `members` may stop. Pure.
-
-    Each shard's primary must respond, and its replicas among `members` must be in sync. With `exactly`, the offsets
-    must be equal, which requires paused writes. Ignores shards without slots, and shards with no member in `members`,
-    which have already stopped.
-
-    Any member's PVC may be the one that is needed on resume, so all members of a shard must have the same data.
-    """
-    owners, silent, builder = _owners(spec, view), shards_without_primary(spec, view), PlanBuilder[Action]()
-    for member in sorted(members):
-        owner = owners.get(member.shard)
-        if member.shard in silent:
-            builder.wait(Member(member.shard, 0), f"shard {member.shard} has exactly one reachable primary")
-        elif owner and member != owner.member and not _is_caught_up(view.nodes.get(member), owner, exactly=exactly):
-            builder.wait(member, f"it has caught up with its primary {owner.member}")
-    waits = tuple(dict.fromkeys(builder.waits))
-    return Steps((), waits) if waits else Done()
-
-
-def serving_primaries(spec: Spec, view: View) -> tuple[Member, ...]:
-    """Return the reachable primary of each shard that has exactly one slot owner."""
-    return tuple(sorted(owner.member for owner in _owners(spec, view).values()))
-
-
-def shards_without_primary(spec: Spec, view: View) -> frozenset[int]:
-    """Return the shards that own or may own slots and do not have exactly one reachable slot owner."""
-    state = ClusterState(spec, view)
-    return frozenset(s.index for s in decide_shards(state) if owner_of(state, s) is None and not owns_nothing(state, s))
-
-
-def in_sync_with_primary(spec: Spec, view: View) -> frozenset[Member]:
-    """Return the primaries and their in-sync replicas, allowing for normal replication lag."""
-    owners = _owners(spec, view)
-    return frozenset(
-        member
-        for member, node in view.nodes.items()
-        if (owner := owners.get(member.shard)) is not None and (node is owner or in_sync(node, owner))
-    )
-
-
-def _owners(spec: Spec, view: View) -> dict[int, NodeView]:
-    state = ClusterState(spec, view)
-    owners = {shard.index: owner_of(state, shard) for shard in decide_shards(state)}
-    return {index: owner for index, owner in owners.items() if owner is not None}
-
-
-def _is_caught_up(node: NodeView | None, owner: NodeView, *, exactly: bool) -> bool:
-    if node is None or not in_sync(node, owner):
-        return False
-    return not exactly or lag_bytes(node, owner) == 0

@@ -20,33 +20,24 @@ from tests.unit.dataplane.cluster.views import (
     change_peers,
     formed,
 )
-from valkeyctl.dataplane.cluster.pause import in_sync_with_primary, plan_pause, serving_primaries
-from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.info import aof_problem, disk_problem, persistence_problem
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.view import Peer, View
+from valkeyctl.operations.pause import SyncState
 
 ALL = frozenset(SPEC.members)
 
 
-def pause_plan(view: View, members: frozenset[Member] = ALL, *, exactly: bool = False) -> ClusterPlan:
-    return plan_pause(SPEC, view, members=members, exactly=exactly)
-
-
 def waits(view: View, members: frozenset[Member] = ALL, *, exactly: bool = False) -> tuple[str, ...]:
-    next_plan = pause_plan(view, members, exactly=exactly)
-    assert isinstance(next_plan, Steps), next_plan
-    assert next_plan.actions == (), "a pause plan only waits"
-    return next_plan.describe()
+    return tuple(SyncState.of_cluster(SPEC, view).pending(members, exactly=exactly))
 
 
 def test_healthy_cluster_can_pause() -> None:
     view = formed().view()
-    assert pause_plan(view) == Done()
-    assert serving_primaries(SPEC, view) == (S00, S10, S20)
-    assert in_sync_with_primary(SPEC, view) == ALL
+    assert waits(view) == ()
+    assert SyncState.of_cluster(SPEC, view).primaries == {0: S00, 1: S10, 2: S20}
+    assert SyncState.of_cluster(SPEC, view).lag.keys() == ALL
 
 
 @pytest.mark.parametrize("gone", [False, True], ids=["link down", "Pod absent"])
@@ -54,16 +45,16 @@ def test_pause_waits_for_out_of_sync_replica(gone: bool) -> None:  # noqa: FBT00
     view = formed().view()
     view = absent(view, S11) if gone else change(view, S11, link=DOWN)
     assert waits(view) == ("s1-1: wait until it has caught up with its primary s1-0",)
-    assert in_sync_with_primary(SPEC, view) == ALL - {S11}
-    assert pause_plan(view, ALL - {S11}) == Done(), "an excluded member is not awaited"
+    assert SyncState.of_cluster(SPEC, view).lag.keys() == ALL - {S11}
+    assert waits(view, ALL - {S11}) == (), "an excluded member is not awaited"
 
 
 def test_small_lag_is_tolerated_unless_exact_sync_is_required() -> None:
     view = formed().view()
     view = change(view, S00, offset=view.nodes[S01].offset + 1)
-    assert pause_plan(view) == Done()
+    assert waits(view) == ()
     assert waits(view, exactly=True) == ("s0-1: wait until it has caught up with its primary s0-0",)
-    assert pause_plan(change(view, S01, offset=view.nodes[S00].offset), exactly=True) == Done()
+    assert waits(change(view, S01, offset=view.nodes[S00].offset), exactly=True) == ()
 
 
 def test_shard_without_primary_yields_single_wait() -> None:
@@ -75,20 +66,20 @@ def test_shard_without_primary_yields_single_wait() -> None:
     lost = change_peers(world.view(), world.at(S20).node_id, ALL - {S20}, failed)
     view = change(absent(lost, S20), S21, link=DOWN)
     assert waits(view) == ("s2-0: wait until shard 2 has exactly one reachable primary",)
-    assert serving_primaries(SPEC, view) == (S00, S10)
+    assert SyncState.of_cluster(SPEC, view).primaries == {0: S00, 1: S10}
 
 
 def test_already_stopped_shards_are_ignored() -> None:
     view = absent(formed().view(), S00, S01, S10, S11)
-    assert pause_plan(view, frozenset({S20, S21}), exactly=True) == Done()
+    assert waits(view, frozenset({S20, S21}), exactly=True) == ()
 
 
 @pytest.mark.parametrize("exactly", [False, True])
 def test_shard_without_slots_is_not_awaited(exactly: bool) -> None:  # noqa: FBT001
     spec = replace(SPEC, layout=(*planned_layout(2), SlotSet()), explicit=True)
     view = formed(spec).view()
-    assert plan_pause(spec, view, members=ALL, exactly=exactly) == Done()
-    assert isinstance(plan_pause(spec, absent(view, S10), members=ALL, exactly=exactly), Steps)
+    assert SyncState.of_cluster(spec, view).pending(ALL, exactly=exactly) == []
+    assert SyncState.of_cluster(spec, absent(view, S10)).pending(ALL, exactly=exactly)
 
 
 @pytest.mark.parametrize(
