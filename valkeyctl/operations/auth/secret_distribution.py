@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Generator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, listed_hashes
 from valkeyctl.dataplane.auth.system_secret import decode_data
@@ -28,7 +28,7 @@ from valkeyctl.kube.sentinels import sentinel_access_of
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import WRITE_RETRY_S, AssignmentInputs, InstanceRef, endpoint_outputs
+from valkeyctl.operations.props import WRITE_RETRY_S, AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.session import kube_client
 
 #: The `type` that binding libraries look for. Valkey has none of its own, and is the `provider`.
@@ -41,11 +41,16 @@ _RBAC = "rbac.authorization.k8s.io"
 
 @dataclass(frozen=True)
 class Target:
-    """A connection Secret in one namespace, or the Role or RoleBinding that lets the agents update the copies there."""
+    """A connection Secret in one namespace, or the Role or RoleBinding that lets the agents update the copies there.
+
+    A Secret has a `spec`, and the other kinds have their fields in `grant`.
+    """
 
     kind: str
     namespace: str
     name: str
+    spec: ConnectionSecretSpec | None = field(default=None, compare=False)
+    grant: Object = field(default_factory=Object, compare=False)
 
     def __str__(self) -> str:
         return f"{self.kind} {self.namespace}/{self.name}"
@@ -73,29 +78,23 @@ class Target:
         return found
 
 
-def _secrets(ref: InstanceRef, specs: Sequence[ConnectionSecretSpec]) -> dict[Target, ConnectionSecretSpec]:
-    return {Target("Secret", place, spec.name): spec for spec in specs for place in spec.locations(ref.namespace)}
-
-
-def _grants(ref: InstanceRef, specs: Sequence[ConnectionSecretSpec]) -> dict[Target, Object]:
-    """Return the fields of the Role and RoleBinding in each other namespace.
+def _targets_of(inputs: PreflightInputs | AssignmentInputs) -> list[Target]:
+    """Return the Secrets, followed by the Role and RoleBinding in each other namespace.
 
     The agents do not get `create`, with which they could request the token of any ServiceAccount there.
     """
-    name, grants = connection_secret_name(ref.instance), dict[Target, Object]()
-    for namespace in sorted({namespace for spec in specs for namespace in spec.namespaces} - {ref.namespace}):
+    own, specs, name = inputs.namespace, inputs.connection_secrets, connection_secret_name(inputs.instance)
+    targets = [Target("Secret", place, spec.name, spec) for spec in specs for place in spec.locations(own)]
+    binding = {
+        "roleRef": {"apiGroup": _RBAC, "kind": "Role", "name": name},
+        "subjects": [{"kind": "ServiceAccount", "name": agent_name(inputs.instance), "namespace": own}],
+    }
+    for namespace in sorted({target.namespace for target in targets} - {own}):
         copies = [spec.name for spec in specs if namespace in spec.namespaces]
         rule = {"apiGroups": [""], "resources": ["secrets"], "resourceNames": copies, "verbs": ["get", "patch"]}
-        grants[Target("Role", namespace, name)] = {"rules": [rule]}
-        grants[Target("RoleBinding", namespace, name)] = {
-            "roleRef": {"apiGroup": _RBAC, "kind": "Role", "name": name},
-            "subjects": [{"kind": "ServiceAccount", "name": agent_name(ref.instance), "namespace": ref.namespace}],
-        }
-    return grants
-
-
-def _targets_of(inputs: PreflightInputs) -> list[Target]:
-    return [*_secrets(inputs, inputs.connection_secrets), *_grants(inputs, inputs.connection_secrets)]
+        targets.append(Target("Role", namespace, name, grant={"rules": [rule]}))
+        targets.append(Target("RoleBinding", namespace, name, grant=binding))
+    return targets
 
 
 def _missing_namespace(namespace: str) -> KubeError:
@@ -225,17 +224,22 @@ def _writer(desired: AssignmentInputs, api: Api) -> CredentialWriter:
 
 def describe_drift(desired: AssignmentInputs, api: Api) -> list[str]:
     """Return a line for each object that `write` would change, or for the error that it would raise. Read-only."""
-    ref, specs, lines = desired.ref, desired.connection_secrets, list[str]()
+    writer, lines = _writer(desired, api), list[str]()
     try:
-        data = {spec: with_uri({**_addresses(desired, spec), **_writer(desired, api).read(spec)}) for spec in specs}
-        secrets = {target: {"data": encode_data(data[spec])} for target, spec in _secrets(ref, specs).items()}
-        for target, fields in {**secrets, **_grants(ref, specs)}.items():
+        for target in _targets_of(desired):
+            fields = _fields_of(writer, desired, target)
             with _explaining(target):
-                if not _has_fields(target.find(api, [ref.owner]), fields):
+                if not _has_fields(target.find(api, [desired.owner]), fields):
                     lines.append(f"write {target}, which is missing or outdated")
     except KubeError as error:
         lines.append(f"update the connection Secrets: {error}")
     return lines
+
+
+def _fields_of(writer: CredentialWriter, desired: AssignmentInputs, target: Target) -> Object:
+    if (spec := target.spec) is None:
+        return target.grant
+    return {"data": encode_data(with_uri({**_addresses(desired, spec), **writer.read(spec)}))}
 
 
 def _has_fields(found: Object | None, fields: Object) -> bool:
@@ -248,30 +252,24 @@ def write(desired: AssignmentInputs, api: Api, engine: Engine) -> None:
     Warns if a Secret keeps its previous password, or if a copy cannot be written: an application's namespace must not
     block the update of the instance. Raises KubeError or ReconcileInterruptedError.
     """
-    pending, failed = _secrets(desired.ref, desired.connection_secrets), set[str]()
+    pending, failed = _targets_of(desired), set[str]()
     for _ in Poll("the servers to accept the passwords", ACCEPT_TIMEOUT_S, _POLL_S, engine):
         writer = _writer(desired, api)
-        for target, spec in list(pending.items()):
+        for target in list(pending):
             try:
-                if not _write_secret(writer, desired, target, spec):
+                if not _write_target(writer, desired, target):
                     continue
             except KubeError as error:
                 if target.namespace == desired.namespace:
                     raise
-                engine.warn(str(error))
+                if target.spec or target.namespace not in failed:
+                    engine.warn(str(error))
                 failed.add(target.namespace)
-            del pending[target]
+            pending.remove(target)
         if not pending:
             break
     for target in pending:
         engine.warn(f"{target} keeps the previous password until the servers or Sentinels accept the new one")
-    for target, fields in _grants(desired.ref, desired.connection_secrets).items():
-        try:
-            _write_grant(api, desired, target, fields)
-        except KubeError as error:
-            if target.namespace not in failed:
-                engine.warn(str(error))
-            failed.add(target.namespace)
 
 
 def write_before_rollout(desired: AssignmentInputs, previous: DesiredState | None, api: Api) -> None:
@@ -283,33 +281,22 @@ def write_before_rollout(desired: AssignmentInputs, previous: DesiredState | Non
         return
     if (previous.credentials, previous.connection_secrets) == (desired.credentials, desired.connection_secrets):
         return
-    for target, spec in _secrets(desired.ref, desired.connection_secrets).items():
+    for target in _targets_of(desired):
         with suppress(KubeError):
-            if target.find(api, [desired.owner]) is not None:
-                _write_secret(_writer(desired, api), desired, target, spec)
-    for target, fields in _grants(desired.ref, desired.connection_secrets).items():
-        with suppress(KubeError):
-            _write_grant(api, desired, target, fields)
+            if target.spec is None or target.find(api, [desired.owner]) is not None:
+                _write_target(_writer(desired, api), desired, target)
 
 
-def _write_grant(api: Api, desired: AssignmentInputs, target: Target, fields: Object) -> None:
-    with _explaining(target):
-        if (found := _find_and_label(api, desired, target)) is None:
-            _create(api, desired, target, fields)
-        elif not _has_fields(found, fields):
-            api.merge(target.path, fields)
-
-
-def _write_secret(
-    writer: CredentialWriter, desired: AssignmentInputs, target: Target, spec: ConnectionSecretSpec
-) -> bool:
-    """Create or update one Secret, and return whether it is up to date."""
-    addresses = _addresses(desired, spec)
+def _write_target(writer: CredentialWriter, desired: AssignmentInputs, target: Target) -> bool:
+    """Create or update one object, and return whether it is up to date."""
     with suppress(ApiConflictError), _explaining(target):
-        if (found := _find_and_label(writer.api, desired, target)) is not None:
-            return writer.update(spec, found, addresses)
-        data = encode_data(with_uri({**addresses, **writer.read(spec)}))
-        _create(writer.api, desired, target, {"type": f"servicebinding.io/{BINDING_TYPE}", "data": data})
+        if (found := _find_and_label(writer.api, desired, target)) is None:
+            secret_type = {"type": f"servicebinding.io/{BINDING_TYPE}"} if target.spec else {}
+            _create(writer.api, desired, target, secret_type | _fields_of(writer, desired, target))
+        elif target.spec is not None:
+            return writer.update(target.spec, found, _addresses(desired, target.spec))
+        elif not _has_fields(found, target.grant):
+            writer.api.merge(target.path, target.grant)
         return True
     return False
 
