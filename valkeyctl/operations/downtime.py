@@ -21,10 +21,10 @@ from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.output.progress import PulumiOperation
 from valkeyctl.operations.pause import pause, resume
+from valkeyctl.operations.pods.watch import await_pods_gone
 from valkeyctl.operations.preflight.conflicts import find_conflict, read_existing_pods, require_downtime
 from valkeyctl.operations.session import API_RETRY_S, hold_update_lease, kube_client, read_published_state
 from valkeyctl.operations.teardown import clear_endpoints
-from valkeyctl.operations.update import await_pods_gone
 
 
 def is_pending(new: PreflightInputs) -> bool:

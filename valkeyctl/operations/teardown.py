@@ -9,20 +9,19 @@ from dataclasses import replace
 
 from valkeyctl.dataplane.connection.client import Client, Credentials
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.deadline import Deadline, Milestone
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ChangeRefusedError, ReplyError, ValkeyctlError
 from valkeyctl.dataplane.model import pluralize, pod_name
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.sentinel.parse import UNKNOWN_NAME_ERROR
-from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiNotFoundError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.endpointslices import DesiredEndpoints, read_endpoints, write_endpoints
-from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, selector, status_name
+from valkeyctl.kube.labels import OWNER_ANNOTATION, RECLAIM_ANNOTATION, status_name
 from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.ownership import ObjectRef, find_objects
-from valkeyctl.kube.pods.discovery import member_of
+from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.records.desired_state import DesiredState, SentinelConfig
 from valkeyctl.kube.records.status import (
     InstanceStatus,
@@ -33,6 +32,7 @@ from valkeyctl.kube.records.status import (
 from valkeyctl.kube.secrets import read_credentials
 from valkeyctl.kube.sentinels import previous_sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.output.engine import Engine
+from valkeyctl.operations.pods.watch import pods_left_after
 from valkeyctl.operations.props import (
     WRITE_RETRY_S,
     AssignmentInputs,
@@ -88,7 +88,6 @@ def _current_owner(owner: str, urn: str) -> str:
 
 POD_STOP_TIMEOUT_S = 10.0
 """Seconds to wait for the next Pod to stop. A hung server or a lost Kubernetes node must not block a destroy."""
-_POLL_S = 0.25
 
 
 def wait_for_pods_to_stop(ref: InstanceRef, engine: Engine, *, timeout_s: float = POD_STOP_TIMEOUT_S) -> None:
@@ -97,28 +96,14 @@ def wait_for_pods_to_stop(ref: InstanceRef, engine: Engine, *, timeout_s: float 
     Call this after the workloads were deleted. Returns immediately unless the instance is marked as being deleted.
     Raises KubeError or ReconcileInterruptedError.
 
-    The Pods' preStop hooks read the mark, and then skip the switchover.
+    The Pods' preStop hooks read the mark, and then skip the switchover. `Preflight` deletes orphaned Pods later.
     """
     api = kube_client(ref, retry_s=WRITE_RETRY_S)
     status = keep_bootstrap_progress(api, ref.namespace, ref.instance)
     if status is None or not status.destroying:
         return
-    deadline, remaining = Deadline.after(timeout_s), 0
-    poll = Poll("the Pods to stop", deadline, _POLL_S, engine)
-    for _ in poll:
-        if not (remaining := _count_pods(api, ref)):
-            return
-        deadline.record(ref.instance, Milestone.PODS_STOPPED, -remaining)
-        poll.description = f"{pluralize(remaining, 'Pod')} to stop"
-    engine.info(f"continuing while Kubernetes stops the last {pluralize(remaining, 'Pod')}")
-
-
-def _count_pods(api: Api, ref: InstanceRef) -> int:
-    """Return the number of Pods that the instance's workloads control. `Preflight` deletes orphaned Pods later."""
-    pods = api.items(
-        path_of("v1", "pods", ref.namespace), {"labelSelector": selector(ref.instance)}, metadata_only=True
-    )
-    return sum(member_of(pod, ref.instance) is not None for pod in pods)
+    if left := pods_left_after(Deadline.after(timeout_s), MemberDiscovery(api, ref.namespace, ref.instance), engine):
+        engine.info(f"continuing while Kubernetes stops the last {pluralize(len(left), 'Pod')}")
 
 
 class SentinelRemoveFailedError(ValkeyctlError):

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import Any
@@ -10,7 +10,7 @@ from typing import Any
 from valkeyctl.backup.manifest import start_time_of
 from valkeyctl.backup.names import LATEST
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
-from valkeyctl.dataplane.deadline import Deadline, Milestone
+from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.errors import ChangeRefusedError, DeadlineExceededError, ValkeyctlError
 from valkeyctl.dataplane.model import Member, join_names, pluralize, pod_name
 from valkeyctl.dataplane.operation import Operation
@@ -20,13 +20,11 @@ from valkeyctl.dataplane.view import PERSISTENCE_HEALTHY, Phase, Status, View
 from valkeyctl.dataplane.wait import Poll
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import KubeError
-from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.events import EventRecorder
 from valkeyctl.kube.labels import agent_name, backup_name
 from valkeyctl.kube.ownership import prune_stale_managed_fields
 from valkeyctl.kube.pods.diagnosis import (
     as_remedy,
-    describe_pod_problems,
     mark_served_data,
     overload_advice,
     paused_condition,
@@ -34,7 +32,7 @@ from valkeyctl.kube.pods.diagnosis import (
 )
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
-from valkeyctl.kube.pods.state import TERMINATING, PodState, read_pod_states
+from valkeyctl.kube.pods.state import PodState, read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
 from valkeyctl.kube.records.status import (
     FailureDetails,
@@ -61,7 +59,7 @@ from valkeyctl.operations.pods.repair import (
     restore_selector_labels,
     update_autoscaler_annotations,
 )
-from valkeyctl.operations.pods.watch import wait_for_sidecars
+from valkeyctl.operations.pods.watch import await_pods_gone, wait_for_sidecars
 from valkeyctl.operations.pods.zones import record_zones
 from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 from valkeyctl.operations.release import read_release, release_after_update
@@ -81,7 +79,6 @@ from valkeyctl.operations.updater import AnyUpdater, Topology, UpdateContext, he
 #: Seconds to wait for the first Ready Pod after the servers are reconciled. The default probe runs every 2 s.
 READY_POD_TIMEOUT_S = 30.0
 _POLL_INTERVAL_S = 0.3
-_MAX_LISTED_PODS = 4
 _MAX_LISTED_BACKUPS = 3
 
 
@@ -371,34 +368,6 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
         "formed": status.formed,
         "release": release,
     }
-
-
-def await_pods_gone(discovery: MemberDiscovery, shards: int, deadline: Deadline, operation: Operation) -> None:
-    """Wait for the Pods of the desired shards. Pulumi deletes leftover Pods of removed shards only after this step."""
-    pods = list[Object]()
-    poll = Poll("the Pods to stop", deadline, _POLL_INTERVAL_S, operation)
-    for _ in poll:
-        pods = [pod for pod in discovery.pods() if (member := discovery.member_of(pod)) and member.shard < shards]
-        if not pods:
-            return
-        deadline.record(discovery.instance, Milestone.PODS_STOPPED, -len(pods))
-        # No total is shown, because some Pods may have stopped before the first poll.
-        poll.description = f"{pluralize(len(pods), 'Pod')} to stop"
-    raise _pause_timed_out(discovery, pods)
-
-
-def _pause_timed_out(discovery: MemberDiscovery, pods: Sequence[Object]) -> UpdateFailedError:
-    names = sorted(str(pod["metadata"]["name"]) for pod in pods)
-    members = [member for pod in pods if (member := discovery.member_of(pod)) is not None]
-    problems = describe_pod_problems(
-        [pod_state for pod_state in read_pod_states(discovery, sorted(members)) if pod_state.reason != TERMINATING]
-    )
-    return UpdateFailedError(
-        f"{discovery.instance} is not paused",
-        cause="; ".join((f"{join_names(names, _MAX_LISTED_PODS)} did not stop in time", *problems)),
-        remedy=f"Find the cause with `kubectl -n {discovery.namespace} describe pod {names[0]}`, then run `pulumi up` "
-        "again; it resumes where it stopped.",
-    )
 
 
 def await_aofs(session: AnySession, deadline: Deadline, operation: Operation) -> None:

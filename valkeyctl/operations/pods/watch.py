@@ -1,4 +1,4 @@
-"""Detection of stuck Pods, failing sidecars and overloaded servers while an update waits for them.
+"""Detection of stuck Pods, failing sidecars and overloaded servers while an update waits for them to start or stop.
 
 A server responds even if a sidecar fails, but its Pod is not Ready and leaves the Services. A rollout must therefore
 stop at the first such Pod, and an update must not report success.
@@ -10,9 +10,9 @@ import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
 
-from valkeyctl.dataplane.deadline import Deadline
+from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
-from valkeyctl.dataplane.model import Member, join_names
+from valkeyctl.dataplane.model import MAX_SHARDS, Member, join_names, pluralize
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.view import Absent, Unreachable
 from valkeyctl.dataplane.wait import Poll
@@ -33,9 +33,11 @@ from valkeyctl.kube.pods.state import (
     NOT_SELECTED,
     SCALED_DOWN,
     START_HELD,
+    TERMINATING,
     PodState,
     read_pod_states,
 )
+from valkeyctl.operations.output.progress import UpdateFailedError
 
 #: Seconds for which a Pod may report each reason, while its server does not respond, before the update fails.
 #: Problems that only a user can fix fail quickly. So does a workload that is missing, is scaled down or no longer
@@ -123,7 +125,7 @@ def _stuck_error(pods: Sequence[PodState]) -> BlockedError:
     return BlockedError(f"{summary}: {names}", remedy=remedy)
 
 
-_SIDECAR_POLL_S = 0.3
+_POLL_S = 0.3
 
 
 @dataclass
@@ -147,7 +149,7 @@ def wait_for_sidecars(pods: PodWatch, members: Collection[Member], deadline: Dea
     Raises BlockedError if a sidecar is stuck, DeadlineExceededError, or the errors of `operation`.
     """
     sidecars, reason = SidecarWatch(), ""
-    for _ in Poll("the sidecars", deadline, _SIDECAR_POLL_S):
+    for _ in Poll("the sidecars", deadline, _POLL_S):
         if not (reason := sidecars.pending(pods.read_pods(members))):
             return
         operation.check_interrupted()
@@ -234,3 +236,35 @@ def check_overloaded(namespace: str, missing: Iterable[Unreachable | Absent]) ->
             raise BlockedError(
                 f"cannot query {outcome.endpoint.pod}", cause=outcome.cause or outcome.detail, remedy=as_remedy(advice)
             )
+
+
+def pods_left_after(
+    deadline: Deadline, discovery: MemberDiscovery, operation: Operation, shards: int = MAX_SHARDS
+) -> dict[Member, str]:
+    """Wait for the Pods of the first `shards` to stop, and return the names of those that remain at the `deadline`.
+
+    Each Pod that stops extends it. Raises KubeError, or the errors of `operation`.
+    """
+    left: dict[Member, str] = {}
+    poll = Poll("the Pods to stop", deadline, _POLL_S, operation)
+    for _ in poll:
+        pods = ((discovery.member_of(pod), pod["metadata"]["name"]) for pod in discovery.pods())
+        if not (left := {member: name for member, name in pods if member and member.shard < shards}):
+            break
+        deadline.record(discovery.instance, Milestone.PODS_STOPPED, -len(left))
+        # No total is shown, because some Pods may have stopped before the first poll.
+        poll.description = f"{pluralize(len(left), 'Pod')} to stop"
+    return left
+
+
+def await_pods_gone(discovery: MemberDiscovery, shards: int, deadline: Deadline, operation: Operation) -> None:
+    """Wait for the Pods of the desired shards. Pulumi deletes leftover Pods of removed shards only after this step."""
+    if left := pods_left_after(deadline, discovery, operation, shards):
+        names, states = sorted(left.values()), read_pod_states(discovery, sorted(left))
+        problems = describe_pod_problems([pod for pod in states if pod.reason != TERMINATING])
+        raise UpdateFailedError(
+            f"{discovery.instance} is not paused",
+            cause="; ".join((f"{join_names(names, 4)} did not stop in time", *problems)),
+            remedy=f"Find the cause with `kubectl -n {discovery.namespace} describe pod {names[0]}`, then run "
+            "`pulumi up` again; it resumes where it stopped.",
+        )
