@@ -124,7 +124,6 @@ def test_other_changes_in_the_same_update_are_refused(fake: FakeApi, change: Obj
     ("state", "fact"),
     [
         (replace(STATE, persistent=False), "Add `persistence` first"),
-        (replace(STATE, release="0.1.0"), "upgrade the agents"),
         (group_state(OWNER, "sessions", "failover", 0, sentinel=SHARED, persistent=True), "new set of Sentinels"),
     ],
 )

@@ -17,7 +17,6 @@ from valkeyctl.kube.api.objects import Object, path_of, terminating
 from valkeyctl.kube.labels import INSTANCE_LABEL, selector
 from valkeyctl.kube.pods.discovery import SentinelDiscovery, cluster_domain_of
 from valkeyctl.kube.pods.state import NODE_LOST, pod_state_of
-from valkeyctl.kube.records.compatibility import is_newer
 from valkeyctl.kube.records.desired_state import DesiredState
 from valkeyctl.kube.records.storage import has_claim
 from valkeyctl.kube.secrets import is_pod_running, mounted_certificates, read_certificates
@@ -27,8 +26,6 @@ from valkeyctl.operations.preflight.storage import volume_sets
 from valkeyctl.operations.preflight.tls import CONFIG_PATH, check_certificates, trust_problem, wait_until_issued
 from valkeyctl.operations.session import read_published_state
 
-#: The first release whose agents keep the shutdown directives of a pause that the ConfigMap does not have.
-_MIN_RELEASE = "0.2"
 _CONSENT_REMEDY = "Set `allowDowntime: true` for this `pulumi up`, which then stops all Pods and starts them again."
 _NEW_SET_REMEDY = (
     "Revert the change, and create a new set of Sentinels with the new setting. Apply `paused: true` to each instance, "
@@ -192,8 +189,6 @@ def _obstacles(change: Change, pods: ExistingPods) -> Iterator[str]:
         )
     for path in _fixed_changes(change, published):
         yield f"All Pods must stop for this change. Change `{path}` in a separate `pulumi up`."
-    if published and is_newer(_MIN_RELEASE, published.release):
-        yield "Run `pulumi up` without this change first, to upgrade the agents to this release."
     states = (pod_state_of(Member(0, 0), pod, None) for pod in pods.own)
     if stuck := [state.pod for state in states if state.reason == NODE_LOST or state.stuck_terminating]:
         yield (

@@ -25,7 +25,6 @@ from valkeyctl.kube.api.quantity import quantity
 from valkeyctl.kube.labels import OUTDATED_ANNOTATION, OWNER_ANNOTATION, sentinel_set_name
 from valkeyctl.kube.pods.discovery import MemberDiscovery, PodDiscovery, SentinelDiscovery
 from valkeyctl.kube.pods.volumes import Claim, claim_name, claims_path, read_claims, retain_volume
-from valkeyctl.kube.records.compatibility import is_newer
 from valkeyctl.kube.records.storage import Storage, has_claim
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.live_instance import find_instance
@@ -33,7 +32,6 @@ from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.preflight.storage import resizes_in_place, volume_sets
 from valkeyctl.operations.props import WRITE_RETRY_S
-from valkeyctl.operations.release import read_release
 from valkeyctl.operations.session import kube_client
 
 #: The copies of its data that a volume holds during an AOF rewrite or an RDB save.
@@ -153,7 +151,6 @@ def refuse_unsafe_plans(change: Change) -> None:
     for plan in plans:
         if plan.holds_data:
             _check_data_loss(plan, new, change.engine)
-            _refuse_previous_agents(plan, new)
             _refuse_small_volumes(plan, new)
         _refuse_unless_retainable(plan, new)
 
@@ -210,16 +207,6 @@ def _check_data_loss(plan: VolumePlan, new: PreflightInputs, engine: Engine) -> 
             where=plan.where,
             cause="the data would then exist only in memory, and be lost whenever all members of a shard stop together",
             remedy="Set `allowDataLoss: true` for this `pulumi up`. The data stays in the running servers.",
-        )
-
-
-def _refuse_previous_agents(plan: VolumePlan, new: PreflightInputs) -> None:
-    """Refuse to add volumes under the agents of 0.1, which would all enable the AOF at once."""
-    if not plan.before.size and (release := read_release(new.api, new)) and is_newer("0.2", release):
-        raise ChangeRefusedError(
-            f"cannot add `persistence` while the Pods run valkey-pulumi {release}",
-            where=plan.where,
-            remedy="Run `pulumi up` without it first, which upgrades them.",
         )
 
 
