@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Collection, Iterable
 from concurrent.futures import ThreadPoolExecutor
 
 from valkeyctl.dataplane.model import join_names, pluralize
@@ -62,24 +62,20 @@ def ensure_namespace(
     *,
     previous: Iterable[str] = (),
     previous_metadata: AddedMetadata | None = None,
-    wait_s: float = TERMINATING_WAIT_S,
 ) -> bool:
     """Create the namespace if it is absent, and return whether this stack owns it. Idempotent.
 
     An owned namespace gets the labels of the `restricted` Pod Security Standard, and the added metadata of `api` in
     place of `previous_metadata`. A namespace of a `previous` owner is adopted. A terminating namespace is awaited and
-    recreated; raises ApiError if it still exists after `wait_s` seconds.
+    recreated; raises ApiError if it still exists after `TERMINATING_WAIT_S`.
     """
     path = path_of("v1", "namespaces", None, name)
     labels = {MANAGED_BY_LABEL: "pulumi", **RESTRICTED}
     metadata = {"name": name, "labels": labels, "annotations": {OWNER_ANNOTATION: owner}}
     existing = api.find(path)
     if existing is not None and terminating(existing):
-        remaining = _wait_gone(api, name, wait_s, operation)
-        if remaining is not None:
-            raise ApiError(
-                f"namespace {name} is still terminating after {wait_s:.0f} s", cause=deletion_blockers(remaining)
-            )
+        if cause := _wait_gone(api, name, TERMINATING_WAIT_S, operation):
+            raise ApiError(f"namespace {name} is still terminating after {TERMINATING_WAIT_S:.0f} s", cause=cause)
         existing = None
     if existing is None:
         try:
@@ -88,14 +84,10 @@ def ensure_namespace(
             existing = api.get(path)
         else:
             return True
-    patch = metadata_patch(previous_metadata, api.added_metadata)
-    if is_ours(existing, owner):
-        api.merge(path, {"metadata": with_added({"labels": labels}, patch)})
-        return True
-    if any(is_ours(existing, previous_owner) for previous_owner in previous):
-        api.merge(path, {"metadata": with_added(metadata, patch)})
-        return True
-    return False
+    if owned := any(is_ours(existing, one) for one in (owner, *previous)):
+        own = {"labels": labels} if is_ours(existing, owner) else metadata
+        api.merge(path, {"metadata": with_added(own, metadata_patch(previous_metadata, api.added_metadata))})
+    return owned
 
 
 def delete_namespace(api: Api, name: str, owner: str, operation: Operation, wait_s: float = DELETION_WAIT_S) -> str:
@@ -112,17 +104,14 @@ def delete_namespace(api: Api, name: str, owner: str, operation: Operation, wait
         return f"kept namespace {name}: this stack did not create it"
     if not terminating(existing):
         try:
-            blockers = contents(
-                api.with_retries(_LIST_RETRY_S), name, lambda kind, item: _is_transient(kind, item, owner)
-            )
+            blockers = contents(api.with_retries(_LIST_RETRY_S), name, owner)
         except ApiForbiddenError as error:
             return f"kept namespace {name}: cannot list its contents ({error.problem})"
         if blockers:
             return f"kept namespace {name}: it still contains {join_names(blockers)}"
         api.delete(path, uid=str(existing["metadata"]["uid"]))
-    if (remaining := _wait_gone(api, name, wait_s, operation)) is None:
-        return ""
-    return f"namespace {name} is still terminating after {wait_s:.0f} s: {deletion_blockers(remaining)}"
+    cause = _wait_gone(api, name, wait_s, operation)
+    return f"namespace {name} is still terminating after {wait_s:.0f} s: {cause}" if cause else ""
 
 
 def is_ours(item: Object, owner: str) -> bool:
@@ -139,24 +128,19 @@ def _is_transient(kind: str, item: Object, owner: str) -> bool:
     return is_ours(item, owner) and (kind in ("Lease", "Job") or is_status)
 
 
-def deletion_blockers(namespace: Object) -> str:
-    """Return what delays a namespace's deletion, according to its conditions."""
-    conditions = (namespace.get("status") or {}).get("conditions") or []
-    messages = [str(c.get("message")) for c in conditions if c.get("status") == "True" and c.get("message")]
-    return "; ".join(messages) or "its contents are still being deleted"
-
-
-def _wait_gone(api: Api, name: str, wait_s: float, operation: Operation) -> Object | None:
-    """Wait up to `wait_s` seconds for the namespace to disappear. Return None if it does, otherwise the Namespace."""
-    existing = None
+def _wait_gone(api: Api, name: str, wait_s: float, operation: Operation) -> str:
+    """Wait up to `wait_s` seconds for the namespace to disappear. Return "" if it does, otherwise what delays that."""
+    conditions: list[Object] = []
     for _ in Poll(f"terminating namespace {name} to be deleted", wait_s, _POLL_S, operation):
         if (existing := api.find(path_of("v1", "namespaces", None, name))) is None:
-            break
-    return existing
+            return ""
+        conditions = (existing.get("status") or {}).get("conditions") or []
+    blockers = "; ".join(str(c["message"]) for c in conditions if c.get("status") == "True" and c.get("message"))
+    return blockers or "its contents are still being deleted"
 
 
-def contents(api: Api, namespace: str, ignored: Callable[[str, Object], bool]) -> list[str]:
-    """Return "kind name" for each object in the namespace, except controller-created and `ignored` objects.
+def contents(api: Api, namespace: str, owner: str) -> list[str]:
+    """Return "kind name" for each object in the namespace, except controller-created and transient objects.
 
     Raises ApiForbiddenError if a kind cannot be listed, because the namespace then cannot be shown to be empty.
     """
@@ -169,22 +153,20 @@ def contents(api: Api, namespace: str, ignored: Callable[[str, Object], bool]) -
             if isinstance(error, ApiNotFoundError) or error.status == 405:
                 return []
             raise
-        return [f"{name} {item['metadata']['name']}" for item in items if _blocks_deletion(name, item, ignored)]
+        return [f"{name} {item['metadata']['name']}" for item in items if _blocks_deletion(name, item, owner)]
 
     with ThreadPoolExecutor(max_workers=_MAX_PARALLEL) as pool:
         found = list(pool.map(listed, sorted(set(_namespaced_kinds(api)))))
     return sorted({entry for entries in found for entry in entries})
 
 
-def _blocks_deletion(kind: str, item: Object, ignored: Callable[[str, Object], bool]) -> bool:
+def _blocks_deletion(kind: str, item: Object, owner: str) -> bool:
     metadata = item["metadata"]
     if (kind, metadata["name"]) in _IGNORED or terminating(item):
         return False
     # A dependent is garbage-collected with its owner, and the owner is counted instead. This holds for PVCs too: a
     # retained PVC has no owner reference to its StatefulSet.
-    if metadata.get("ownerReferences"):
-        return False
-    return not ignored(kind, item)
+    return not metadata.get("ownerReferences") and not _is_transient(kind, item, owner)
 
 
 def _namespaced_kinds(api: Api) -> Iterable[tuple[str, str, str]]:

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.auth.acl import DEFAULT, EXPORTER, INSTANCE_USERS, SENT
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.objects import owner_of, path_of
 from valkeyctl.kube.labels import INSTANCE_LABEL, PASSWORD_KEY, ROTATED_ANNOTATION, system_secret_name
-from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, changed, instance_ref_of, is_unknown, owners
+from valkeyctl.operations.props import CONNECTION_KEYS, WRITE_RETRY_S, instance_ref_of, is_unknown, owners
 from valkeyctl.providers.base import Connection, Props, Provider, read_object, with_secret_outputs
 from valkeyctl.providers.deferred import client_of, kube, operations
 from valkeyctl.providers.pulumi_compat import engine
@@ -36,14 +36,13 @@ class PasswordProvider(Provider):
 
     def on_diff(self, olds: Props, news: Props) -> dynamic.DiffResult:
         """Report a change if an input changed or the Secret is not up to date. Only warns if the API request fails."""
-        replaces = changed(olds, news, self.replace_keys)
-        differs = bool(changed(olds, news, self.update_keys))
-        if not replaces and not is_unknown(news):
+        result = super().on_diff(olds, news)
+        if not result.replaces and not is_unknown(news):
             try:
-                differs |= self.is_outdated(_read_secret(news), news)
+                result.changes = self.is_outdated(_read_secret(news), news) or result.changes
             except ValkeyctlError as error:
                 engine().warn(str(error))
-        return dynamic.DiffResult(changes=bool(replaces) or differs, replaces=replaces)
+        return result
 
     def is_outdated(self, secret: dict[str, Any] | None, props: Props) -> bool:
         """Return whether the Secret lacks a password."""

@@ -289,10 +289,6 @@ def test_delete_owned_skips_foreign_and_terminating_objects(api: Api, fake: Fake
     assert delete_owned(api, "valkey", wanted, [OWNER]) == []
 
 
-def ignore_nothing(_kind: str, _item: dict[str, Any]) -> bool:
-    return False
-
-
 def test_missing_namespace_is_created_owned_and_restricted(api: Api, fake: FakeApi) -> None:
     assert ensure_namespace(api, "valkey", "acme/valkey/prod", SILENT)
     metadata = fake.objects[NAMESPACE]["metadata"]
@@ -332,7 +328,7 @@ def test_contents_exclude_default_controlled_and_terminating_objects(api: Api, f
         "persistentvolumeclaims/going": controlled,
     }.items():
         fake.put(f"{NAMESPACE}/{path}", json.loads(json.dumps(body)))
-    assert contents(api, "valkey", ignore_nothing) == [
+    assert contents(api, "valkey", OWNER) == [
         "ConfigMap mine",
         "PersistentVolumeClaim kept",
         "ServiceAccount app",

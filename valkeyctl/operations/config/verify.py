@@ -178,10 +178,6 @@ def _refusals(api: Api, namespace: str, pods: set[str]) -> list[str]:
         events = api.items(path_of("v1", "events", namespace), {"fieldSelector": f"reason={REFUSED_REASON}"})
     except KubeError:
         return []
-    newest: dict[str, tuple[str, str]] = {}
-    for event in events:
-        pod = str((event.get("involvedObject") or {}).get("name") or "")
-        at, text = str(event.get("lastTimestamp") or ""), str(event.get("message") or "")
-        if pod in pods and at >= newest.get(pod, ("", ""))[0]:
-            newest[pod] = (at, text)
-    return [text for _, (_, text) in sorted(newest.items())][:3]
+    events.sort(key=lambda event: str(event.get("lastTimestamp") or ""))
+    newest = {(event.get("involvedObject") or {}).get("name"): str(event.get("message") or "") for event in events}
+    return [newest[pod] for pod in sorted(pods) if pod in newest][:3]
