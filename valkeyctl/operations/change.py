@@ -34,6 +34,7 @@ from valkeyctl.kube.records.storage import NO_STORAGE, Storage, storage_from
 from valkeyctl.kube.secrets import is_pod_running, running_servers
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.props import (
+    WRITE_RETRY_S,
     ExternalAccess,
     InstanceRef,
     Props,
@@ -148,6 +149,11 @@ class PreflightInputs(InstanceRef):
     def api(self) -> Api:
         """The Kubernetes client, without retries."""
         return kube_client(self)
+
+    @property
+    def retrying_api(self) -> Api:
+        """The Kubernetes client for a step that writes, which outlasts a brief outage of the API server."""
+        return kube_client(self, retry_s=WRITE_RETRY_S)
 
     @property
     def discovery(self) -> MemberDiscovery:

@@ -28,8 +28,7 @@ from valkeyctl.kube.sentinels import sentinel_access_of
 from valkeyctl.operations.auth.pods import list_hashes, servers_using
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import WRITE_RETRY_S, AssignmentInputs, endpoint_outputs
-from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.props import AssignmentInputs, endpoint_outputs
 
 #: The `type` that binding libraries look for. Valkey has none of its own, and is the `provider`.
 BINDING_TYPE = "redis"
@@ -154,7 +153,7 @@ def check(change: Change) -> None:
 def release(change: Change) -> None:
     """Delete the objects that `new` no longer has, and update the metadata of the others. Idempotent."""
     old, new = change.old, change.new
-    api, owner_ids = kube_client(new, retry_s=WRITE_RETRY_S), new.owners
+    api, owner_ids = new.retrying_api, new.owners
     targets = _targets_of(new)
     _delete(api, [target for target in _targets_of(old) if target not in targets], owner_ids, change.engine)
     patch = metadata_patch(old.added_metadata, new.added_metadata)

@@ -228,7 +228,7 @@ def await_issued_certificate(change: Change) -> None:
     new, tls = change.new, change.new.tls
     if tls is None:
         return
-    wait_until_issued(new, tls.secret_name, change.engine, timeout_s=new.timeout_s)
+    wait_until_issued(new, tls.secret_name, change.engine)
     check_certificates(change, tls)
     if not new.allow_downtime:  # Otherwise `Downtime` stops the Pods that do not trust the CA.
         pods = read_existing_pods(new)

@@ -26,8 +26,7 @@ from valkeyctl.kube.records.status import ORIGINAL_STATUS, delete_runtime_object
 from valkeyctl.operations.change import Change, PreflightInputs
 from valkeyctl.operations.preflight.checks import orphans_of
 from valkeyctl.operations.preflight.immutable import workloads_of_other_kind
-from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
-from valkeyctl.operations.session import kube_client
+from valkeyctl.operations.props import InstanceRef
 from valkeyctl.operations.teardown import read_retained_state, save_retained_state
 
 
@@ -48,7 +47,7 @@ def update_added_metadata(change: Change) -> None:
     """
     old, new = change.old, change.new
     if old.added_metadata != new.added_metadata:
-        api = kube_client(new, retry_s=WRITE_RETRY_S)
+        api = new.retrying_api
         replace_added_metadata(api, new.namespace, change.found, new.owners, old.added_metadata)
 
 
@@ -56,7 +55,7 @@ def release_field_managers(change: Change) -> None:
     """Release the fields that Pulumi's field managers from a lost state still own, so that Pulumi can write them."""
     new = change.new
     if not change.is_in_state:
-        release_fields(kube_client(new, retry_s=WRITE_RETRY_S), new.namespace, change.found)
+        release_fields(new.retrying_api, new.namespace, change.found)
 
 
 def delete_replaced_budgets(change: Change) -> None:
@@ -69,7 +68,7 @@ def delete_replaced_budgets(change: Change) -> None:
     before, after = ({item for item in one.objects if item.kind == "PodDisruptionBudget"} for one in (change.old, new))
     keeps_shard_mode = any(shard_of(item.name, new.instance) is not None for item in before & after)
     if before - after and not keeps_shard_mode:
-        delete_owned(kube_client(new, retry_s=WRITE_RETRY_S), new.namespace, before - after, new.owners)
+        delete_owned(new.retrying_api, new.namespace, before - after, new.owners)
 
 
 def ensure_shared_objects(change: Change) -> None:
@@ -79,7 +78,7 @@ def ensure_shared_objects(change: Change) -> None:
     filled, its first Pods start with clients locked out.
     """
     new = change.new
-    api, architecture = kube_client(new, retry_s=WRITE_RETRY_S), new.architecture
+    api, architecture = new.retrying_api, new.architecture
     status_missing = read_status(api, new.namespace, new.instance) is None
     retained = read_retained_state(api, new.namespace, [claim.name for claim in new.claims]) if status_missing else None
     initial = ORIGINAL_STATUS if status_missing and _has_no_data(new) else retained

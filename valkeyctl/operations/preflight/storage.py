@@ -24,8 +24,6 @@ from valkeyctl.kube.ownership import ObjectRef, kind_path
 from valkeyctl.kube.pods.volumes import Claim, read_claims
 from valkeyctl.kube.records.storage import Storage
 from valkeyctl.operations.change import Change, PreflightInputs
-from valkeyctl.operations.props import WRITE_RETRY_S
-from valkeyctl.operations.session import kube_client
 
 _CLAIM, _SET = "PersistentVolumeClaim", "StatefulSet"
 #: Rejections by RBAC or by a webhook without dry-run support. They say nothing about the change itself.
@@ -106,7 +104,7 @@ def resize_claims(change: Change) -> None:
     """Request the size in the spec for the `pending_resizes`, without waiting for the volumes to grow. Idempotent."""
     resizes = pending_resizes(change)
     for claim, size in resizes.items():
-        kube_client(change.new, retry_s=WRITE_RETRY_S).merge(claim.path, {"spec": _size_spec(size)})
+        change.new.retrying_api.merge(claim.path, {"spec": _size_spec(size)})
     for line in describe_resizes(resizes):
         change.engine.info(f"resized {line}")
 

@@ -18,10 +18,8 @@ from valkeyctl.kube.api.errors import KubeError, SecretMissingError
 from valkeyctl.kube.api.objects import Object, path_of
 from valkeyctl.kube.labels import CERT_MANAGER_API, service_host
 from valkeyctl.kube.secrets import mounted_certificates, read_certificates
-from valkeyctl.operations.change import Change, TlsInputs
+from valkeyctl.operations.change import Change, PreflightInputs, TlsInputs
 from valkeyctl.operations.output.engine import Engine
-from valkeyctl.operations.props import WRITE_RETRY_S, InstanceRef
-from valkeyctl.operations.session import kube_client
 
 CONFIG_PATH = "networking.tls.certificate"
 _ISSUER_PATH = f"{CONFIG_PATH}.issuerRef"
@@ -119,16 +117,16 @@ def trust_problem(current: Certificates, desired: Certificates, name: str) -> st
     return ""
 
 
-def wait_until_issued(ref: InstanceRef, name: str, engine: Engine, *, timeout_s: float) -> None:
-    """Wait until the Certificate `name` is Ready for its current spec. Read-only.
+def wait_until_issued(new: PreflightInputs, name: str, engine: Engine) -> None:
+    """Wait up to `timeout_s` until the Certificate `name` is Ready for its current spec. Read-only.
 
     A failed attempt ends the wait, because cert-manager retries it only after an hour. Raises
     CertificateNotIssuedError, ReconcileInterruptedError or KubeError.
     """
-    api, failed, cause = kube_client(ref, retry_s=WRITE_RETRY_S), False, ""
-    poll = Poll(f"Certificate {name}", timeout_s, _POLL_INTERVAL_S, engine)
+    api, failed, cause = new.retrying_api, False, ""
+    poll = Poll(f"Certificate {name}", new.timeout_s, _POLL_INTERVAL_S, engine)
     for _ in poll:
-        certificate = api.get(path_of(CERT_MANAGER_API, "certificates", ref.namespace, name))
+        certificate = api.get(path_of(CERT_MANAGER_API, "certificates", new.namespace, name))
         if _current_condition(certificate, "Ready").get("status") == "True":
             return
         issuing = _current_condition(certificate, "Issuing")
@@ -139,11 +137,11 @@ def wait_until_issued(ref: InstanceRef, name: str, engine: Engine, *, timeout_s:
             break
         poll.description = f"Certificate {name}: {cause}"
     raise CertificateNotIssuedError(
-        f"Certificate {name} was not issued" + ("" if failed else f" within {timeout_s:.0f} s"),
+        f"Certificate {name} was not issued" + ("" if failed else f" within {new.timeout_s:.0f} s"),
         where=_ISSUER_PATH,
         cause=cause,
-        remedy=f"Check the issuer, and `kubectl -n {ref.namespace} describe certificates,certificaterequests`. "
-        f"Then retry with `cmctl -n {ref.namespace} renew {name}`, and run `pulumi up` again.",
+        remedy=f"Check the issuer, and `kubectl -n {new.namespace} describe certificates,certificaterequests`. "
+        f"Then retry with `cmctl -n {new.namespace} renew {name}`, and run `pulumi up` again.",
     )
 
 

@@ -31,9 +31,7 @@ from valkeyctl.operations.pods.jobs import follow_job, pods_of, temporary_job
 from valkeyctl.operations.pods.watch import stuck_timeout_s
 from valkeyctl.operations.preflight.tls import check_certificates
 from valkeyctl.operations.preflight.volumes import plan_volumes
-from valkeyctl.operations.props import WRITE_RETRY_S
 from valkeyctl.operations.rollout.interim import IN_PLACE_REMEDY, has_temporary_replica
-from valkeyctl.operations.session import kube_client
 
 _POLL_S = 0.3
 _CLEANUP_TIMEOUT_S = 20.0
@@ -168,7 +166,7 @@ def _replica_pod(spec: Object, shard: int, storage: Storage, added: AddedMetadat
 
 
 def _run_at_once(trials: Sequence[_Trial], new: PreflightInputs, engine: Engine) -> None:
-    api, ttl_s = kube_client(new, retry_s=WRITE_RETRY_S), int(new.timeout_s + _CLEANUP_TIMEOUT_S)
+    api, ttl_s = new.retrying_api, int(new.timeout_s + _CLEANUP_TIMEOUT_S)
     jobs: list[Object] = []
     try:
         with ExitStack() as stack:

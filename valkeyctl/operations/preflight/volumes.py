@@ -31,8 +31,6 @@ from valkeyctl.operations.live_instance import find_instance
 from valkeyctl.operations.memory.servers import read_servers
 from valkeyctl.operations.output.engine import Engine
 from valkeyctl.operations.preflight.storage import resizes_in_place, volume_sets
-from valkeyctl.operations.props import WRITE_RETRY_S
-from valkeyctl.operations.session import kube_client
 
 #: The copies of its data that a volume holds during an AOF rewrite or an RDB save.
 _COPIES = 2
@@ -244,7 +242,7 @@ def _refuse_unless_retainable(plan: VolumePlan, new: PreflightInputs) -> None:
 
 def mark_outdated(change: Change) -> None:
     """Mark the outdated PVCs with the new storage, and unmark the others, as after a revert. Idempotent."""
-    api = kube_client(change.new, retry_s=WRITE_RETRY_S)
+    api = change.new.retrying_api
     for plan in plan_volumes(change):
         for claim in plan.claims:
             mark = str(plan.after) if claim in plan.outdated else None
