@@ -21,7 +21,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import TYPE_CHECKING, cast
 
-from valkeyctl.dataplane.errors import ReplyError, UnreachableError, ValkeyctlError
+from valkeyctl.dataplane.errors import ConnectFailedError, ReplyError, UnreachableError, ValkeyctlError
 from valkeyctl.dataplane.info import parse_info
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.clients import (
@@ -100,13 +100,21 @@ class SwitchoverDriver:
             with suppress(UnreachableError):  # A Sentinel may close the connection. The demotion closes the clients.
                 self._move_clients(offset, min_replicas)
         finally:
-            # If the server is not fenced, its agent may have demoted and promoted it, or its `FAILOVER` has completed.
-            if not (self._owns_fence and self._info(self.primary).is_fenced):
-                old.call(restore)
-            elif self.may_have_promoted:
-                demote(old, upstream if self._can_follow_target() else NO_PRIMARY, restore, ("CLIENT", "UNPAUSE"))
-            else:
-                transaction(old, ("FAILOVER", "ABORT"), restore)
+            try:
+                self._end_fence(upstream, restore)
+            except ConnectFailedError:  # A Sentinel may have closed the connection since the last command.
+                self._end_fence(upstream, restore)
+
+    def _end_fence(self, upstream: Address, restore: Command) -> None:
+        """Demote the old primary, or let it resume, and send it `restore`. Idempotent. Raises ValkeyctlError."""
+        old = self.servers[self.primary]
+        # If the server is not fenced, its agent may have demoted and promoted it, or its `FAILOVER` has completed.
+        if not (self._owns_fence and self._info(self.primary).is_fenced):
+            old.call(restore)
+        elif self.may_have_promoted:
+            demote(old, upstream if self._can_follow_target() else NO_PRIMARY, restore, ("CLIENT", "UNPAUSE"))
+        else:
+            transaction(old, ("FAILOVER", "ABORT"), restore)
 
     def _catch_up(self, first: ServerInfo, timeout_s: float) -> int:
         """Pause writes until the target has all of them, and return its offset. Raises ValkeyctlError."""
