@@ -13,10 +13,10 @@ from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
 from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.server.datadir import NodeTableError, status_in_table
-from valkeyctl.agent.server.state import ReplicaOffsets, ReplicationServerState, ServerPhase, ServerState
+from valkeyctl.agent.server.state import ReplicaOffsets, ServerPhase, ServerState
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import DataKind, DataState
-from valkeyctl.dataplane.replication.model import ServerView, is_relay
+from valkeyctl.dataplane.replication.model import ServerView, is_relay, server_view
 from valkeyctl.dataplane.view import Role
 
 FROZEN_S = 2.0
@@ -225,8 +225,7 @@ class ReplicationStatusReporter(StatusReporter):
         return MemberStatus(self.endpoint.member, data=self._local.files.data())
 
     def _serving(self, state: ServerState) -> MemberStatus:
-        live = _replication_state(state)
-        server = live.view(self.endpoint)
+        server = server_view(self.endpoint, state.fields)
         return MemberStatus(
             member=server.member,
             server=ProcessState.UP,
@@ -239,7 +238,7 @@ class ReplicationStatusReporter(StatusReporter):
             established=server.has_backlog,
             run_id=server.run_id,
             uptime_s=server.uptime_s,
-            candidate=live.is_candidate,
+            candidate=state.is_candidate,
             primary=self.mode.primary,
             is_designated=is_relay(server.upstream),
         )
@@ -253,16 +252,15 @@ class ReplicationStatusReporter(StatusReporter):
         self._was_primary = self._is_designated = False
 
     def _record_upstream(self, state: ServerState) -> None:
-        live = _replication_state(state)
-        self._is_designated = is_relay(live.upstream)
-        if live.is_primary:
+        self._is_designated = is_relay(state.upstream)
+        if state.is_primary:
             # A primary accepts writes, so its data may differ from what it loaded.
             self._upstream, self._synced, self._has_replicated, self._was_primary = None, None, True, True
             return
-        if live.upstream != self._upstream:
+        if state.upstream != self._upstream:
             # A demoted primary lacks the writes that its successor has accepted.
-            self._upstream, self._synced = live.upstream, False if self._was_primary else None
-        if live.linked:
+            self._upstream, self._synced = state.upstream, False if self._was_primary else None
+        if state.linked:
             self._was_primary = False
 
     def _live_data(self, server: ServerView) -> DataState:
@@ -274,11 +272,6 @@ class ReplicationStatusReporter(StatusReporter):
                 return DataState(loaded.kind, history.replication_id, history.offset, loaded.written_at)
             return loaded
         return DataState(DataKind.IN_MEMORY, history.replication_id, history.offset)
-
-
-def _replication_state(state: ServerState) -> ReplicationServerState:
-    assert isinstance(state, ReplicationServerState)  # noqa: S101 - the poll of a serving server outside cluster mode
-    return state
 
 
 def _is_in_node_table(state: ServerState, node_id: str, requested_at: float) -> bool | None:

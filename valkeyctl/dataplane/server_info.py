@@ -16,7 +16,7 @@ class ServerInfo:
     """A server's role and replication link. A record that has `INFO` fields extends this class and overrides `fields`.
 
     A predicate is false without its field, as for a server that is not serving, so none is the negation of another.
-    `role`, `offset`, `link` and `primary_address` raise KeyError instead. A malformed number raises ValueError.
+    `role`, `offset` and `link` raise KeyError instead. A malformed number raises ValueError.
     """
 
     def __init__(self, fields: Mapping[str, str]) -> None:
@@ -104,10 +104,10 @@ class ServerInfo:
         return int(self.fields["slave_repl_offset" if self.role is Role.REPLICA else "master_repl_offset"])
 
     @property
-    def primary_address(self) -> Address | None:
-        """The address that a replica is configured to replicate. None for a primary."""
-        fields = self.fields
-        return None if self.role is Role.PRIMARY else Address(fields["master_host"], int(fields["master_port"]))
+    def upstream(self) -> Address | None:
+        """The address that a replica is configured to replicate. None for any other server."""
+        host, port = self.fields.get("master_host", ""), self.fields.get("master_port", "")
+        return Address(host, int(port)) if self.is_replica and host and port.isdigit() else None
 
     @property
     def link(self) -> ReplicaLink | None:

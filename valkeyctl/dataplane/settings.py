@@ -63,8 +63,10 @@ def changed_settings(desired: Mapping[str, str], actual: Mapping[str, str]) -> d
     }
 
 
-def parse_config_get(reply: list[object]) -> dict[str, str]:
-    """Convert a `CONFIG GET` reply, or any other list of alternating names and values, to a map."""
+def parse_config_get(reply: object) -> dict[str, str]:
+    """Convert a `CONFIG GET` reply, or any other list of alternating names and values, to a map. Raises ValueError."""
+    if not isinstance(reply, list):
+        raise ValueError("the reply is not a list")  # noqa: TRY004  (malformed input, not a type error)
     texts = [part.decode(errors="replace") if isinstance(part, bytes) else str(part) for part in reply]
     return dict(zip(texts[::2], texts[1::2], strict=True))
 

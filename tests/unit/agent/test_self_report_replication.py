@@ -11,7 +11,7 @@ import pytest
 from tests.unit.agent.fakes import FakeMonitor, fake_local, make_environment
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.reporter import ReplicationStatusReporter
-from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.ranking import DataKind, DataState
 
 INFO = (
@@ -48,7 +48,7 @@ class Harness:
         """Record a poll that returned `info`, and return the status."""
         now = time.monotonic()
         return self._record(
-            ReplicationServerState(self.monitor.state.number + 1, ServerPhase.SERVING, now, now, info=info.encode())
+            ServerState(self.monitor.state.number + 1, ServerPhase.SERVING, now, now, info=info.encode())
         )
 
     def _record(self, state: ServerState) -> MemberStatus:

@@ -11,7 +11,7 @@ from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, Peers
 from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.peers.dns import DnsCache
 from valkeyctl.agent.server.client import ServerConnection
-from valkeyctl.agent.server.state import ServerState, replication_state
+from valkeyctl.agent.server.state import ServerState
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.replication.clients import NO_ROUTING
 from valkeyctl.dataplane.replication.model import ReplicationSpec
@@ -38,10 +38,8 @@ class ReplicationGroup:
 
     def on_poll(self, state: ServerState) -> None:
         """Update `last_upstream`. Call this with every poll."""
-        live = replication_state(state)
-        if live is not None:
-            upstream = live.upstream
-            self.last_upstream = None if upstream is None else self.desired.member_at(upstream.host)
+        if state.serving:
+            self.last_upstream = None if state.upstream is None else self.desired.member_at(state.upstream.host)
 
     @property
     def spec(self) -> ReplicationSpec | None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 
 from valkeyctl.agent.env import Environment
-from valkeyctl.agent.server.state import ReplicationServerState, ServerState, replication_state
+from valkeyctl.agent.server.state import ServerState
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
 from valkeyctl.dataplane.info import StillLoadingError, listed_replicas
@@ -158,25 +158,24 @@ def check_replication(
         other_problems: Problems that other parts of the agent have found.
         has_source: Whether the group replicates a source, whose replica takes the place of the primary.
     """
-    live = replication_state(state)
-    if live is None:
+    if not state.serving:
         return HealthResult()
     me = environment.member
-    role = Role.PRIMARY if live.is_primary else Role.REPLICA
+    role = Role.PRIMARY if state.is_primary else Role.REPLICA
     primary = None if has_source else primary
-    if role is Role.PRIMARY or (has_source and is_relay(live.upstream)):
-        listed = {member: one.online for one in listed_replicas(live.fields) if (member := member_at(one.at.host))}
+    if role is Role.PRIMARY or (has_source and is_relay(state.upstream)):
+        listed = {member: one.online for one in listed_replicas(state.fields) if (member := member_at(one.at.host))}
         alive = {me, *(member for member, online in listed.items() if online)}
         problems = list(_primary_problems(me, listed, desired, primary))
-        if has_source and not live.linked:
+        if has_source and not state.linked:
             problems.append("the replication link to the source is down")
     else:
-        upstream = None if live.upstream is None else member_at(live.upstream.host)
+        upstream = None if state.upstream is None else member_at(state.upstream.host)
         # A replica cannot see the other replicas. They count as alive, so the agents are ranked by ordinal.
-        gone = {upstream} if not live.linked else set[Member | None]()
+        gone = {upstream} if not state.linked else set[Member | None]()
         alive = {me, *(member for member in desired if member not in gone)}
-        problems = list(_replica_problems(live, upstream, desired, primary))
-    if live.announced_host != (announced_host or environment.host):
+        problems = list(_replica_problems(state, upstream, desired, primary))
+    if state.announced_host != (announced_host or environment.host):
         problems.append("replica-announce-ip is not this member's address")
     return HealthResult((*problems, *other_problems), frozenset(alive), role)
 
@@ -196,7 +195,7 @@ def _primary_problems(
 
 
 def _replica_problems(
-    live: ReplicationServerState, upstream: Member | None, desired: Collection[Member], primary: Member | None
+    state: ServerState, upstream: Member | None, desired: Collection[Member], primary: Member | None
 ) -> Iterator[str]:
     if upstream is None:
         yield "this replica's primary is not a member of the instance"
@@ -204,7 +203,7 @@ def _replica_problems(
         yield f"this server replicates from {upstream}, but {primary} is the primary"
     elif desired and upstream not in desired:
         yield f"this server replicates from {upstream}, which is not in the spec"
-    if not live.linked:
+    if not state.linked:
         yield "the replication link is down"
 
 

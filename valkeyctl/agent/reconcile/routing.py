@@ -23,7 +23,7 @@ from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.role_labels import RoleLabels
 from valkeyctl.agent.server.client import MalformedReplyError, ServerConnection, ServerLink, info_fields
-from valkeyctl.agent.server.state import ReplicationServerState, in_sync_replicas, replication_state
+from valkeyctl.agent.server.state import ServerState, in_sync_replicas
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -69,7 +69,7 @@ class KeyPresenceReporter:
         self._changed = False
         self._due_at = float("-inf")
 
-    def update(self, live: ReplicationServerState, now: float) -> None:
+    def update(self, live: ServerState, now: float) -> None:
         """Update the status after any change, even a reverted one, which `pulumi up` may have recorded.
 
         Does nothing without persistence. Raises KubeError, and then retries after `KEYS_REPORT_RETRY_S`.
@@ -182,11 +182,10 @@ class ClientRouter(Routing):
             due_s = max(MIN_CHECK_S, self._disconnector.due_at - time.monotonic())
             state = self._local.monitor.wait(after=number, timeout_s=min(POLL_TIMEOUT_S, due_s))
             number = state.number
-            live = replication_state(state)
-            if live is None:
+            if not state.serving:
                 continue
             try:
-                self.update(live, time.monotonic())
+                self.update(state, time.monotonic())
             except ApiConflictError:
                 self._due_at = float("-inf")
             except ValkeyctlError as error:
@@ -195,7 +194,7 @@ class ClientRouter(Routing):
             else:
                 self._changes.last = ""
 
-    def update(self, live: ReplicationServerState, now: float) -> None:
+    def update(self, live: ServerState, now: float) -> None:
         """Process one poll, and update endpoints, labels, connections and key presence as due. Raises KubeError."""
         self._fenced_since = min(self._fenced_since, now) if live.is_fenced else math.inf
         if now - self._fenced_since > MAX_FENCE_S:
@@ -242,7 +241,7 @@ class ClientRouter(Routing):
         # Check a new slice soon: the garbage collector may just be deleting it because of its previous owner.
         self._routed_replicas, self._due_at = replicas, now + (ENDPOINTS_CHECK_S if is_selected else RETRY_S)
 
-    def _route_to_copy(self, live: ReplicationServerState, now: float) -> None:
+    def _route_to_copy(self, live: ServerState, now: float) -> None:
         """Route reads to the designated replica, which takes the place of the primary, and to its replicas."""
         if not (is_relay(live.upstream) and self._group.desired.has_source):
             self._copy_routed, self.problems = None, ()
@@ -272,8 +271,8 @@ class ClientRouter(Routing):
     def _is_confirmed(self, since: float) -> bool:
         """Return whether the local server is the primary by a decision made after the monotonic time `since`."""
         # The local server may have been demoted since the last poll.
-        live = replication_state(self._local.monitor.refresh(POLL_TIMEOUT_S))
-        return live is not None and live.is_primary and live.at >= since and self._mode.confirm_primary(since)
+        live = self._local.monitor.refresh(POLL_TIMEOUT_S)
+        return live.is_primary and live.at >= since and self._mode.confirm_primary(since)
 
     def _read_slices(self) -> tuple[EndpointSlices, float]:
         """Return the EndpointSlices, and the monotonic time at which their version was first read. Raises KubeError."""

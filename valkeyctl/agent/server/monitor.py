@@ -20,7 +20,7 @@ from valkeyctl.agent.server.client import (
     connect_authenticated,
     string_reply,
 )
-from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.replication.model import GET_MIN_REPLICAS, OBSERVATION
@@ -66,15 +66,7 @@ def _read_replication_replies(state: ServerState, replies: Sequence[Reply]) -> S
     announces, min_replicas = (_setting(reply) for reply in settings)
     if not min_replicas.isdigit():
         raise MalformedReplyError(f"min-replicas-to-write is not a number: {min_replicas!r}")
-    return ReplicationServerState(
-        state.number,
-        state.phase,
-        state.at,
-        state.since,
-        info=string_reply(info),
-        announced_host=announces,
-        min_replicas=int(min_replicas),
-    )
+    return replace(state, info=string_reply(info), announced_host=announces, min_replicas=int(min_replicas))
 
 
 def _setting(reply: Reply) -> str:

@@ -10,9 +10,8 @@ from enum import StrEnum
 from functools import cached_property
 
 from valkeyctl.dataplane.info import ListedReplica, is_database, listed_replicas, parse_info
-from valkeyctl.dataplane.model import Address, Endpoint, Member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataState
-from valkeyctl.dataplane.replication.model import ServerView, server_view
 from valkeyctl.dataplane.sentinel.model import DEFAULT_PRIORITY
 from valkeyctl.dataplane.server_info import ServerInfo
 
@@ -44,6 +43,8 @@ class ServerState(ServerInfo):
         cluster_info: The reply to `CLUSTER INFO`.
         info: The reply to `INFO`.
         detail: A human-readable reason why the server is not serving.
+        announced_host: In a replication group, the value of `replica-announce-ip`, or "" if it is not set.
+        min_replicas: In a replication group, the value of `min-replicas-to-write`.
     """
 
     number: int
@@ -54,6 +55,8 @@ class ServerState(ServerInfo):
     cluster_info: bytes = b""
     info: bytes = b""
     detail: str = ""
+    announced_host: str = ""
+    min_replicas: int = 0
 
     @property
     def serving(self) -> bool:
@@ -122,30 +125,8 @@ class ServerState(ServerInfo):
                 return "is a replica whose link to its primary is down"
             if not self.outside_full_sync:
                 return "is a replica that is not yet in sync"
-        return "" if self._serves_keys else "is not in a cluster that serves slots"
-
-    @property
-    def _serves_keys(self) -> bool:
-        return self.fields.get("cluster_size", "0") != "0"
-
-
-@dataclass(frozen=True)
-class ReplicationServerState(ServerState):
-    """The result of one successful poll of a replication group's server.
-
-    Attributes:
-        announced_host: The value of `replica-announce-ip`, or "" if it is not set.
-        min_replicas: The value of `min-replicas-to-write`.
-    """
-
-    announced_host: str = ""
-    min_replicas: int = 0
-
-    @cached_property
-    def upstream(self) -> Address | None:
-        """Return the address that a replica is configured to replicate, or None for a primary."""
-        host, port = self.fields.get("master_host", ""), self.fields.get("master_port", "")
-        return Address(host, int(port)) if self.is_replica and host and port.isdigit() else None
+        lacks_slots = self.nodes and self.fields.get("cluster_size", "0") == "0"
+        return "is not in a cluster that serves slots" if lacks_slots else ""
 
     @property
     def priority(self) -> int:
@@ -156,19 +137,6 @@ class ReplicationServerState(ServerState):
     def is_candidate(self) -> bool:
         """Return whether Sentinels may promote this replica. Replicas start with priority 0 (`config.render`)."""
         return self.is_replica and self.priority != 0
-
-    @property
-    def _serves_keys(self) -> bool:
-        return True  # There are no slots outside cluster mode.
-
-    def view(self, endpoint: Endpoint) -> ServerView:
-        """Convert the state to a `ServerView`. Raises ValueError, KeyError or IndexError for malformed `INFO`."""
-        return server_view(endpoint, self.info, [b"replica-announce-ip", self.announced_host.encode()])
-
-
-def replication_state(state: ServerState) -> ReplicationServerState | None:
-    """Return the state as a `ReplicationServerState`, or None if the server is not serving."""
-    return state if isinstance(state, ReplicationServerState) else None
 
 
 def in_sync_replicas(

@@ -13,7 +13,7 @@ from valkeyctl.agent.member_status import PING_S, MemberStatus
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError, replication_info
-from valkeyctl.agent.server.state import ReplicationServerState, replication_state
+from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.source.report import SourceReport
 from valkeyctl.agent.source.session import SourceSession, may_replicate
 from valkeyctl.dataplane.errors import ValkeyctlError
@@ -81,8 +81,7 @@ class SourceFollower:
     def run_pass(self, *, refresh: bool) -> None:
         """Attach the server as needed, and observe the source. With `refresh`, the desired state is always read."""
         began_at, cached = time.monotonic(), self._group.desired.current
-        live = replication_state(self._monitor.state)
-        is_unsettled = live is not None and _is_unsettled(live)
+        is_unsettled = _is_unsettled(self._monitor.state)
         is_outdated = self._source != (cached and cached.source) or self.is_active != self._group.desired.has_source
         if refresh or is_unsettled or is_outdated or self._session:
             self._read_desired_state()
@@ -150,8 +149,7 @@ class SourceFollower:
     def _attach(self, source: SourceConfig, upstream: Member) -> None:
         """Point the local server at the relay or at another member, unless it is a primary. Idempotent."""
         address = self._session.relay.address if self._session else self._group.desired.address_of(upstream)
-        live = replication_state(self._monitor.state)
-        if live is None or live.upstream in (None, address) or not may_replicate(self._local, source):
+        if self._monitor.state.upstream in (None, address) or not may_replicate(self._local, source):
             return
         with self._local.connect() as link:
             if replication_info(link).is_replica:
@@ -161,8 +159,8 @@ class SourceFollower:
         self._monitor.request_poll()
 
 
-def _is_unsettled(server: ReplicationServerState) -> bool:
+def _is_unsettled(server: ServerState) -> bool:
     """Return whether a replica has lost its upstream, or may have. One that is receiving a full sync has not."""
-    if server.is_primary or server.in_full_sync:
+    if not server.is_replica or server.in_full_sync:
         return False
     return not server.link_up or server.link_idle_s > SILENCE_S

@@ -18,7 +18,6 @@ from valkeyctl.agent.config.live import ConfigSetError, config_get
 from valkeyctl.agent.files import AppliedConfig
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import KeptConnection, MalformedReplyError, ServerConnection
-from valkeyctl.agent.server.state import replication_state
 from valkeyctl.agent.server.tls import mounted_certificates
 from valkeyctl.agent.source import connection
 from valkeyctl.agent.source.relay import Relay
@@ -36,7 +35,7 @@ from valkeyctl.dataplane.connection.tls import context_of, load_pair
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import key_count
 from valkeyctl.dataplane.model import one_line
-from valkeyctl.dataplane.replication.model import History, ServerView, history_of
+from valkeyctl.dataplane.replication.model import History, ServerView, history_of, server_view
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.leases.primary import read_primary_lease
 from valkeyctl.kube.records.desired_state import SourceConfig, read_desired_state
@@ -300,8 +299,8 @@ class SourceSession:
             self._stored = record
 
     def _server(self) -> ServerView | None:
-        local = replication_state(self._local.monitor.state)
-        return None if local is None else local.view(self._env.endpoint)
+        local = self._local.monitor.state
+        return server_view(self._env.endpoint, local.fields) if local.serving else None
 
     def _linked_server(self) -> ServerView | None:
         """Return the local server's state if it is in sync through the relay, and otherwise None."""

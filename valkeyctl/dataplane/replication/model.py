@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeAlias, cast
+from typing import TYPE_CHECKING, TypeAlias
 
 from valkeyctl.dataplane.info import (
     ListedReplica,
@@ -19,7 +19,6 @@ from valkeyctl.dataplane.info import (
     is_rewriting_aof,
     key_count,
     listed_replicas,
-    parse_info,
     parse_memory,
     server_version,
 )
@@ -255,19 +254,14 @@ _NO_OFFSET = 1
 """The `slave_repl_offset` of a replica that has no replication offset. A real offset is higher."""
 
 
-def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerView:
-    """Parse one server's replies to OBSERVATION or FULL_OBSERVATION.
+def server_view(endpoint: Endpoint, fields: Mapping[str, str], settings: Mapping[str, str] | None = None) -> ServerView:
+    """Parse one server's `INFO` fields and, if they were queried, its `settings` from OBSERVATION or FULL_OBSERVATION.
 
     Raises StillLoadingError if the server is loading, and ValueError, KeyError or IndexError for a malformed reply.
     """
-    if not isinstance(info, bytes) or not isinstance(announced, list):
-        raise ValueError("unexpected reply type")  # noqa: TRY004  (bad input, not a programming error)
-    fields = parse_info(info)
     if is_loading(fields):
         raise StillLoadingError(fields)
-    server = ServerInfo(fields)
-    words = [_text(word) for word in cast("list[object]", announced)]
-    settings = dict(zip(words[::2], words[1::2], strict=True))
+    server, settings = ServerInfo(fields), settings or {}
     switchover = _SWITCHOVER_STATES[fields.get("master_failover_state", "no-failover")]
     return ServerView(
         endpoint=endpoint,
@@ -276,11 +270,11 @@ def server_view(endpoint: Endpoint, info: object, announced: object) -> ServerVi
         version=server_version(fields),
         keys=key_count(fields),
         history=history_of(fields),
-        upstream=server.primary_address,
+        upstream=server.upstream,
         link=server.link,
         replicas=listed_replicas(fields),
         switchover=SwitchoverState.FENCED if server.is_fenced else switchover,
-        announced_host=settings["replica-announce-ip"],
+        announced_host=settings.get("replica-announce-ip", ""),
         announced_port=int(settings.get("replica-announce-port", "0")),
         priority=int(settings.get("replica-priority", "0")),
         uptime_s=int(fields.get("uptime_in_seconds", "0")),
@@ -306,9 +300,3 @@ def history_of(info: Mapping[str, str]) -> History:
         # `second_repl_offset` is the first byte that is no longer part of the previous stream.
         second_end=max(0, int(info["second_repl_offset"]) - 1),
     )
-
-
-def _text(value: object) -> str:
-    if not isinstance(value, bytes):
-        raise ValueError("the CONFIG GET value is not a string")  # noqa: TRY004  (bad input, not a programming error)
-    return value.decode()

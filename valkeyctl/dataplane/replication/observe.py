@@ -15,7 +15,7 @@ from valkeyctl.dataplane.connection.pool import (
     parsing_replies,
     still_loading,
 )
-from valkeyctl.dataplane.info import StillLoadingError
+from valkeyctl.dataplane.info import StillLoadingError, parse_info
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.replication.model import (
     FULL_OBSERVATION,
@@ -24,6 +24,7 @@ from valkeyctl.dataplane.replication.model import (
     ReplicationView,
     server_view,
 )
+from valkeyctl.dataplane.settings import parse_config_get
 
 
 def observe(
@@ -53,10 +54,10 @@ def query_members(
 
 
 def _query(session: Client) -> Outcome:
-    info, announced = raise_errors(session.execute(FULL_OBSERVATION))
+    info, settings = raise_errors(session.execute(FULL_OBSERVATION))
     try:
         with parsing_replies(session, "the reply to INFO or CONFIG GET is not from a Valkey server"):
-            node = server_view(session.endpoint, info, announced)
+            node = server_view(session.endpoint, parse_info(info), parse_config_get(settings))
     except StillLoadingError as loading:
         return still_loading(session.endpoint, loading)
     return replace(node, disk_problem=confirm_disk_problem(session, node.disk_problem))

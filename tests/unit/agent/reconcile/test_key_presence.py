@@ -11,15 +11,15 @@ import pytest
 from tests.unit.agent.fakes import fake_local
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.reconcile.routing import KEYS_REPORT_RETRY_S, KeyPresenceReporter
-from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.kube.api.client import connect
 
 STATUS = "/api/v1/namespaces/valkey/configmaps/sessions-status"
 
 
-def serving(*, keys: bool, run: str = "one") -> ReplicationServerState:
+def serving(*, keys: bool, run: str = "one") -> ServerState:
     info = f"run_id:{run}\r\nrole:master\r\n" + ("db0:keys=3,expires=0,avg_ttl=0\r\n" if keys else "")
-    return ReplicationServerState(1, ServerPhase.SERVING, 0.0, 0.0, info=info.encode())
+    return ServerState(1, ServerPhase.SERVING, 0.0, 0.0, info=info.encode())
 
 
 @pytest.fixture

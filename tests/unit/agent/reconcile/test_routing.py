@@ -23,7 +23,7 @@ from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.routing import ENDPOINTS_CHECK_S, MAX_REPLICA_LAG_S, ClientRouter
-from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.endpointslices import desired_endpoints, ensure_endpoints, slice_path, write_endpoints
@@ -37,7 +37,7 @@ def endpoint(member: Member) -> Endpoint:
     return Endpoint(member, pod_name("t", member), ENV.host_of(member), f"10.0.0.{member.ordinal + 1}")
 
 
-def polled(role: str, *replicas: Member, lag_s: int = 0) -> ReplicationServerState:
+def polled(role: str, *replicas: Member, lag_s: int = 0) -> ServerState:
     """Return a fresh poll result of the local server."""
     fields = {
         "role": role,
@@ -55,7 +55,7 @@ def polled(role: str, *replicas: Member, lag_s: int = 0) -> ReplicationServerSta
         },
     }
     info = "".join(f"{name}:{value}\r\n" for name, value in fields.items()).encode()
-    return ReplicationServerState(1, ServerPhase.SERVING, time.monotonic(), 0.0, info=info)
+    return ServerState(1, ServerPhase.SERVING, time.monotonic(), 0.0, info=info)
 
 
 @dataclass
@@ -66,7 +66,7 @@ class Harness:
     """
 
     fake: FakeApi
-    last_poll: ReplicationServerState
+    last_poll: ServerState
     role: str = "master"
     elected: Member = ME
     epoch: int = 1
@@ -78,10 +78,10 @@ class Harness:
         return connect(self.fake.kubeconfig, None)
 
     @property
-    def state(self) -> ReplicationServerState:
+    def state(self) -> ServerState:
         return self.last_poll
 
-    def refresh(self, _timeout_s: float) -> ReplicationServerState:
+    def refresh(self, _timeout_s: float) -> ServerState:
         self.last_poll = polled(self.role, *([OTHER] if self.role == "master" else []))
         return self.last_poll
 

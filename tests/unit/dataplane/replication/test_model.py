@@ -7,6 +7,7 @@ import pytest
 from valkeyctl.dataplane.info import ListedReplica, StillLoadingError
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.replication.model import History, ServerView, SwitchoverState, server_view
+from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.view import ReplicaLink, Role
 
 ENDPOINT = Endpoint(Member(0, 0), "t-s0-0", "t-s0-0.headless.test.svc", "10.0.0.1")
@@ -48,8 +49,8 @@ REPLICA = {
 
 
 def read(fields: dict[str, str], announced: object = None) -> ServerView:
-    text = "# Server\r\n" + "\r\n".join(f"{name}:{value}" for name, value in fields.items())
-    return server_view(ENDPOINT, text.encode(), announced or [b"replica-announce-ip", b"t-s0-0.headless.test.svc"])
+    settings = parse_config_get(announced or [b"replica-announce-ip", b"t-s0-0.headless.test.svc"])
+    return server_view(ENDPOINT, fields, settings)
 
 
 def test_primary_is_parsed() -> None:
@@ -123,7 +124,7 @@ def test_loading_server_raises_still_loading_error(field: str) -> None:
         ({**PRIMARY, "slave0": "who knows"}, None),
         ({**PRIMARY, "master_failover_state": "odd"}, None),
         (PRIMARY, [b"replica-announce-ip"]),
-        (PRIMARY, [b"replica-announce-ip", 7]),
+        (PRIMARY, [b"replica-priority", b"high"]),
         (PRIMARY, 7),
     ],
 )

@@ -42,7 +42,7 @@ from valkeyctl.agent.peers.client import RecentStatusCache
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError, info_fields
-from valkeyctl.agent.server.state import ReplicaOffsets, ServerPhase, ServerState, replication_state
+from valkeyctl.agent.server.state import ReplicaOffsets, ServerPhase, ServerState
 from valkeyctl.dataplane.info import ListedReplica
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import AOF_KINDS, DataKind, DataState
@@ -228,7 +228,7 @@ class LeaseController(Routing):
         return replicas
 
     def _lease_state(self, state: ServerState) -> LeaseState:
-        client, live = self._lease_client, replication_state(state)
+        client = self._lease_client
         with self.fence.lock:
             return LeaseState(
                 now=self._now(),
@@ -250,7 +250,7 @@ class LeaseController(Routing):
                 rolled_back_until=client.rolled_back_until,
                 in_sync_at=self._now() if self._in_sync_at is None else self._in_sync_at,
                 upstream_io_at=self._upstream_io_at,
-                min_replicas=live.min_replicas if live is not None else 0,
+                min_replicas=state.min_replicas,
                 acked_at=self._acked_at,
                 lease_write_in_flight=client.busy,
                 retired=self._retired,

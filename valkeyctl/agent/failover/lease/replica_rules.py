@@ -21,7 +21,6 @@ from valkeyctl.agent.failover.lease.state import (
     ReportPartition,
     TransferLease,
     elect_primary,
-    upstream_address,
 )
 from valkeyctl.agent.member_status import PING_S, LeaseSection
 from valkeyctl.agent.server.state import ServerPhase
@@ -247,9 +246,7 @@ def _silent_live_primary(state: LeaseState, peers: PeerStatuses) -> Member | Non
     Lease mode would have stopped before the Lease could be taken.
     """
     upstreams = (
-        state.member_at(upstream_address(status))
-        for status in (state.own, *peers.values())
-        if status.receives_from_primary
+        state.member_at(status.upstream) for status in (state.own, *peers.values()) if status.receives_from_primary
     )
     return next((member for member in upstreams if member not in (None, state.me.member, *peers)), None)
 

@@ -22,7 +22,6 @@ from valkeyctl.agent.failover.lease.state import (
     RequestFailsafe,
     SwitchToHolder,
     TransferLease,
-    upstream_address,
 )
 from valkeyctl.agent.member_status import LeaseSection
 from valkeyctl.dataplane.model import Member
@@ -246,9 +245,7 @@ def _demote_non_holder(state: LeaseState, holder: HolderIdentity) -> Action:
     if state.peers is None:
         return QueryPeers()
     peer = state.peers.get(holder.member)
-    follows = (
-        peer is not None and peer.is_settled_replica and state.member_at(upstream_address(peer)) == state.me.member
-    )
+    follows = peer is not None and peer.is_settled_replica and state.member_at(peer.upstream) == state.me.member
     if peer is not None and peer.identity == holder and follows:
         return (
             Idle("waiting for the Lease: its holder switched over to this member")

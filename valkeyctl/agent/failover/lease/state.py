@@ -104,9 +104,8 @@ def elect_primary(spec: ReplicationSpec, peers: Mapping[Member, LeaseSection], e
 
 def view_of(status: LeaseSection, endpoint: Endpoint) -> ServerView | None:
     """Convert a status to a `ServerView`; return None if the server is not serving or its `INFO` cannot be parsed."""
-    text = "\n".join(f"{name}:{value}" for name, value in status.fields.items())
     try:
-        view = server_view(endpoint, text.encode(), [b"replica-announce-ip", b""])
+        view = server_view(endpoint, status.fields)
     except (StillLoadingError, ValueError, LookupError):
         return None
     if status.has_current_data and view.link is not None:
@@ -129,12 +128,6 @@ def _drop_dead_link(view: ReplicationView, outcome: Outcome) -> Outcome:
     return replace(
         outcome, link=ReplicaLink(up=False, syncing=outcome.link.syncing, was_up=outcome.link.was_up), link_down_s=0
     )
-
-
-def upstream_address(status: LeaseSection) -> Address | None:
-    """Return the address from which a replica is configured to replicate; None for any other server."""
-    info = status.fields
-    return Address(info.get("master_host", ""), int(info.get("master_port") or 0)) if status.is_replica else None
 
 
 @dataclass(frozen=True)
@@ -285,7 +278,7 @@ class LeaseState:
     @cached_property
     def upstream(self) -> Member | None:
         """Return the member that the local server replicates from; None for a primary or an unknown address."""
-        return self.member_at(upstream_address(self.own))
+        return self.member_at(self.own.upstream)
 
     def member_at(self, address: Address | None) -> Member | None:
         """Return the member with this host name or IP address and port, or None."""

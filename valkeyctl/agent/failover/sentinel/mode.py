@@ -25,7 +25,7 @@ from valkeyctl.agent.peers.client import PEER_TIMEOUT_S, RecentStatusCache, is_s
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import Command, MalformedReplyError, RawErrorReply
-from valkeyctl.agent.server.state import ReplicationServerState, ServerState, in_sync_replicas, replication_state
+from valkeyctl.agent.server.state import ServerState, in_sync_replicas
 from valkeyctl.agent.threads import Threads, Worker
 from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.errors import ReconcileInterruptedError, ValkeyctlError
@@ -83,15 +83,15 @@ class SentinelMode(FailoverMode):
         reported = self.sentinels.reported_primary(self.sentinels.quorum)
         if reported is None or not self.sentinels.quorum.has_majority:
             return None
-        server, own = replication_state(self._local.monitor.state), self._env.member
-        if server is not None and reported != own and reported in in_sync_replicas(server, self._desired.member_at):
+        server, own = self._local.monitor.state, self._env.member
+        if reported != own and reported in in_sync_replicas(server, self._desired.member_at):
             return own
-        if server is not None and server.is_primary and self._is_successor:
+        if server.is_primary and self._is_successor:
             return own
-        if server is not None and server.is_primary and self._restarted_since_query(server):
+        if server.is_primary and self._restarted_since_query(server):
             return None
-        matches = server is not None and self._matches(server, reported)
-        return reported if matches or time.monotonic() - self.sentinels.queried_at < REPLY_EXPIRY_S else None
+        is_recent = time.monotonic() - self.sentinels.queried_at < REPLY_EXPIRY_S
+        return reported if is_recent or self._matches(server, reported) else None
 
     def confirm_primary(self, since: float) -> bool:
         """Confirm the local primary as `FailoverMode.confirm_primary` describes.
@@ -172,11 +172,10 @@ class SentinelMode(FailoverMode):
         """Keep the local server's role consistent with the Sentinels until the agent stops."""
         number, pause_s = -1, FAST_POLL_S
         while worker.keep_running():
-            state = self._local.monitor.wait(after=number, timeout_s=pause_s)
-            number = state.number
-            server = replication_state(state)
-            self._is_successor &= server is not None and server.is_primary
-            if server is None or server.is_fenced or self._desired.has_source:
+            server = self._local.monitor.wait(after=number, timeout_s=pause_s)
+            number = server.number
+            self._is_successor &= server.is_primary
+            if not server.serving or server.is_fenced or self._desired.has_source:
                 self._unsettled_since = self._leaderless_since = None
                 self.problems = ()
                 pause_s = SLOW_POLL_S
@@ -185,7 +184,7 @@ class SentinelMode(FailoverMode):
             if worker.stopping.wait(min(pause_s, FAST_POLL_S)):
                 return
 
-    def _step_as_replica(self, server: ReplicationServerState) -> float:
+    def _step_as_replica(self, server: ServerState) -> float:
         """Run one pass for a replica and return the seconds until the next one."""
         self.problems = ()
         if server.linked or not server.is_candidate:
@@ -210,7 +209,7 @@ class SentinelMode(FailoverMode):
             self._handle_link_down(server, quorum, self._waited_s)
         return FAST_POLL_S
 
-    def _step_as_primary(self, server: ReplicationServerState) -> float:
+    def _step_as_primary(self, server: ServerState) -> float:
         """Run one pass for a primary and return the seconds until the next one."""
         epoch = self.sentinels.quorum.epoch  # read first: another thread may store a newer epoch at any time
         settled = self._is_settled(server)
@@ -248,26 +247,26 @@ class SentinelMode(FailoverMode):
         quorum, self._polled_at = self.sentinels.query(), time.monotonic()
         return quorum
 
-    def _is_settled(self, server: ReplicationServerState) -> bool:
+    def _is_settled(self, server: ServerState) -> bool:
         """Return whether the local server's role matches the Sentinels' last replies."""
         reported = self.sentinels.reported_primary(self.sentinels.quorum)
         return self.sentinels.quorum.has_majority and reported is not None and self._matches(server, reported)
 
-    def _restarted_since_query(self, server: ReplicationServerState) -> bool:
+    def _restarted_since_query(self, server: ServerState) -> bool:
         """Return whether the server came back after the last query, and so may have been failed over."""
         return self.sentinels.queried_at < server.since
 
-    def _misses_replicas(self, server: ReplicationServerState) -> bool:
+    def _misses_replicas(self, server: ServerState) -> bool:
         """Return whether any member is not in sync with the local primary, which may indicate a failover."""
         return len(in_sync_replicas(server, self._desired.member_at)) < len(self._desired.others)
 
-    def _matches(self, server: ReplicationServerState, reported: Member) -> bool:
+    def _matches(self, server: ServerState, reported: Member) -> bool:
         if server.is_primary:
             return reported == self._env.member and not self._restarted_since_query(server)
         upstream = server.upstream
         return server.linked and upstream is not None and self._desired.member_at(upstream.host) == reported
 
-    def _handle_link_down(self, server: ReplicationServerState, quorum: SentinelQuorum, waited_s: float) -> None:
+    def _handle_link_down(self, server: ServerState, quorum: SentinelQuorum, waited_s: float) -> None:
         """Handle a replica whose link is down: request a failover, repoint it, or promote it if it is the primary."""
         if server.linked:
             return
@@ -307,7 +306,7 @@ class SentinelMode(FailoverMode):
         waited_s = now - (self._leaderless_since or now)
         return all(may_replace(replace(state, waited_s=waited_s)) for state in states)
 
-    def _is_left_deprioritized(self, server: ReplicationServerState) -> bool:
+    def _is_left_deprioritized(self, server: ServerState) -> bool:
         """Return whether a switchover has left this replica's priority changed for more than `PRIORITY_RESET_S`.
 
         The Sentinels would then prefer another replica even if that one has older data.
@@ -353,7 +352,7 @@ class SentinelMode(FailoverMode):
         external = self._desired.external
         return bool(external) and self._env.member not in external
 
-    def _announces_own_address(self, server: ReplicationServerState) -> bool:
+    def _announces_own_address(self, server: ServerState) -> bool:
         """Return whether the server may attach to a primary without the Sentinels learning a second address for it."""
         external = self._desired.external.get(self._env.member)
         return not self._lacks_external_address if external is None else server.announced_host == external.host

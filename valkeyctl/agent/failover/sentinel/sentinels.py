@@ -25,7 +25,6 @@ from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reporter import StatusReporter
 from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
-from valkeyctl.agent.server.state import replication_state
 from valkeyctl.agent.server.tls import tls_handshake
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR
@@ -167,8 +166,7 @@ class SentinelUserSync:
 
         It has to be repeated, because a Sentinel starts without the copies (ADR 0020).
         """
-        server = replication_state(self._local.monitor.state)
-        if server is not None and server.is_primary:
+        if self._local.monitor.state.is_primary:
             user = desired_users(self._environment)[DEFAULT]
             self._sentinels.copy_passwords(user.hashes if user.enabled else ())
 

@@ -28,7 +28,7 @@ from valkeyctl.agent.failover.lease.lease_client import LeaseClient
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.agent.server.client import Command, Reply
-from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase, ServerState
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.info import disk_problem
 from valkeyctl.dataplane.model import Endpoint, Member, pod_name
 from valkeyctl.dataplane.ranking import DataKind, DataState
@@ -108,7 +108,7 @@ class Monitor:
             replicas = {m: o for m, o in self.world.servers.items() if o.alive and o.upstream == self.member}
             server.listed = {m: len(o.log) for m, o in replicas.items() if o.linked and not server.fenced}
             min_replicas = self.world.min_replicas
-            self.state = ReplicationServerState(
+            self.state = ServerState(
                 self.number, ServerPhase.SERVING, now, now, info=server.info, min_replicas=min_replicas
             )
         return self.state

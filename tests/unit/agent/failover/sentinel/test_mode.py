@@ -13,7 +13,7 @@ from tests.unit.agent.sentinel_replies import quorum_from, reply
 from valkeyctl.agent.failover.sentinel import mode as sentinel
 from valkeyctl.agent.failover.sentinel.mode import SentinelMode
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
-from valkeyctl.agent.server.state import ReplicationServerState, ServerPhase
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.dataplane.ranking import DataKind, DataState
 from valkeyctl.dataplane.view import Role
 
@@ -55,7 +55,7 @@ def test_former_primary_has_priority_zero_until_synced(monkeypatch: pytest.Monke
 
     def step(link: str, priority: int) -> None:
         info = f"role:slave\r\nmaster_link_status:{link}\r\nmaster_sync_in_progress:0\r\nslave_priority:{priority}\r\n"
-        mode._step_as_replica(ReplicationServerState(1, ServerPhase.SERVING, 0.0, 0.0, info=info.encode()))
+        mode._step_as_replica(ServerState(1, ServerPhase.SERVING, 0.0, 0.0, info=info.encode()))
 
     step("down", 100)
     assert priorities == [], "a replica whose link breaks stays a candidate"
