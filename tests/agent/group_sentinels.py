@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import subprocess
 from collections.abc import Callable, Generator, Iterable
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from hashlib import sha1
 from pathlib import Path
 from tempfile import mkdtemp
-from types import SimpleNamespace
 
 from valkey import Valkey
 
@@ -23,11 +22,11 @@ from tests.unit.agent.fakes import fake_local
 from valkeyctl.agent.env import read_environment
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses
-from valkeyctl.agent.failover.sentinel.reconcile import SentinelReconciler
+from valkeyctl.agent.failover.sentinel.reconcile import sentinel_reconciler
 from valkeyctl.agent.peers.dns import DnsCache
 from valkeyctl.dataplane.auth.acl import OPERATOR, SENTINEL
 from valkeyctl.dataplane.model import Address, Member
-from valkeyctl.dataplane.operation import SILENT
+from valkeyctl.dataplane.reconcile import loop
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.kube.labels import monitored_name
 from valkeyctl.kube.records.desired_state import SentinelConfig
@@ -200,7 +199,7 @@ def _monitor(pods: GroupPods) -> Callable[[Member], None]:
     def monitor(primary: Member) -> None:
         environment = read_environment(pods.pods[primary].environment)
         local = fake_local(environment=environment, password=SYSTEM_PASSWORDS[OPERATOR].encode)
-        reconciler = SentinelReconciler(local, SimpleNamespace(primary=primary), DnsCache())
-        reconciler.reconcile(pods.desired, pods.directory, deadline_s=60, operation=SILENT)
+        with closing(sentinel_reconciler(local, DnsCache(), pods.desired, pods.directory, primary)) as work:
+            loop.run(work, deadline_s=60)
 
     return monitor

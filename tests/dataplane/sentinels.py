@@ -9,6 +9,7 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Mapping
+from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -21,10 +22,10 @@ from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.dataplane.model import Address, Endpoint, Member
 from valkeyctl.dataplane.operation import SILENT
+from valkeyctl.dataplane.reconcile import loop
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.sentinel.apply import MonitorReconciler, reconcile_sentinels
+from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
 from valkeyctl.dataplane.sentinel.model import Parameters, Sentinel, SentinelSpec, SentinelsView, sentinel
-from valkeyctl.dataplane.sentinel.observe import observe
 
 NAME = "orders"
 SENTINEL_PORT = 27379
@@ -117,7 +118,6 @@ class ReplicationGroup:
             2,
             primary=Member(0, 0),
             parameters=PARAMETERS,
-            user=WATCHER.user,
             authenticated=True,
             ids={ordinal: fixed_id(ordinal) for ordinal in range(3)},
         )
@@ -194,10 +194,15 @@ class ReplicationGroup:
             if server.process is not None
         }
 
+    def reconciler(self, spec: SentinelSpec) -> closing[MonitorReconciler]:
+        """Return a reconciler with new connections."""
+        pools = (ConnectionPool(DirectDialer(OPERATOR), timeout_s=TIMEOUT_S) for _ in range(2))
+        return closing(MonitorReconciler(spec, self.sentinel_directory, self.server_directory, *pools, WATCHER))
+
     def observe_once(self, spec: SentinelSpec) -> SentinelsView:
         """Observe the Sentinels and data servers once."""
-        dialer = DirectDialer(OPERATOR)
-        return observe(spec, self.sentinel_directory(), self.server_directory(), dialer, dialer)
+        with self.reconciler(spec) as reconciler:
+            return reconciler.observe()
 
     def run(
         self,
@@ -207,29 +212,15 @@ class ReplicationGroup:
         deadline_s: float = DEADLINE_S,
     ) -> SentinelsView:
         """Reconcile the Sentinels to `spec`, and return the final observed state."""
-        return reconcile_sentinels(
-            spec,
-            self.sentinel_directory,
-            self.server_directory,
-            DirectDialer(OPERATOR),
-            DirectDialer(OPERATOR),
-            deadline_s=deadline_s,
-            operation=progress or SILENT,
-            monitor_as=WATCHER,
-        )
+        with self.reconciler(spec) as reconciler:
+            return loop.run(reconciler, deadline_s=deadline_s, operation=progress or SILENT)
 
     def take_steps(self, spec: SentinelSpec, count: int) -> int:
         """Apply up to `count` steps, each in a separate run with a new plan. Return the number of steps applied."""
-        dialer, taken = DirectDialer(OPERATOR), 0
+        taken = 0
         deadline, planned_since = time.monotonic() + DEADLINE_S, dict[object, float]()
         while taken < count:
-            with (
-                ConnectionPool(dialer, timeout_s=TIMEOUT_S) as one,
-                ConnectionPool(dialer, timeout_s=TIMEOUT_S) as other,
-            ):
-                reconciler = MonitorReconciler(
-                    spec, self.sentinel_directory, self.server_directory, (one, other), WATCHER
-                )
+            with self.reconciler(spec) as reconciler:
                 next_plan = reconciler.plan(reconciler.observe())
                 if not isinstance(next_plan, Steps):
                     break

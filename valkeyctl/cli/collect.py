@@ -80,9 +80,9 @@ from valkeyctl.kube.records.status import (
     recorded_primary,
     replication_spec,
 )
-from valkeyctl.kube.replication import ReplicationObservation, observe_replication_group
+from valkeyctl.kube.replication import observe_replication_group
 from valkeyctl.kube.secrets import mounted_credentials, read_credentials
-from valkeyctl.kube.sentinels import sentinel_access_of, trusted_sentinel_config
+from valkeyctl.kube.sentinels import SentinelAccess, sentinel_access_of, trusted_sentinel_config
 from valkeyctl.operations.advisories import advisory_warnings
 from valkeyctl.operations.memory.limits import PodLimits, read_limits
 from valkeyctl.operations.pods.agents import check_agents
@@ -470,23 +470,22 @@ def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Obs
     members = GroupMembers(
         namespace, instance, desired.replicas, desired.port, desired.cluster_domain, desired.announced
     )
+    access = None if watch is None else sentinel_access_of(watch, members, api, transport, credentials)
     observed = observe_replication_group(
         spec,
         discovery,
         dialer,
         timeout_s=STATUS_TIMEOUT_S,
-        sentinel_access=None if watch is None else sentinel_access_of(watch, members, api, transport, credentials),
+        sentinel_access=access,
         uses_lease=desired.automatic_failover_s is not None,
         recorded=recorded_primary(status),
     )
-    pods, zones = _with_nodes(
-        discovery, [*read_pod_states(discovery, observed.spec.members), *_sentinel_pods(observed)]
-    )
+    pods, zones = _with_nodes(discovery, [*read_pod_states(discovery, observed.spec.members), *_sentinel_pods(access)])
     return _Observation(
         observed.report,
         pods,
         zones,
-        {**observed.view.outcomes, **(observed.sentinel_view.outcomes if observed.sentinel_view else {})},
+        {**observed.view.outcomes, **(observed.sentinels.view.outcomes if observed.sentinels else {})},
         (*lines_of(observed.plan), *lines_of(observed.sentinel_plan)),
         replication_rows(observed, pods, zones),
         sentinel_rows(observed, pods, zones),
@@ -502,13 +501,13 @@ def _with_nodes(discovery: MemberDiscovery, pods: Sequence[PodState]) -> tuple[S
     return mark_lost_nodes(pods, nodes), zones_of(nodes)
 
 
-def _sentinel_pods(observed: ReplicationObservation) -> list[PodState]:
+def _sentinel_pods(access: SentinelAccess | None) -> list[PodState]:
     """Read the Pod state of the desired Sentinels. Returns [] if the group has none. Raises KubeError."""
-    if observed.sentinel_access is None:
+    if access is None:
         return []
-    pods = read_pod_states(observed.sentinel_access.discovery, observed.sentinel_access.spec.members)
+    pods = read_pod_states(access.discovery, access.spec.members)
     # This instance's `pulumi up` does not replace the Pods of a shared Sentinel set, so do not report them as outdated.
-    return pods if observed.sentinel_access.config.own else [replace(pod, outdated=False) for pod in pods]
+    return pods if access.config.own else [replace(pod, outdated=False) for pod in pods]
 
 
 def _desired_spec(found: FoundInstance) -> Spec | None:

@@ -199,9 +199,8 @@ def sentinel_rows(
     observed: ReplicationObservation, pods: Sequence[PodState], zones: Mapping[str, str]
 ) -> tuple[SentinelOverview, ...]:
     """Return the table rows of the desired Sentinels, ordered by ordinal, or () if the group has none."""
-    if observed.sentinel_access is None or observed.sentinel_view is None:
+    if (state := observed.sentinels) is None:
         return ()
-    state = SentinelState(observed.sentinel_access.spec, observed.sentinel_view)
     by_member = {pod.member: pod for pod in pods}
     return tuple(_sentinel_row(state, sentinel, by_member[sentinel], zones) for sentinel in state.spec.members)
 

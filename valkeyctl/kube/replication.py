@@ -6,6 +6,7 @@ The module also updates the EndpointSlices during a reconcile.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import closing
 from dataclasses import dataclass, field, replace
 from typing import TYPE_CHECKING
 
@@ -21,10 +22,8 @@ from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.conditions import report_sentinels
-from valkeyctl.dataplane.sentinel.model import SentinelsView
-from valkeyctl.dataplane.sentinel.observe import observe as observe_sentinels
 from valkeyctl.dataplane.sentinel.plan import plan as plan_sentinels
-from valkeyctl.dataplane.sentinel.state import ReportedPrimary, primary_reported_by
+from valkeyctl.dataplane.sentinel.state import ReportedPrimary, SentinelState, primary_reported_by
 from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
 from valkeyctl.dataplane.view import Condition, Status
 from valkeyctl.kube.api.client import Api
@@ -48,16 +47,14 @@ if TYPE_CHECKING:  # It imports the port-forward, which agents cannot load.
 class ReplicationObservation:
     """One observation of a replication group, with its report.
 
-    `spec` includes the primary that the Sentinels, the Lease or the status named. `sentinel_view` is the observed state
-    of the Sentinels. It and `sentinel_access` are None without Sentinels.
+    `spec` includes the primary that the Sentinels, the Lease or the status named. `sentinels` is the observed state of
+    the Sentinels, or None if the group has none.
     """
 
     spec: ReplicationSpec
     view: ReplicationView
-    endpoints: Mapping[Member, Endpoint]
     report: GroupReport
-    sentinel_view: SentinelsView | None = None
-    sentinel_access: SentinelAccess | None = None
+    sentinels: SentinelState | None = None
 
     @property
     def plan(self) -> Plan[Action]:
@@ -67,9 +64,7 @@ class ReplicationObservation:
     @property
     def sentinel_plan(self) -> Plan[SentinelAction]:
         """The next steps for the Sentinels."""
-        if self.sentinel_access is None or self.sentinel_view is None:
-            return Done()
-        return plan_sentinels(self.sentinel_access.spec, self.sentinel_view)
+        return Done() if self.sentinels is None else plan_sentinels(self.sentinels.spec, self.sentinels.view)
 
 
 def observe_replication_group(
@@ -92,32 +87,21 @@ def observe_replication_group(
     api, namespace, instance = discovery.api, discovery.namespace, discovery.instance
     endpoints = discovery()
     view = observe(spec, endpoints, dialer, timeout_s=timeout_s)
-    sentinels_view: SentinelsView | None = None
-    decided = replace(spec, last_primary=recorded)
+    decided, sentinels = replace(spec, last_primary=recorded), None
     if sentinel_access is not None:
-        sentinels_view = observe_sentinels(
-            sentinel_access.spec,
-            sentinel_access.discovery(),
-            endpoints,
-            sentinel_access.dialer,
-            dialer,
-            timeout_s=timeout_s,
-        )
-        decided = with_sentinel_primary(
-            spec, primary_reported_by(sentinel_access.spec, sentinels_view.outcomes), recorded
-        )
+        with closing(sentinel_access.reconciler(lambda: endpoints, dialer, timeout_s)) as work:
+            sentinels = SentinelState(work.spec, work.observe())
+        decided = with_sentinel_primary(spec, primary_reported_by(sentinels.spec, sentinels.view.outcomes), recorded)
     elif uses_lease:
         lease = read_primary_lease(api, namespace, instance)
         decided = with_lease_holder(spec, lease.holder.member if lease and lease.holder else None, recorded)
     combined = combine_reports(
         report(decided, view),
-        None
-        if sentinel_access is None or sentinels_view is None
-        else report_sentinels(sentinel_access.spec, sentinels_view),
+        None if sentinels is None else report_sentinels(sentinels.spec, sentinels.view),
         endpoints_condition(api, namespace, instance, desired_endpoints_of(decided, view, endpoints)),
         formed=spec.formed,
     )
-    return ReplicationObservation(decided, view, endpoints, combined, sentinels_view, sentinel_access)
+    return ReplicationObservation(decided, view, combined, sentinels)
 
 
 def with_sentinel_primary(spec: ReplicationSpec, reported: ReportedPrimary, recorded: int | None) -> ReplicationSpec:

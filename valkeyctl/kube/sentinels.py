@@ -5,7 +5,10 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.connection.client import Credentials, Dialer
-from valkeyctl.dataplane.sentinel.model import Sentinel, SentinelSpec
+from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
+from valkeyctl.dataplane.model import EndpointSource
+from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
+from valkeyctl.dataplane.sentinel.model import SentinelSpec
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import SecretMissingError, UntrustedStatusError
 from valkeyctl.kube.api.portforward import dialer_for
@@ -50,6 +53,11 @@ class SentinelAccess:
     dialer: Dialer
     monitor_as: Credentials
 
+    def reconciler(self, servers: EndpointSource, dialer: Dialer, timeout_s: float = TIMEOUT_S) -> MonitorReconciler:
+        """Return the reconciler of these Sentinels and the `servers` that `dialer` reaches. It connects on demand."""
+        sentinel_pool, server_pool = (ConnectionPool(one, timeout_s=timeout_s) for one in (self.dialer, dialer))
+        return MonitorReconciler(self.spec, self.discovery, servers, sentinel_pool, server_pool, self.monitor_as)
+
 
 def sentinel_access_of(
     config: SentinelConfig, members: GroupMembers, api: Api, transport: str, servers: Credentials
@@ -62,13 +70,18 @@ def sentinel_access_of(
     credentials = _sentinel_credentials(config, api, members.namespace, servers)
     monitor_as = servers if config.monitor_as is None else read_credentials(api, members.namespace, config.monitor_as)
     discovery = SentinelDiscovery(api, config.namespace, config.set_name, config.port)
-    leaving = tuple(member for member in discovery.existing_members() if member.ordinal >= config.replicas)
+    spec = SentinelSpec(
+        name=config.name,
+        servers=members.addresses,
+        sentinels=config.replicas,
+        quorum=config.quorum,
+        parameters=config.parameters,
+        authenticated=bool(monitor_as.password),
+        ids=config.ids,
+        leaving=tuple(member for member in discovery.existing_members() if member.ordinal >= config.replicas),
+    )
     return SentinelAccess(
-        config=config,
-        spec=sentinel_spec(config, members, monitor_as, leaving),
-        discovery=discovery,
-        dialer=dialer_for(transport, api, config.namespace, credentials),
-        monitor_as=monitor_as,
+        config, spec, discovery, dialer_for(transport, api, config.namespace, credentials), monitor_as
     )
 
 
@@ -96,21 +109,3 @@ def previous_sentinel_access_of(
     if config is None or not SentinelDiscovery(api, config.namespace, config.set_name).existing_members():
         return None
     return sentinel_access_of(config, members, api, transport, servers)
-
-
-def sentinel_spec(
-    config: SentinelConfig, members: GroupMembers, monitor_as: Credentials, leaving: tuple[Sentinel, ...] = ()
-) -> SentinelSpec:
-    """Build the data plane's spec for the Sentinels."""
-    return SentinelSpec(
-        name=config.name,
-        servers=members.addresses,
-        sentinels=config.replicas,
-        quorum=config.quorum,
-        parameters=config.parameters,
-        user=monitor_as.user,
-        authenticated=bool(monitor_as.password),
-        allow_minority_quorum=config.any_quorum,
-        ids=config.ids,
-        leaving=leaving,
-    )

@@ -172,9 +172,9 @@ def test_sentinels_connected_to_wrong_server_are_reconnected() -> None:
             with pods.client(member) as client:
                 run_id = client.info("server")["run_id"]
             return sum(
-                (host, reported_id) == (name, run_id)
+                (entry.address.host, entry.run_id) == (name, run_id)
                 for report in sentinels.query().replies.values()
-                for host, reported_id, _ in report.run_ids
+                for entry in report.replicas
             )
 
         assert sentinels_connected_to(SECOND) == 3

@@ -40,4 +40,4 @@ def test_every_switchover_through_sentinels_first_waits_for_dns(monkeypatch: pyt
     monkeypatch.setattr(DnsExpiry, "wait", Mock(side_effect=TimeoutError))
     loop = Mock(group=SimpleNamespace(spec=Mock(formed=True, external={}), discovery=None))
     with pytest.raises(TimeoutError):
-        SentinelStrategy(Mock(), Mock(), Mock(), Mock()).switch_over(Member(0, 0), Member(0, 1), loop)
+        SentinelStrategy(Mock()).switch_over(Member(0, 0), Member(0, 1), loop)

@@ -29,9 +29,8 @@ class FakeSentinelStrategy(SentinelStrategy):
     """A `SentinelStrategy` that has cached `BEFORE`, and whose Sentinels return `now` when queried."""
 
     def __init__(self, now: SentinelsView) -> None:
-        unused: Any = None
         sentinels: Any = SimpleNamespace(spec=views.SPEC)
-        super().__init__(sentinels, unused, unused, unused, last_primary=A.ordinal)
+        super().__init__(sentinels, last_primary=A.ordinal)
         self._reported, self._read_at = primary_reported_by(views.SPEC, BEFORE.outcomes), time.monotonic()
         self.now = now
 

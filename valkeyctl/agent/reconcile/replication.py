@@ -8,11 +8,11 @@ is loaded on demand.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from dataclasses import replace
 
 from valkeyctl.agent.failover.base import FailoverMode
-from valkeyctl.agent.failover.sentinel.reconcile import SentinelReconciler
+from valkeyctl.agent.failover.sentinel.reconcile import sentinel_reconciler
 from valkeyctl.agent.peers.group import ReplicationGroup
 from valkeyctl.agent.reconcile.heal import ReconcileReporter
 from valkeyctl.agent.reconcile.lock import SOURCE, ReconcileContext
@@ -21,6 +21,7 @@ from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.ranking import AOF_KINDS
+from valkeyctl.dataplane.reconcile import loop
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, Steps, merge_blocked
 from valkeyctl.dataplane.replication.apply import reconcile_replication
 from valkeyctl.dataplane.replication.conditions import combine_reports as combined_report
@@ -31,7 +32,8 @@ from valkeyctl.dataplane.replication.observe import observe
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.replication.steps import Action, Demote, Promote, Switchover
-from valkeyctl.dataplane.sentinel.conditions import SentinelReport
+from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
+from valkeyctl.dataplane.sentinel.conditions import SentinelReport, report_sentinels
 from valkeyctl.dataplane.view import Condition, Phase, Unreachable
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.kube.endpointslices import ensure_endpoints
@@ -121,16 +123,16 @@ class ReplicationHealer:
         self._spec = replace(spec, last_primary=last_primary, member_timeout_s=MEMBER_TIMEOUT_S)
         env = context.local.environment
         self._endpoint_updater = EndpointUpdater(context.api, env.namespace, env.instance, reporter, status.zones)
-        is_monitored = env.architecture == FAILOVER and state.source is None
-        self._sentinels = SentinelReconciler(context.local, mode, group.dns) if is_monitored else None
+        self._is_monitored = env.architecture == FAILOVER and state.source is None
         self._sentinel_report: SentinelReport | None = None
 
     def find_problems(self) -> Sequence[str] | None:
         """Observe the servers and the Sentinels, and describe the next pass. See `Healer`."""
         self._view = observe(self._spec, self._reporter.endpoints(), self._dialer)
         next_plan = self._plan(self._spec, self._view)
-        if self._sentinels is not None:
-            self._sentinel_report = self._sentinels.observe(self._reporter.state, self._reporter.endpoints())
+        if self._is_monitored:
+            with closing(self._sentinel_reconciler(None)) as work:
+                self._sentinel_report = report_sentinels(work.spec, work.observe())
         sentinels = self._sentinel_report
         problems = [condition.message for condition in sentinels.conditions if condition.message] if sentinels else []
         if isinstance(next_plan, Done):
@@ -177,16 +179,17 @@ class ReplicationHealer:
         return status, observed.conditions[0].message
 
     def _reconcile_sentinels(self, timeout_s: float) -> None:
-        if self._sentinels is None:
+        if not self._is_monitored:
             return
         elected = decide_primary(ReplicationState(self._with_current_primary(self._spec), self._view)).primary
-        self._sentinel_report = self._sentinels.reconcile(
-            self._reporter.state,
-            self._reporter.endpoints,
-            primary=None if elected is None else elected.member,
-            deadline_s=timeout_s,
-            operation=self._reporter,
-        )
+        with closing(self._sentinel_reconciler(None if elected is None else elected.member)) as work:
+            view = loop.run(work, deadline_s=timeout_s, operation=self._reporter)
+        self._sentinel_report = report_sentinels(work.spec, view)
+
+    def _sentinel_reconciler(self, elected: Member | None) -> MonitorReconciler:
+        """Return the Sentinels' reconciler. `elected` is the primary to monitor if the failover mode knows none."""
+        reporter, primary = self._reporter, self._mode.primary or elected
+        return sentinel_reconciler(reporter.context.local, self._group.dns, reporter.state, reporter.endpoints, primary)
 
     def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
         """Plan the next pass for the current primary, and update the EndpointSlices to match."""

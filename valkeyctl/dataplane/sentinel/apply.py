@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
 from functools import partial
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.client import Command, Credentials, Dialer
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool, MemberTracker, PooledServer
+from valkeyctl.dataplane.connection.client import Command, Credentials
+from valkeyctl.dataplane.connection.pool import ConnectionPool, MemberTracker, PooledServer
 from valkeyctl.dataplane.model import EndpointSource
-from valkeyctl.dataplane.operation import SILENT, Operation
-from valkeyctl.dataplane.reconcile import loop as reconcile
+from valkeyctl.dataplane.reconcile.loop import Reconciler
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.replication.apply import send_steps
 from valkeyctl.dataplane.replication.clients import NO_ROUTING, Routing
@@ -102,28 +102,43 @@ def _translate_error(reply: errors.ValkeyctlError) -> errors.ValkeyctlError:
     )
 
 
-class MonitorReconciler(reconcile.Reconciler[SentinelsView, Action]):
-    """The reconcile target for `reconcile.run`: the Sentinels and servers of one monitored name."""
+def plan_until_reachable(spec: SentinelSpec, view: SentinelsView) -> Plan[Action]:
+    """Plan the next pass. The result is `Done` only once every Sentinel also reaches every replica. Pure."""
+    result = plan(spec, view)
+    waits = tuple(await_reachable_replicas(SentinelState(spec, view))) if isinstance(result, Done) else ()
+    return Steps((), waits) if waits else result
 
-    def __init__(
-        self,
-        spec: SentinelSpec,
-        sentinels: EndpointSource,
-        servers: EndpointSource,
-        pools: tuple[ConnectionPool, ConnectionPool],
-        monitor_as: Credentials,
-        routing: Routing = NO_ROUTING,
-    ) -> None:
-        """Set up observation and execution.
 
-        `pools` are the connection pools for the Sentinels and the servers, in that order. `monitor_as` holds the
-        credentials with which the Sentinels authenticate to the servers; only Sentinels receive them. A switchover
-        moves the clients through `routing`.
-        """
-        self.spec, self._monitor_as, self._routing = spec, monitor_as, routing
-        self._to_sentinels, self._to_servers = pools
-        self._sentinels = MemberTracker[SentinelView](sentinels, partial(query_sentinels, self._to_sentinels, spec))
-        self._servers = MemberTracker[ServerView](servers, partial(query_members, self._to_servers, spec.servers))
+@dataclass
+class MonitorReconciler(Reconciler[SentinelsView, Action]):
+    """The `Reconciler` of the Sentinels and servers of one monitored name. The caller must close it.
+
+    Attributes:
+        sentinels: Discovers the Sentinels' Pods, keyed by `model.sentinel`.
+        servers: Discovers the servers' Pods. They have their own pool, because they have other credentials.
+        monitor_as: The credentials with which the Sentinels authenticate to the servers. Only Sentinels receive them.
+        routing: Moves the clients in a switchover.
+    """
+
+    spec: SentinelSpec
+    sentinels: EndpointSource
+    servers: EndpointSource
+    sentinel_pool: ConnectionPool
+    server_pool: ConnectionPool
+    monitor_as: Credentials
+    routing: Routing = NO_ROUTING
+    planner: Callable[[SentinelSpec, SentinelsView], Plan[Action]] = plan_until_reachable
+
+    def __post_init__(self) -> None:
+        sentinels = partial(query_sentinels, self.sentinel_pool, self.spec)
+        servers = partial(query_members, self.server_pool, self.spec.servers)
+        self._sentinels = MemberTracker[SentinelView](self.sentinels, sentinels)
+        self._servers = MemberTracker[ServerView](self.servers, servers)
+
+    def close(self) -> None:
+        """Close the connections of both pools."""
+        self.sentinel_pool.close()
+        self.server_pool.close()
 
     @property
     def name(self) -> str:
@@ -131,14 +146,12 @@ class MonitorReconciler(reconcile.Reconciler[SentinelsView, Action]):
         return self.spec.name
 
     def observe(self) -> SentinelsView:
-        """Observe all Sentinels and servers once."""
+        """Observe every desired or leaving Sentinel and every server in the spec. Read-only. See `Reconciler`."""
         return SentinelsView(self._sentinels.observe(), self._servers.observe())
 
     def plan(self, view: SentinelsView) -> Plan[Action]:
-        """Plan the next pass. The result is `Done` only once every Sentinel also reaches every replica."""
-        result = plan(self.spec, view)
-        waits = tuple(await_reachable_replicas(SentinelState(self.spec, view))) if isinstance(result, Done) else ()
-        return Steps((), waits) if waits else result
+        """Plan the next pass with `planner`."""
+        return self.planner(self.spec, view)
 
     def apply(self, actions: Sequence[Action]) -> Mapping[Action, errors.ValkeyctlError]:
         """Run the steps and return the error of each one that failed.
@@ -149,9 +162,9 @@ class MonitorReconciler(reconcile.Reconciler[SentinelsView, Action]):
         others: list[Action] = [step for step in actions if not isinstance(step, steps.SentinelFailover)]
         at_sentinels = [step for step in others if isinstance(step.member, Sentinel)]
         at_servers = [step for step in others if not isinstance(step.member, Sentinel)]
-        commands = partial(commands_of, monitor_as=self._monitor_as)
-        failed = send_steps(self._to_sentinels, at_sentinels, self._sentinels.endpoints, commands)
-        failed |= send_steps(self._to_servers, at_servers, self._servers.endpoints, commands)
+        commands = partial(commands_of, monitor_as=self.monitor_as)
+        failed = send_steps(self.sentinel_pool, at_sentinels, self._sentinels.endpoints, commands)
+        failed |= send_steps(self.server_pool, at_servers, self._servers.endpoints, commands)
         failed = {step: _translate_error(error) for step, error in failed.items()}
         for step in actions:
             if isinstance(step, steps.SentinelFailover):
@@ -167,42 +180,14 @@ class MonitorReconciler(reconcile.Reconciler[SentinelsView, Action]):
             step.member,
             step.to,
             step.target,
-            {member: PooledServer(self._to_servers, self._servers.endpoints[member]) for member in members},
-            self._routing,
+            {member: PooledServer(self.server_pool, self._servers.endpoints[member]) for member in members},
+            self.routing,
             name=step.name,
             leader=step.sentinel,
-            sentinels={one: PooledServer(self._to_sentinels, self._sentinels.endpoints[one]) for one in voters},
-            pool=self._to_servers,
+            sentinels={one: PooledServer(self.sentinel_pool, self._sentinels.endpoints[one]) for one in voters},
+            pool=self.server_pool,
         ).run()
 
     def summarize(self, view: SentinelsView) -> str:
         """Return a progress message with the number of Sentinels that answered."""
         return f"{len(view.sentinels)} of {len(view.outcomes)} Sentinels are reachable"
-
-
-def reconcile_sentinels(  # noqa: PLR0913
-    spec: SentinelSpec,
-    sentinels: EndpointSource,
-    servers: EndpointSource,
-    sentinel_dialer: Dialer,
-    server_dialer: Dialer,
-    *,
-    deadline_s: float,
-    operation: Operation = SILENT,
-    monitor_as: Credentials,
-    routing: Routing = NO_ROUTING,
-) -> SentinelsView:
-    """Reconcile the Sentinels with `spec` and return the final observation.
-
-    `sentinels` (keyed by `model.sentinel`) and `servers` discover the current Pods, and each has its own dialer.
-    `MonitorReconciler` describes `monitor_as` and `routing`.
-
-    Idempotent and resumable; sends no changes if the state already matches. `reconcile.run` documents the deadline, the
-    operation and the errors.
-    """
-    with (
-        ConnectionPool(sentinel_dialer, timeout_s=TIMEOUT_S) as to_sentinels,
-        ConnectionPool(server_dialer, timeout_s=TIMEOUT_S) as to_servers,
-    ):
-        work = MonitorReconciler(spec, sentinels, servers, (to_sentinels, to_servers), monitor_as, routing)
-        return reconcile.run(work, deadline_s=deadline_s, operation=operation)

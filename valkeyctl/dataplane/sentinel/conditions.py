@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Done
@@ -10,7 +10,15 @@ from valkeyctl.dataplane.sentinel.model import Monitored, SentinelSpec, Sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
 from valkeyctl.dataplane.sentinel.stale_entries import stale_entries
 from valkeyctl.dataplane.sentinel.state import SentinelState
-from valkeyctl.dataplane.view import Absent, Condition, HasConditions, Status, Unreachable, join_truncated
+from valkeyctl.dataplane.view import (
+    Absent,
+    Condition,
+    HasConditions,
+    Status,
+    Unreachable,
+    join_truncated,
+    members_present,
+)
 
 PRESENT, AGREE, QUORUM = "SentinelsPresent", "SentinelsAgree", "Quorum"
 
@@ -21,33 +29,26 @@ class SentinelReport(HasConditions):
 
     Attributes:
         ready: Whether `plan` returns `Done`, in which case all conditions are True.
-        primary: The primary according to the Sentinels and the servers; None while that is uncertain.
         conditions: `SentinelsPresent`, `SentinelsAgree` and `Quorum`.
     """
 
     ready: bool
-    primary: Member | None
     conditions: tuple[Condition, ...]
 
 
 def report_sentinels(spec: SentinelSpec, view: SentinelsView) -> SentinelReport:
-    """Derive readiness, the primary and the conditions from an observation. Pure."""
+    """Derive readiness and the conditions from an observation. Pure."""
     state = SentinelState(spec, view)
     return SentinelReport(
         ready=isinstance(plan(spec, view), Done),
-        primary=state.primary.member if state.primary else None,
         conditions=(_sentinels_present(state), _sentinels_agree(state), _quorum(state)),
     )
 
 
 def _sentinels_present(state: SentinelState) -> Condition:
-    outcomes = [state.view.outcomes[member] for member in state.spec.members]
-    absent = [str(outcome.member) for outcome in outcomes if isinstance(outcome, Absent)]
-    silent = [outcome.detail for outcome in outcomes if isinstance(outcome, Unreachable)]
-    if not absent and not silent:
-        return Condition(PRESENT, Status.TRUE, "AllReachable")
-    parts = [f"no running Pod: {', '.join(absent)}"] if absent else []
-    return Condition(PRESENT, Status.FALSE, "PodAbsent" if absent else "NoReply", join_truncated([*parts, *silent]))
+    outcomes = (state.view.outcomes[member] for member in state.spec.members)
+    missing = {outcome.member: outcome for outcome in outcomes if isinstance(outcome, Unreachable | Absent)}
+    return replace(members_present(missing), type=PRESENT)
 
 
 def _sentinels_agree(state: SentinelState) -> Condition:

@@ -17,7 +17,7 @@ from valkeyctl.dataplane.errors import ReplyError, ReplyTimeoutError, ValkeyctlE
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.replication.clients import Server
 from valkeyctl.dataplane.replication.switchover import CATCH_UP_S, POLL_S, SwitchoverDriver
-from valkeyctl.dataplane.sentinel.parse import pairs
+from valkeyctl.dataplane.settings import parse_config_get
 from valkeyctl.dataplane.wait import Poll
 
 START_AT_INFO_AGE_MS = range(550, 650)
@@ -49,9 +49,8 @@ class SentinelSwitchoverDriver(SwitchoverDriver):
         super().run(catch_up_s)
 
     def _is_info_due_soon(self) -> bool:
-        replicas = map(
-            pairs, cast("list[object]", self.sentinels[self.leader].call(("SENTINEL", "REPLICAS", self.name))[0])
-        )
+        (listed,) = self.sentinels[self.leader].call(("SENTINEL", "REPLICAS", self.name))
+        replicas = map(parse_config_get, cast("list[object]", listed))
         return any(self._is_target(entry) and int(entry["info-refresh"]) in START_AT_INFO_AGE_MS for entry in replicas)
 
     def _is_target(self, entry: Mapping[str, str]) -> bool:
@@ -100,4 +99,4 @@ class SentinelSwitchoverDriver(SwitchoverDriver):
             return True
 
     def _monitored(self, sentinel: Member) -> Mapping[str, str]:
-        return pairs(self.sentinels[sentinel].call(("SENTINEL", "MASTER", self.name))[0])
+        return parse_config_get(self.sentinels[sentinel].call(("SENTINEL", "MASTER", self.name))[0])

@@ -5,7 +5,6 @@ Agents import this module at startup, so it must not import anything slow (ADR 0
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -43,10 +42,6 @@ SENTINEL_PORT = 26379
 DEFAULT_PRIORITY = 100
 """Valkey's default `replica-priority`, which the spec cannot change."""
 
-# Stricter than Sentinel requires: `SENTINEL RESET` treats its argument as a glob pattern, so exclude those characters.
-_NAME = re.compile(r"[A-Za-z0-9._-]{1,200}")
-_ID = re.compile(r"[0-9a-f]{40}")
-
 
 @dataclass(frozen=True, order=True)
 class Sentinel(Member):
@@ -81,26 +76,20 @@ class Parameters:
 
 @dataclass(frozen=True)
 class SentinelSpec:
-    """The desired state of one monitored name on a set of Sentinels.
+    """The desired state of one monitored name on a set of Sentinels. The component has validated its values.
 
     Attributes:
         name: The monitored name. It must be unique among all instances that share these Sentinels, and among all
             Sentinels that could discover each other.
         servers: The members of the replication group and the addresses that they announce.
         sentinels: The number of Sentinels. Their ordinals start at 0.
-        quorum: How many Sentinels must flag the primary as down. At least a majority, unless `allow_minority_quorum` is
-            set.
+        quorum: How many Sentinels must flag the primary as down.
         primary: The primary as far as the caller knows. Used only if the Sentinels and servers do not determine one.
         parameters: The Sentinel settings.
-        user: The user as which the Sentinels authenticate to the servers; None for the default user.
-        authenticated: Whether that user has a password. The password goes to the executor and is never in a spec.
-        allow_minority_quorum: Whether a quorum below a majority is allowed.
+        authenticated: Whether the Sentinels need a password for the servers. Only the executor gets that password.
         ids: The fixed Sentinel IDs, by ordinal. The Sentinels' config files set them; the planner only verifies them.
         leaving: The Sentinels that still exist but are being scaled in.
         requested_primary: The member that should be the primary; None leaves the role where it is.
-
-    Raises:
-        ValueError: A field is out of range or inconsistent with another.
     """
 
     name: str
@@ -109,35 +98,10 @@ class SentinelSpec:
     quorum: int
     primary: Member | None = None
     parameters: Parameters = Parameters()
-    user: str | None = None
     authenticated: bool = False
-    allow_minority_quorum: bool = False
     ids: Mapping[int, str] = field(default_factory=dict[int, str], hash=False)
     leaving: tuple[Sentinel, ...] = ()
     requested_primary: Member | None = None
-
-    def __post_init__(self) -> None:
-        if not _NAME.fullmatch(self.name):
-            raise ValueError(f"invalid monitored name {self.name!r}: use only letters, digits, '.', '_' and '-'")
-        if not self.servers:
-            raise ValueError("there are no servers to monitor")
-        if self.sentinels < 1:
-            raise ValueError(f"there must be at least one Sentinel, got {self.sentinels}")
-        if not 1 <= self.quorum <= self.sentinels:
-            raise ValueError(f"the quorum must be 1 to {self.sentinels}, got {self.quorum}")
-        if self.quorum < majority(self.sentinels) and not self.allow_minority_quorum:
-            raise ValueError(f"the quorum must be at least {majority(self.sentinels)} of {self.sentinels} Sentinels")
-        if min(self.parameters.down_after_ms, self.parameters.failover_timeout_ms, self.parameters.parallel_syncs) < 1:
-            raise ValueError(f"each parameter must be at least 1, got {self.parameters}")
-        for member in (self.primary, self.requested_primary):
-            if member is not None and member not in self.servers:
-                raise ValueError(f"{member} is not a server in the spec")
-        if any(ordinal.ordinal < self.sentinels for ordinal in self.leaving):
-            raise ValueError("a Sentinel cannot be both in the spec and leaving")
-        if any(not _ID.fullmatch(desired) for desired in self.ids.values()):
-            raise ValueError("a Sentinel ID must have 40 hexadecimal digits")
-        if len(set(self.ids.values())) < len(self.ids):
-            raise ValueError("Sentinel IDs must be unique")
 
     @cached_property
     def members(self) -> tuple[Sentinel, ...]:
@@ -259,14 +223,11 @@ class SentinelReply:
 
     Attributes:
         monitored: Its view of the primary; None if it does not monitor the name.
-        run_ids: For each listed server: the host, the run ID from the last `INFO`, and that reply's age in
-            milliseconds.
     """
 
     monitored: Monitored | None = None
     replicas: tuple[KnownReplica, ...] = ()
     others: tuple[KnownSentinel, ...] = ()
-    run_ids: tuple[tuple[str, str, int], ...] = ()
 
     @property
     def is_rejected(self) -> bool:

@@ -1,4 +1,4 @@
-"""Parallel observation of Sentinels and servers, and parsing of their replies.
+"""Parallel observation of Sentinels, and parsing of their replies.
 
 Formats: https://valkey.io/topics/sentinel/, /commands/info/. A malformed reply raises ValueError, KeyError or
 IndexError, which the caller converts to InvalidReplyError.
@@ -10,23 +10,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.client import Client, Command, Dialer
-from valkeyctl.dataplane.connection.pool import (
-    TIMEOUT_S,
-    ConnectionPool,
-    observe_members,
-    parsing_replies,
-)
+from valkeyctl.dataplane.connection.client import Client, Command
+from valkeyctl.dataplane.connection.pool import ConnectionPool, observe_members, parsing_replies
 from valkeyctl.dataplane.info import parse_info, parse_subfields, server_version
 from valkeyctl.dataplane.model import Endpoint, Member
-from valkeyctl.dataplane.replication.observe import query_members
-from valkeyctl.dataplane.sentinel.model import (
-    SentinelOutcome,
-    SentinelSpec,
-    SentinelsView,
-    SentinelView,
-)
-from valkeyctl.dataplane.sentinel.parse import UNKNOWN_NAME_ERROR, pairs, reply_commands, sentinel_reply
+from valkeyctl.dataplane.sentinel.model import SentinelOutcome, SentinelSpec, SentinelView
+from valkeyctl.dataplane.sentinel.parse import UNKNOWN_NAME_ERROR, reply_commands, sentinel_reply
+from valkeyctl.dataplane.settings import parse_config_get
 
 _NO_QUORUM = "NOQUORUM"
 _ID_LENGTH = 40
@@ -52,57 +42,36 @@ def parse_monitored_names(reply: object) -> Mapping[str, tuple[bool, int]]:
     return {entry["name"]: (entry.get("status") == "ok", int(entry["sentinels"])) for entry in entries}
 
 
-def is_expected_error(index: int, error: str) -> bool:
-    """Return whether the `error` is a valid reply to `observation_commands()[index]`: an unknown name, or no quorum."""
-    return 2 <= index <= 5 and (UNKNOWN_NAME_ERROR in error or (index == 5 and _NO_QUORUM in error))
+def _is_expected(error: errors.ValkeyctlError) -> bool:
+    """Return whether an error is a valid reply to `observation_commands`: an unknown name, or no quorum."""
+    return isinstance(error, errors.ReplyError) and (UNKNOWN_NAME_ERROR in error.problem or _NO_QUORUM in error.problem)
 
 
-def sentinel_view(endpoint: Endpoint, replies: Sequence[object], error_replies: Mapping[int, str]) -> SentinelView:
-    """Parse a Sentinel's replies to `observation_commands`. `error_replies` holds each error text by index."""
-    info = parse_info(replies[0])
-    own_id = replies[1].decode(errors="replace") if isinstance(replies[1], bytes) else str(replies[1])
-    if len(own_id) != _ID_LENGTH:
+def sentinel_view(endpoint: Endpoint, replies: Sequence[object]) -> SentinelView:
+    """Parse a Sentinel's replies to `observation_commands`. Raises the first error reply that is not expected."""
+    for reply in replies:
+        if isinstance(reply, errors.ValkeyctlError) and not _is_expected(reply):
+            raise reply
+    info, own_id, primary, replicas, others, quorum, periods = replies
+    if not isinstance(own_id, bytes) or len(own_id) != _ID_LENGTH:
         raise ValueError("a Sentinel ID must have 40 digits")
+    fields = parse_info(info)
     base = SentinelView(
         endpoint=endpoint,
-        sentinel_id=own_id,
-        version=server_version(info),
-        in_tilt=info.get("sentinel_tilt", "0") != "0",
-        info_period_ms=int(pairs(replies[6])["INFO-PERIOD"]),
+        sentinel_id=own_id.decode(),
+        version=server_version(fields),
+        in_tilt=fields.get("sentinel_tilt", "0") != "0",
+        info_period_ms=int(parse_config_get(periods)["INFO-PERIOD"]),
     )
-    if 2 in error_replies:
+    if isinstance(primary, errors.ReplyError):
         return base
+    no_quorum = quorum.problem if isinstance(quorum, errors.ReplyError) else ""
     return replace(
         base,
-        **vars(sentinel_reply(*replies[2:5], strict=True)),
-        reaches_quorum=5 not in error_replies,
-        quorum_error=error_replies.get(5, "").partition(_NO_QUORUM)[2].strip(),
+        **vars(sentinel_reply(primary, replicas, others)),
+        reaches_quorum=not no_quorum,
+        quorum_error=no_quorum.partition(_NO_QUORUM)[2].strip(),
     )
-
-
-def observe(
-    spec: SentinelSpec,
-    sentinels: Mapping[Member, Endpoint],
-    servers: Mapping[Member, Endpoint],
-    sentinel_dialer: Dialer,
-    server_dialer: Dialer,
-    *,
-    timeout_s: float = TIMEOUT_S,
-) -> SentinelsView:
-    """Observe every desired or leaving Sentinel and every server in the spec. Read-only.
-
-    One without an endpoint is `Absent`. One that returns an error, or does not answer within `timeout_s` seconds, is
-    `Unreachable` with the reason. Neither case raises. Sentinels and servers have separate dialers because they use
-    different credentials.
-    """
-    with (
-        ConnectionPool(sentinel_dialer, timeout_s=timeout_s) as to_sentinels,
-        ConnectionPool(server_dialer, timeout_s=timeout_s) as to_servers,
-    ):
-        return SentinelsView(
-            query_sentinels(to_sentinels, spec, sentinels),
-            query_members(to_servers, spec.servers, servers),
-        )
 
 
 def query_sentinels(
@@ -111,14 +80,8 @@ def query_sentinels(
     """Observe the Sentinels over pooled connections, with one round trip each."""
 
     def run(session: Client) -> SentinelOutcome:
-        error_replies: dict[int, str] = {}
         replies = session.execute(observation_commands(spec.name))
-        for index, reply in enumerate(replies):
-            if isinstance(reply, errors.ValkeyctlError):
-                if not (isinstance(reply, errors.ReplyError) and is_expected_error(index, reply.problem)):
-                    raise reply
-                error_replies[index] = reply.problem
         with parsing_replies(session, "the reply is not from a Sentinel"):
-            return sentinel_view(session.endpoint, replies, error_replies)
+            return sentinel_view(session.endpoint, replies)
 
     return observe_members(pool, spec.all_members, endpoints, run)

@@ -6,7 +6,6 @@ Format: https://valkey.io/topics/sentinel/. A malformed reply raises ValueError 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import cast
 
 from valkeyctl.dataplane.model import Address
 from valkeyctl.dataplane.sentinel.model import (
@@ -34,40 +33,28 @@ def reply_commands(name: str) -> list[tuple[str, ...]]:
     ]
 
 
-def sentinel_reply(primary: object, replicas: object, others: object, *, strict: bool) -> SentinelReply:
-    """Parse the replies to `SENTINEL MASTER`, `SENTINEL REPLICAS` and `SENTINEL SENTINELS`.
-
-    Without `strict`, only the fields that identify the servers and the epoch are required, and the others default to 0.
-    """
-    listed, known = _Entry(primary, strict=strict), _entries(replicas, strict=strict)
+def sentinel_reply(primary: object, replicas: object, others: object) -> SentinelReply:
+    """Parse the replies to `SENTINEL MASTER`, `SENTINEL REPLICAS` and `SENTINEL SENTINELS`."""
+    listed, known = _Entry(primary), _entries(replicas)
     return SentinelReply(
         monitored=_monitored(listed, known),
         replicas=tuple(map(_replica, known)),
-        others=tuple(map(_other_sentinel, _entries(others, strict=strict))),
-        run_ids=tuple((one.fields["ip"], one.fields["runid"], one.info_age_ms) for one in (listed, *known)),
+        others=tuple(map(_other_sentinel, _entries(others))),
     )
-
-
-def pairs(reply: object) -> dict[str, str]:
-    """Parse a list of alternating names and values."""
-    return parse_config_get(_array(reply))
 
 
 class _Entry:
     """One server or Sentinel in a reply."""
 
-    def __init__(self, reply: object, *, strict: bool) -> None:
-        self.fields, self._strict = pairs(reply), strict
+    def __init__(self, reply: object) -> None:
+        self.fields = parse_config_get(reply)
         self.flags = set(self.fields["flags"].split(","))
         self.down = not self.flags.isdisjoint(("s_down", "o_down"))
         self.linked = "disconnected" not in self.flags
         self.info_age_ms = int(self.fields.get("info-refresh", "0"))
 
-    def text(self, name: str) -> str:
-        return self.fields[name] if self._strict else self.fields.get(name, "0")
-
     def number(self, name: str) -> int:
-        return int(self.text(name))
+        return int(self.fields[name])
 
     @property
     def rejects(self) -> bool:
@@ -98,15 +85,11 @@ def _monitored(entry: _Entry, replicas: Sequence[_Entry]) -> Monitored:
 
 
 def _replica(entry: _Entry) -> KnownReplica:
-    priority, flagged = entry.number("slave-priority"), entry.flags != {"slave"}
     return KnownReplica(
         address=Address(entry.fields["ip"], entry.number("port")),
         run_id=entry.fields["runid"],
-        priority=priority,
-        # A candidate's offset has no default, because it decides whether a failover is forced.
-        offset=int(entry.fields["slave-repl-offset"])
-        if priority and not flagged
-        else entry.number("slave-repl-offset"),
+        priority=entry.number("slave-priority"),
+        offset=entry.number("slave-repl-offset"),
         down=entry.down,
         linked=entry.linked,
         rejects=entry.rejects,
@@ -114,14 +97,14 @@ def _replica(entry: _Entry) -> KnownReplica:
         info_age_ms=entry.number("info-refresh"),
         link_down_ms=entry.number("master-link-down-time"),
         promoted="promoted" in entry.flags,
-        flagged=flagged,
+        flagged=entry.flags != {"slave"},
     )
 
 
 def _other_sentinel(entry: _Entry) -> KnownSentinel:
     return KnownSentinel(
-        sentinel_id=entry.text("runid"),
-        address=Address(entry.text("ip"), entry.number("port")),
+        sentinel_id=entry.fields["runid"],
+        address=Address(entry.fields["ip"], entry.number("port")),
         down=entry.down,
         linked=entry.linked,
         rejects=entry.rejects,
@@ -129,11 +112,7 @@ def _other_sentinel(entry: _Entry) -> KnownSentinel:
     )
 
 
-def _entries(reply: object, *, strict: bool) -> list[_Entry]:
-    return [_Entry(entry, strict=strict) for entry in _array(reply)]
-
-
-def _array(reply: object) -> list[object]:
+def _entries(reply: object) -> list[_Entry]:
     if not isinstance(reply, list):
         raise ValueError("unexpected reply type")  # noqa: TRY004  (malformed input is a ValueError)
-    return cast("list[object]", reply)
+    return [_Entry(entry) for entry in reply]

@@ -189,9 +189,9 @@ def update_settings(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     for member, monitored in state.monitoring.items():
         is_running = any(state.is_at(monitored.address, server) for server in state.servers.values())
         if is_running and state.spec.authenticated and (not monitored.is_reachable or state.rejected_by(member)):
-            builder.add(SetAuth(member, state.spec.name, state.spec.user))
+            builder.add(SetAuth(member, state.spec.name))
         elif state.spec.authenticated and state.misdirected(member):
-            builder.add(Reconnect(member, state.spec.name, state.spec.user))
+            builder.add(Reconnect(member, state.spec.name))
     for member in state.agreeing:
         monitored = state.monitoring[member]
         if monitored.parameters != state.spec.parameters:

@@ -108,12 +108,11 @@ class SetAuth(BaseStep):
     """
 
     name: str
-    user: str | None
     confirm_after_s: ClassVar[float] = 2.0
     retry_after_s: ClassVar[float] = 5.0
 
     def describe(self) -> str:
-        return f"{self.member}: set its credentials for the servers{f' (user {self.user})' if self.user else ''}"
+        return f"{self.member}: set its credentials for the servers"
 
 
 @dataclass(frozen=True)

@@ -92,7 +92,7 @@ class SentinelConfig:
         ids: Their fixed Sentinel IDs, by ordinal.
         credentials: The credentials for authenticating to the Sentinels.
         monitor_as: The credentials with which they authenticate to the servers. None means the instance's.
-        any_quorum: A quorum below a majority is intentional.
+        any_quorum: A quorum below a majority is intentional. Only releases up to 0.2.1 check this again.
         own: The Sentinels belong to this instance.
     """
 

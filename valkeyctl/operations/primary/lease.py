@@ -10,7 +10,7 @@ from __future__ import annotations
 import time
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.errors import WaitReason
@@ -36,7 +36,13 @@ from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.state import read_failover_modes, read_pod_states
 from valkeyctl.kube.records.status import InstanceStatus, recorded_primary
 from valkeyctl.kube.replication import with_lease_holder
-from valkeyctl.operations.primary.switchover import DECISION_CACHE_S, SWITCHOVER_TIMEOUT_S, GroupLoop, until_switched
+from valkeyctl.operations.primary.switchover import (
+    DECISION_CACHE_S,
+    SWITCHOVER_TIMEOUT_S,
+    GroupLoop,
+    SwitchoverStrategy,
+    until_switched,
+)
 from valkeyctl.operations.props import AssignmentInputs, InstanceRef
 
 _POLL_S = 0.2
@@ -45,10 +51,10 @@ STALLED_LEASE_DURATIONS = 3
 
 
 @dataclass
-class LeaseStrategy:
+class LeaseStrategy(SwitchoverStrategy):
     """The failover mode in which the agents promote the holder of the primary Lease.
 
-    It acts like `ManualStrategy` while the Lease has no holder. The update appoints the first holder, whose agent then
+    It acts like the manual mode while the Lease has no holder. The update appoints the first holder, whose agent then
     promotes it; the update itself promotes a member whose agent does not use the Lease. If the last holder is lost with
     writes that no other member has, the agents wait for it until the user sets `allowDataLoss: true`.
     """
@@ -56,17 +62,14 @@ class LeaseStrategy:
     api: Api
     ref: InstanceRef
     members: Sequence[Member]
-    last_primary: int | None = None
     _holder: Member | None = None
-    _requested: Member | None = None
-    _yield_finished: bool = True
     _lease_duration_s: float = DEFAULT_DURATION_S
     _accepts_data_loss: bool = False
     _persistent: bool = False
     _undecided_since: float | None = None
     _resource_version: str = ""
-    _written_at: float = field(default=float("-inf"))
-    _read_at: float = field(default=float("-inf"))
+    _written_at: float = float("-inf")
+    _read_at: float = float("-inf")
 
     def with_primary(self, spec: ReplicationSpec, *, refresh: bool = False) -> ReplicationSpec:
         """Return `spec` with the Lease holder as the decision on the primary."""
@@ -112,12 +115,12 @@ class LeaseStrategy:
     def _switch_over_through_agent(self, to: Member, current: Member, loop: GroupLoop) -> None:
         ref, requested_of = self.ref, current
         for _ in Poll("the switchover", loop.remaining_s(SWITCHOVER_TIMEOUT_S), _POLL_S):
-            self._read_lease()
+            lease = self._read_lease()
             # The former holder may accept writes until it has finished yielding.
-            if self._holder == to and self._yield_finished:
+            if lease is not None and self._holder == to and lease.previous_holder is None:
                 break
             loop.operation.check_interrupted()
-            if self._holder is not None and to not in (self._holder, self._requested):
+            if lease is not None and self._holder is not None and to not in (self._holder, lease.switchover_target):
                 # A change of holder clears the request. Repeat it if another member took over, or if the former holder
                 # took the role back because the target was not ready.
                 requested_of = self._holder
@@ -213,8 +216,6 @@ class LeaseStrategy:
             self._resource_version, self._written_at = lease.version, time.monotonic()
         self._lease_duration_s = lease.duration_s if lease is not None else self._lease_duration_s
         self._holder = lease.holder.member if lease is not None and lease.holder is not None else None
-        self._requested = lease.switchover_target if lease is not None else None
-        self._yield_finished = lease is None or lease.previous_holder is None
         self._read_at = time.monotonic()
         return lease
 

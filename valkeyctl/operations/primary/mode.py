@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 
-from valkeyctl.dataplane.connection.pool import TIMEOUT_S, ConnectionPool
 from valkeyctl.kube.sentinels import SentinelAccess
 from valkeyctl.operations.live_instance import LiveGroup
 from valkeyctl.operations.primary.lease import LeaseStrategy
 from valkeyctl.operations.primary.sentinel import SentinelStrategy
-from valkeyctl.operations.primary.switchover import ManualStrategy, SwitchoverStrategy
+from valkeyctl.operations.primary.switchover import SwitchoverStrategy
 from valkeyctl.operations.session import ReplicationSession
 
 
@@ -23,10 +22,11 @@ def open_strategy(
 ) -> SwitchoverStrategy:
     """Return the failover mode of a replication group. Its connections close with `stack`."""
     if access is not None:
-        server_pool = stack.enter_context(ConnectionPool(group.dialer, timeout_s=TIMEOUT_S))
-        sentinel_pool = stack.enter_context(ConnectionPool(access.dialer, timeout_s=TIMEOUT_S))
-        return SentinelStrategy(access, group.discovery, server_pool, sentinel_pool, recorded)
-    return LeaseStrategy(group.api, group.ref, group.spec.members, recorded) if uses_lease else ManualStrategy(recorded)
+        work = stack.enter_context(closing(access.reconciler(group.discovery, group.dialer)))
+        return SentinelStrategy(work, last_primary=recorded)
+    if uses_lease:
+        return LeaseStrategy(group.api, group.ref, group.spec.members, last_primary=recorded)
+    return SwitchoverStrategy(last_primary=recorded)
 
 
 def current_strategy(group: LiveGroup, stack: ExitStack) -> SwitchoverStrategy:

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import WaitReason
-from valkeyctl.dataplane.model import EndpointSource, Member
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.loop import run as run_loop
 from valkeyctl.dataplane.reconcile.plan import Done, Plan, Steps
 from valkeyctl.dataplane.reconcile.steps import Wait
-from valkeyctl.dataplane.replication.clients import NO_ROUTING, Routing
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.steps import Action
 from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
@@ -25,27 +23,27 @@ from valkeyctl.dataplane.sentinel.state import ReportedPrimary, SentinelState, p
 from valkeyctl.dataplane.sentinel.steps import Action as SentinelAction
 from valkeyctl.dataplane.sentinel.steps import StopMonitoring
 from valkeyctl.kube.replication import with_sentinel_primary
-from valkeyctl.kube.sentinels import SentinelAccess
 from valkeyctl.operations.pods.dns import DnsExpiry
-from valkeyctl.operations.primary.switchover import DECISION_CACHE_S, SWITCHOVER_TIMEOUT_S, GroupLoop, until_switched
+from valkeyctl.operations.primary.switchover import (
+    DECISION_CACHE_S,
+    SWITCHOVER_TIMEOUT_S,
+    GroupLoop,
+    SwitchoverStrategy,
+)
 
 _ANNOUNCE_TIMEOUT_S = 15.0
 """Seconds to wait for the Sentinels to monitor a primary that was promoted without them."""
 
 
 @dataclass
-class SentinelStrategy:
+class SentinelStrategy(SwitchoverStrategy):
     """The failover mode in which the Sentinels promote a server.
 
-    It acts like `ManualStrategy` while no Sentinel monitors the group. Sentinels that can no longer fail over are made
-    to stop monitoring it, which has the same effect.
+    It acts like the manual mode while no Sentinel monitors the group. Sentinels that can no longer fail over are made
+    to stop monitoring it, which has the same effect. Each reconcile uses a copy of `work`, with the same connections.
     """
 
-    access: SentinelAccess
-    servers: EndpointSource
-    server_pool: ConnectionPool
-    sentinel_pool: ConnectionPool
-    last_primary: int | None = None
+    work: MonitorReconciler
     _reported: ReportedPrimary = field(default_factory=lambda: ReportedPrimary(authoritative=False))
     _read_at: float = field(default=float("-inf"))
     _bypassed: bool = False
@@ -54,10 +52,8 @@ class SentinelStrategy:
     def with_primary(self, spec: ReplicationSpec, *, refresh: bool = False) -> ReplicationSpec:
         """Return `spec` with the primary that the Sentinels report."""
         if refresh or time.monotonic() - self._read_at >= DECISION_CACHE_S:
-            self._reported, self._read_at = (
-                primary_reported_by(self.access.spec, self._query_sentinels()),
-                time.monotonic(),
-            )
+            self._reported = primary_reported_by(self.work.spec, self._query_sentinels())
+            self._read_at = time.monotonic()
         reported = replace(self._reported, authoritative=False) if self._bypassed else self._reported
         if refresh and reported.authoritative and reported.uncertain:
             return replace(spec, external_election=True, last_primary=None)
@@ -85,16 +81,12 @@ class SentinelStrategy:
         if not any(isinstance(item, SentinelView) and item.knows_servers for item in self._query_sentinels().values()):
             self._bypassed = True
             try:
-                loop.reconcile(until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
+                super().switch_over(to, current, loop)
             finally:
                 self._bypassed = False
             self._announce_primary(to, loop)
             return
-        self._run_until(_SentinelSwitchover, to, loop, SWITCHOVER_TIMEOUT_S)
-
-    def work(self) -> MonitorReconciler:
-        """Return the work item that reconciles the Sentinels."""
-        return self._work(MonitorReconciler, self.access.spec)
+        self._run_until(lambda state: not state.failing_over, to, loop, SWITCHOVER_TIMEOUT_S)
 
     def _announce_primary(self, primary: Member, loop: GroupLoop) -> None:
         """Make the Sentinels monitor a primary that was promoted without them. Starting members query them for it.
@@ -102,22 +94,26 @@ class SentinelStrategy:
         A failure is ignored, because the end of the update reconciles the Sentinels again.
         """
         with suppress(errors.DeadlineExceededError, errors.BlockedError):
-            self._run_until(_Announcement, primary, loop, _ANNOUNCE_TIMEOUT_S)
+            self._run_until(lambda state: state.agreeing == tuple(state.sentinels), primary, loop, _ANNOUNCE_TIMEOUT_S)
 
-    def _run_until(self, kind: type[_PrimaryChange], primary: Member, loop: GroupLoop, at_most_s: float) -> None:
-        work = self._work(kind, replace(self.access.spec, requested_primary=primary), loop)
+    def _run_until(
+        self, is_finished: Callable[[SentinelState], bool], primary: Member, loop: GroupLoop, at_most_s: float
+    ) -> None:
+        """Reconcile the Sentinels until `primary` is the primary and `is_finished` holds. Other repairs can wait."""
+
+        def planner(spec: SentinelSpec, view: SentinelsView) -> Plan[SentinelAction]:
+            state = SentinelState(spec, view)
+            is_primary = state.primary is not None and state.primary.member == primary
+            return Done() if is_primary and is_finished(state) else plan_sentinels(spec, view)
+
+        spec = replace(self.work.spec, requested_primary=primary)
+        work = replace(self.work, spec=spec, routing=loop, planner=planner)
         run_loop(work, deadline_s=loop.remaining_s(at_most_s), operation=loop.operation)
         self._read_at = float("-inf")
 
-    def _work(
-        self, kind: type[MonitorReconciler], spec: SentinelSpec, routing: Routing = NO_ROUTING
-    ) -> MonitorReconciler:
-        pools = self.sentinel_pool, self.server_pool
-        return kind(spec, self.access.discovery, self.servers, pools, self.access.monitor_as, routing)
-
     def _stop_stalled_sentinels(self) -> Sequence[StopMonitoring]:
         """Execute the `StopMonitoring` steps that were planned for `confirm_after_s`. Return all planned ones."""
-        work = self.work()
+        work = replace(self.work)
         planned, now = work.plan(work.observe()), time.monotonic()
         steps = (
             [step for step in planned.actions if isinstance(step, StopMonitoring)] if isinstance(planned, Steps) else []
@@ -130,38 +126,7 @@ class SentinelStrategy:
         return steps
 
     def _query_sentinels(self) -> Mapping[Member, SentinelOutcome]:
-        return query_sentinels(self.sentinel_pool, self.access.spec, self.access.discovery())
-
-
-class _PrimaryChange(MonitorReconciler):
-    """Sentinel work that ends once the desired member is primary and `is_finished` holds. Other repairs can wait."""
-
-    def plan(self, view: SentinelsView) -> Plan[SentinelAction]:
-        state = SentinelState(self.spec, view)
-        if (
-            state.primary is not None
-            and state.primary.member == self.spec.requested_primary
-            and self.is_finished(state)
-        ):
-            return Done()
-        return plan_sentinels(self.spec, view)
-
-    def is_finished(self, state: SentinelState) -> bool:
-        raise NotImplementedError
-
-
-class _SentinelSwitchover(_PrimaryChange):
-    """Sentinel work that ends when the Sentinel-led switchover has finished."""
-
-    def is_finished(self, state: SentinelState) -> bool:
-        return not state.failing_over
-
-
-class _Announcement(_PrimaryChange):
-    """Sentinel work that ends when all reachable Sentinels agree on the new primary."""
-
-    def is_finished(self, state: SentinelState) -> bool:
-        return state.agreeing == tuple(state.sentinels)
+        return query_sentinels(self.work.sentinel_pool, self.work.spec, self.work.sentinels())
 
 
 def reconcile_sentinels(loop: GroupLoop) -> None:
@@ -171,4 +136,4 @@ def reconcile_sentinels(loop: GroupLoop) -> None:
     Raises BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
     """
     if isinstance(loop.mode, SentinelStrategy):
-        run_loop(loop.mode.work(), deadline_s=float("inf"), deadline=loop.deadline, operation=loop.operation)
+        run_loop(replace(loop.mode.work), deadline_s=float("inf"), deadline=loop.deadline, operation=loop.operation)

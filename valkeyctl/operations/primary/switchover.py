@@ -1,4 +1,4 @@
-"""Planned switchover in a replication group: the interface of the failover modes, and the manual mode.
+"""Planned switchover in a replication group: the loop, and the base class of the failover modes.
 
 Each mode passes its decision to the planner, prevents promotions that bypass it, and has its own switchover
 procedure.
@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Protocol
 
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import Member
@@ -95,28 +94,32 @@ class GroupLoop(Routing):
         )
 
 
-class SwitchoverStrategy(Protocol):
-    """The interface of a failover mode. `last_primary` is the primary's ordinal in the status, or None."""
+@dataclass(kw_only=True)
+class SwitchoverStrategy:
+    """A failover mode. This base class is the manual mode, in which only `pulumi up` promotes a server.
 
-    last_primary: int | None
+    `last_primary` is the primary's ordinal in the status, or None.
+    """
 
-    def with_primary(self, spec: ReplicationSpec, *, refresh: bool = False) -> ReplicationSpec:
+    last_primary: int | None = None
+
+    def with_primary(self, spec: ReplicationSpec, *, refresh: bool = False) -> ReplicationSpec:  # noqa: ARG002 - no cache
         """Return `spec` with the mode's decision on the primary, cached for up to `DECISION_CACHE_S` seconds.
 
         `refresh` bypasses the cache, and names no primary while the Sentinels are still deciding. Raises KubeError.
         """
-        ...
+        return replace(spec, last_primary=self.last_primary)
 
     def adapt_plan(self, planned: Plan[Action]) -> Plan[Action]:
         """Adapt the plan to the failover mode, e.g. replace `Promote` with assigning the Lease. Raises KubeError."""
-        ...
+        return planned
 
     def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
         """Switch the primary over from `current` to `to`, and return when `current` is no longer primary.
 
         Raises BlockedError, DeadlineExceededError, KubeError, or the errors of the operation.
         """
-        ...
+        loop.reconcile(until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
 
 
 def spec_with_fresh_primary(view: ReplicationView, mode: SwitchoverStrategy, spec: ReplicationSpec) -> ReplicationSpec:
@@ -129,25 +132,6 @@ def spec_with_fresh_primary(view: ReplicationView, mode: SwitchoverStrategy, spe
     if current.external_election and len(view.primaries) > 1:
         return mode.with_primary(spec, refresh=True)
     return current
-
-
-@dataclass
-class ManualStrategy:
-    """The failover mode in which only `pulumi up` promotes a server."""
-
-    last_primary: int | None = None
-
-    def with_primary(self, spec: ReplicationSpec, *, refresh: bool = False) -> ReplicationSpec:  # noqa: ARG002 - no cache
-        """Return `spec` with the recorded primary."""
-        return replace(spec, last_primary=self.last_primary)
-
-    def adapt_plan(self, planned: Plan[Action]) -> Plan[Action]:
-        """Return the plan unchanged."""
-        return planned
-
-    def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
-        """Switch over by the planner's `Switchover` step."""
-        loop.reconcile(until_switched(to, current), SWITCHOVER_TIMEOUT_S, wanted=to)
 
 
 def until_switched(to: Member, previous: Member) -> GroupPlanner:

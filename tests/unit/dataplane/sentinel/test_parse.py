@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from valkeyctl.dataplane.errors import ReplyError
 from valkeyctl.dataplane.model import Address, Endpoint
 from valkeyctl.dataplane.sentinel import observe
 from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
@@ -30,7 +31,7 @@ REPLIES: list[object] = [INFO, ID, MASTER, [REPLICA], [PEER], b"OK 2 usable Sent
 
 
 def test_sentinel_replies_are_parsed() -> None:
-    parsed = observe.sentinel_view(ENDPOINT, REPLIES, {})
+    parsed = observe.sentinel_view(ENDPOINT, REPLIES)
     assert (parsed.sentinel_id, parsed.version) == ("a" * 40, "9.1.2")
     assert (parsed.in_tilt, parsed.reaches_quorum) == (False, True)
     monitored = parsed.monitored
@@ -63,7 +64,7 @@ def test_server_that_returns_only_errors_counts_as_rejecting(
     flags: str, ok_reply_ms: str, any_reply_ms: str, *, rejected: bool
 ) -> None:
     entry = f"ip a port 1 runid y flags {flags} last-ok-ping-reply {ok_reply_ms} last-ping-reply {any_reply_ms}".split()
-    assert sentinel_reply(MASTER, [entry], [], strict=False).is_rejected is rejected
+    assert sentinel_reply(MASTER, [[*REPLICA, *entry]], []).is_rejected is rejected
 
 
 @pytest.mark.parametrize(
@@ -74,25 +75,20 @@ def test_failover_leader_reports_promoted_replica(state: str, expected: str) -> 
     """The leader lists the former primary until all replicas are reconfigured, but already has the new epoch."""
     master = [state.encode() if part == b"reconf_slaves" else part for part in MASTER]
     replica = [b"slave,promoted" if part == b"slave,s_down" else part for part in REPLICA]
-    parsed = observe.sentinel_view(ENDPOINT, [*REPLIES[:2], master, [replica], *REPLIES[4:]], {})
+    parsed = observe.sentinel_view(ENDPOINT, [*REPLIES[:2], master, [replica], *REPLIES[4:]])
     assert parsed.monitored is not None
     assert parsed.monitored.address == Address(expected, 6379)
 
 
 def test_unknown_name_and_noquorum_errors_are_expected() -> None:
-    unknown = "the server returned an error: No such master with that name"
-    parsed = observe.sentinel_view(
-        ENDPOINT, [INFO, ID, None, None, None, None, PERIODS], dict.fromkeys(range(2, 6), unknown)
-    )
-    assert parsed.monitored is None
-    no_quorum = "the server returned an error: NOQUORUM 1 usable Sentinels. Not enough"
-    assert observe.is_expected_error(5, no_quorum)
-    assert (
-        observe.sentinel_view(ENDPOINT, [*REPLIES[:5], None, PERIODS], {5: no_quorum}).quorum_error
-        == "1 usable Sentinels. Not enough"
-    )
-    assert not observe.is_expected_error(5, "the server returned an error: something else")
-    assert not observe.is_expected_error(1, unknown)
+    unknown, no_quorum = ReplyError("No such master with that name"), ReplyError("NOQUORUM 1 usable Sentinels.")
+    assert observe.sentinel_view(ENDPOINT, [INFO, ID, *[unknown] * 4, PERIODS]).monitored is None
+    parsed = observe.sentinel_view(ENDPOINT, [*REPLIES[:5], no_quorum, PERIODS])
+    assert (parsed.reaches_quorum, parsed.quorum_error) == (False, "1 usable Sentinels.")
+    with pytest.raises(ReplyError, match="something else"):
+        observe.sentinel_view(ENDPOINT, [*REPLIES[:5], ReplyError("something else"), PERIODS])
+    with pytest.raises(ValueError, match="Sentinel ID"):
+        observe.sentinel_view(ENDPOINT, [INFO, unknown, *REPLIES[2:]])
 
 
 @pytest.mark.parametrize("index", range(5))
@@ -100,11 +96,4 @@ def test_unknown_name_and_noquorum_errors_are_expected() -> None:
 def test_malformed_sentinel_reply_is_rejected(index: int, malformed: object) -> None:
     replies = [*REPLIES[:index], malformed, *REPLIES[index + 1 :]]
     with pytest.raises((ValueError, LookupError)):
-        observe.sentinel_view(ENDPOINT, replies, {})
-
-
-def test_only_the_planner_requires_every_field() -> None:
-    primary = b"ip a port 1 runid x flags master config-epoch 7".split()
-    assert sentinel_reply(primary, [], [], strict=False).run_ids == (("a", "x", 0),)
-    with pytest.raises(KeyError):
-        observe.sentinel_view(ENDPOINT, [INFO, ID, primary, *REPLIES[3:]], {})
+        observe.sentinel_view(ENDPOINT, replies)

@@ -8,10 +8,8 @@ import pytest
 
 from tests.unit.dataplane.sentinel.views import with_sentinel
 from tests.unit.dataplane.sentinel.world import formed, id_of, spec_of
-from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
-from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
-from valkeyctl.dataplane.sentinel.apply import MonitorReconciler
+from valkeyctl.dataplane.sentinel.apply import plan_until_reachable
 from valkeyctl.dataplane.sentinel.model import SentinelView
 from valkeyctl.dataplane.sentinel.plan import plan
 
@@ -20,16 +18,14 @@ from valkeyctl.dataplane.sentinel.plan import plan
 def test_reconcile_waits_until_every_sentinel_reaches_replicas(fields: dict[str, bool]) -> None:
     """After a rollout, the last Sentinel cannot promote a replica until it has connected to one."""
     world = formed()
-    pool = ConnectionPool(DirectDialer(Credentials()), timeout_s=1, max_parallel=1)
-    reconciler = MonitorReconciler(world.spec, dict, dict, (pool, pool), Credentials())
-    assert reconciler.plan(world.view()) == Done()
+    assert plan_until_reachable(world.spec, world.view()) == Done()
 
     def change(current: SentinelView) -> SentinelView:
         return replace(current, replicas=(replace(current.replicas[0], **fields), *current.replicas[1:]))
 
     view = with_sentinel(world.view(), 1, change)
     assert plan(world.spec, view) == Done(), "a transient disconnect is not drift"
-    next_plan = reconciler.plan(view)
+    next_plan = plan_until_reachable(world.spec, view)
     assert isinstance(next_plan, Steps)
     assert [wait.describe() for wait in next_plan.waits] == ["sentinel-1: wait until it reaches s0-1"]
 

@@ -17,6 +17,7 @@ from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.sentinel.conditions import report_sentinels
 from valkeyctl.dataplane.sentinel.model import Parameters, sentinel
 from valkeyctl.dataplane.sentinel.plan import plan
+from valkeyctl.dataplane.sentinel.state import SentinelState
 
 MAX_PASSES = 60
 
@@ -82,9 +83,10 @@ def test_planner_converges_when_plans_are_partly_applied(world: World, data: st.
     result = report_sentinels(world.spec, world.view())
     assert result.ready
     assert all(condition.status.value == "True" for condition in result.conditions)
-    assert result.primary == member(world.primary)
+    primary = SentinelState(world.spec, world.view()).primary.member
+    assert primary == member(world.primary)
     if world.spec.requested_primary is not None:
-        assert result.primary == world.spec.requested_primary
+        assert primary == world.spec.requested_primary
     assert {server.priority for server in world.servers.values()} == {100}
     for ordinal in range(world.spec.sentinels):
         state, spec = world.at(ordinal), world.spec

@@ -32,16 +32,16 @@ def test_differing_parameters_are_set() -> None:
 def test_credentials_are_set_when_sentinel_cannot_reach_primary(fields: dict[str, int]) -> None:
     world = formed()
     view = monitoring(world.view(), 1, **fields)
-    spec = replace(SPEC, user="watcher", authenticated=True)
-    assert planned(view, spec) == (steps.SetAuth(sentinel(1), NAME, "watcher"),)
+    spec = replace(SPEC, authenticated=True)
+    assert planned(view, spec) == (steps.SetAuth(sentinel(1), NAME),)
     assert planned(view) == ()
 
 
 def test_credentials_are_set_when_replica_rejects_sentinel() -> None:
     """A replica that merely does not respond needs no step."""
-    spec = replace(SPEC, user="watcher", authenticated=True)
+    spec = replace(SPEC, authenticated=True)
     rejected = with_cached_replica(formed().view(), 1, down=True, linked=False, rejects=True)
-    assert planned(rejected, spec) == tuple(steps.SetAuth(each, NAME, "watcher") for each in SPEC.members)
+    assert planned(rejected, spec) == tuple(steps.SetAuth(each, NAME) for each in SPEC.members)
     assert report_sentinels(spec, rejected).condition("SentinelsAgree").reason == "RejectedByReplica"
     unreachable = with_cached_replica(rejected, 1, rejects=False)
     assert isinstance(plan(spec, unreachable), Done)
@@ -50,7 +50,7 @@ def test_credentials_are_set_when_replica_rejects_sentinel() -> None:
 @pytest.mark.parametrize("server", [0, 1], ids=["the primary", "a replica"])
 def test_sentinel_connected_to_wrong_server_reconnects(server: int) -> None:
     """Two Pods briefly swapped addresses, and the other server accepts the same credentials."""
-    spec = replace(SPEC, user="watcher", authenticated=True)
+    spec = replace(SPEC, authenticated=True)
 
     def view_with(*, run_id: str, info_age_ms: int, uptime_s: int) -> SentinelsView:
         view = with_server(formed().view(), server, run_id="own", uptime_s=uptime_s)
@@ -59,7 +59,7 @@ def test_sentinel_connected_to_wrong_server_reconnects(server: int) -> None:
 
     misdirected = view_with(run_id="another", info_age_ms=9_000, uptime_s=60)
     affected = SPEC.members if server else (sentinel(2),)
-    assert planned(misdirected, spec) == tuple(steps.Reconnect(each, NAME, "watcher") for each in affected)
+    assert planned(misdirected, spec) == tuple(steps.Reconnect(each, NAME) for each in affected)
     assert report_sentinels(spec, misdirected).condition("SentinelsAgree").reason == "WrongServer"
     for healthy in (
         view_with(run_id="own", info_age_ms=9_000, uptime_s=60),

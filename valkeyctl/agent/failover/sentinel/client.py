@@ -221,7 +221,7 @@ def _query(link: ServerConnection, name: str) -> tuple[bytes, SentinelReply] | N
     if isinstance(primary, RawErrorReply):
         return (own_id, SentinelReply()) if UNKNOWN_NAME_ERROR in primary.text else None
     replicas, others = (entries if isinstance(entries, list) else [] for entries in listings)
-    return own_id, sentinel_reply(primary, replicas, others, strict=False)
+    return own_id, sentinel_reply(primary, replicas, others)
 
 
 STUCK_AFTER_S = 2.0

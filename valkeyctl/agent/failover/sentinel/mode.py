@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import replace
 
 from valkeyctl.agent.failover.base import FailoverMode, StartAs, link_silence_s
@@ -384,13 +385,14 @@ class SentinelMode(FailoverMode):
         """Yield a message for each Sentinel that is connected to the wrong server for a member."""
         own = self._reporter.current_or_placeholder()
         statuses = {**self._group.peer_statuses(), own.member: own}
-        for at, reply in quorum.replies.items():
-            for host, run_id, info_age_ms in reply.run_ids:
-                status = None if (member := self._desired.member_at(host)) is None else statuses.get(member)
+        for at, monitored in quorum.monitoring.items():
+            for entry in (monitored, *quorum.replies[at].replicas):
+                member = self._desired.member_at(entry.address.host)
+                status = None if member is None else statuses.get(member)
                 if (
                     status is not None
                     and status.running
-                    and is_misdirected(run_id, info_age_ms, status.run_id, status.uptime_s)
+                    and is_misdirected(entry.run_id, entry.info_age_ms, status.run_id, status.uptime_s)
                 ):
                     yield f"Sentinel {at} is connected to the wrong server for {status.member}"
 
@@ -431,23 +433,20 @@ class SentinelSwitchover(GroupSwitchover, Operation):
             self._log.warning(SOURCE, f"switchover to {member} through the Sentinels failed: {cause}")
 
     def _reconcile(self, target: Member, timeout_s: float) -> None:
-        from valkeyctl.agent.failover.sentinel.reconcile import SentinelReconciler  # noqa: PLC0415 - valkey-py
+        from valkeyctl.agent.failover.sentinel.reconcile import sentinel_reconciler  # noqa: PLC0415 - valkey-py
+        from valkeyctl.dataplane.reconcile import loop  # noqa: PLC0415 - not needed for a start
 
         self._target = target
-        env, desired = self._local.environment, self._group.desired
+        env, group, desired = self._local.environment, self._group, self._group.desired
         if desired.current is None:
             # The mount lags by a minute after a first `pulumi up`.
             api = self._local.api().with_timeout(self._API_TIMEOUT_S)
             desired.store(read_desired_state(api, env.namespace, env.instance))
         if (state := desired.current) is not None:
-            SentinelReconciler(self._local, self._mode, self._group.dns).reconcile(
-                state,
-                self._group.endpoints,
-                wanted=target,
-                routing=self._group.routing,
-                deadline_s=timeout_s,
-                operation=self,
-            )
+            work = sentinel_reconciler(self._local, group.dns, state, group.endpoints, self._mode.primary)
+            work = replace(work, spec=replace(work.spec, requested_primary=target), routing=group.routing)
+            with closing(work):
+                loop.run(work, deadline_s=timeout_s, operation=self)
 
     def check_interrupted(self) -> None:
         """End the reconcile once the server has stopped, or is a replica and the Sentinels report its successor."""

@@ -8,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.unit.agent.sentinel_replies import quorum_from, reply
+from tests.unit.dataplane.sentinel.test_parse import MASTER, REPLICA
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses
 from valkeyctl.dataplane.model import Address
@@ -44,9 +45,8 @@ def test_failover_leader_reports_promoted_replica_with_new_epoch(
     monkeypatch: pytest.MonkeyPatch, state: str, epoch: int, primary: str
 ) -> None:
     """Pairing the new epoch with the old address would keep the former primary from stepping down."""
-    server = "port 6379 runid x last-ping-reply 10 last-ok-ping-reply 10 flags"
-    master_fields = f"ip old {server} master,failover_in_progress failover-state {state} config-epoch {epoch}"
-    replies = [b"a" * 40, master_fields.encode().split(), [f"ip new {server} slave,promoted".encode().split()], []]
+    listed = [*MASTER, *f"ip old failover-state {state} config-epoch {epoch}".split()]
+    replies = [b"a" * 40, listed, [[*REPLICA, "ip", "new", "flags", "slave,promoted"]], []]
     link = SimpleNamespace(execute=lambda *_commands: replies)
     monkeypatch.setattr(sentinel_client, "connect", lambda *_where: nullcontext(link))
     quorum = sentinel_client.query_all([Address("sentinel-0")], "any", [b"secret"], SentinelAddresses())
