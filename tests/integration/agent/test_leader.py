@@ -329,7 +329,7 @@ def test_agent_requests_stay_within_its_rbac_role(formed: LeaderEnv, monkeypatch
     formed.publish_pods()
     formed.fake.fault = fault
     eventually(lambda: ready(formed))
-    eventually(lambda: "labeled this Pod as primary" in agent.log)
+    eventually(lambda: f"labeled Pod {agent.environment.pod} as primary" in agent.log)
     # Only Events show why a StatefulSet cannot create a Pod, and agents may not list them.
     assert {path.partition("?")[0] for _, path in denied} <= {"/api/v1/namespaces/valkey/events"}
     assert {method for method, _ in denied} <= {"GET"}

@@ -13,6 +13,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from valkeyctl.agent import http
+from valkeyctl.agent.failover.switchover import GroupSwitchover
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.member_status import PING_S, MemberStatus, PeerStatuses
 from valkeyctl.agent.peers.group import ReplicationGroup
@@ -59,6 +60,8 @@ def link_silence_s(state: ServerState, *, overdue_s: int = PING_S + 1) -> float:
 class FailoverMode(ABC):
     """A way of determining the primary of a replication group. All methods may be called from any thread.
 
+    The defaults are those of a mode that keeps no record of the primary.
+
     Attributes:
         changes_roles: Whether only this mode, and never a reconcile, may promote, demote or switch over a member.
         is_automatic: Whether this mode records the primary and replaces a failed one. Otherwise, nothing stops an
@@ -74,19 +77,19 @@ class FailoverMode(ABC):
         self._local, self._reporter, self._group = local, reporter, group
 
     @property
-    @abstractmethod
     def primary(self) -> Member | None:
         """Return the primary according to the latest known decision, or None if that is uncertain.
 
         If this is the local member and its server is a primary, the agent routes clients to it immediately.
         """
+        return None
 
-    @abstractmethod
-    def confirm_primary(self, since: float) -> bool:
+    def confirm_primary(self, since: float) -> bool:  # noqa: ARG002 - a mode without decisions confirms none
         """Return whether a decision made after `since` confirms the local primary.
 
         `since` is a `time.monotonic` value. May block on requests for up to two seconds.
         """
+        return False
 
     @abstractmethod
     def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
@@ -96,12 +99,12 @@ class FailoverMode(ABC):
         server can be writable and no member has newer data.
         """
 
-    @abstractmethod
     def switch_over(self, deadline: float) -> str:
         """Switch over if the local server, which is about to stop, is the primary.
 
         Waits at most until `deadline`, a `time.monotonic` value, and returns the result as a log message. Never raises.
         """
+        return GroupSwitchover(self._local, self._group).switch_over(deadline)
 
     def prepare_shutdown(self) -> None:
         """Prepare the local server to stop without a switchover. Never raises.

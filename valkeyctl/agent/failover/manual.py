@@ -8,7 +8,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from valkeyctl.agent.failover.base import FailoverMode, StartAs
-from valkeyctl.agent.failover.switchover import ReplicationSwitchover
 from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
 from valkeyctl.agent.timeouts import DelayStart
 from valkeyctl.dataplane.model import Member
@@ -59,24 +58,10 @@ class ManualMode(FailoverMode):
 
     is_automatic = False
 
-    @property
-    def primary(self) -> Member | None:
-        """Return None: this mode keeps no record of the primary."""
-        return None
-
-    def confirm_primary(self, since: float) -> bool:
-        """Return False: this mode has no record with which to confirm a primary."""
-        del since
-        return False
-
     def start_as(self, me: MemberStatus, peers: PeerStatuses, waited_s: float) -> StartAs | DelayStart:
         """Apply the module's `start_as` to the current desired state."""
         was_replica = self._group.last_upstream is not None
         return start_as(self._group.desired.current, me, peers, waited_s, was_replica=was_replica)
-
-    def switch_over(self, deadline: float) -> str:
-        """Switch over to the best replica; see `FailoverMode.switch_over`."""
-        return ReplicationSwitchover(self._local, self._group).switch_over(deadline)
 
     def possible_primaries(self) -> Sequence[Member]:
         """Return the upstream of a replica. Nothing records the successor of a primary, so it may be any member."""

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING
 
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.server.client import ServerConnection, ServerLink
@@ -70,8 +70,8 @@ class ShutdownSwitchover(ABC):
         """Start a switchover to one replica, and wait until it ends or `deadline` passes. Errors are logged."""
 
 
-class GroupSwitchover(ShutdownSwitchover, ABC):
-    """A switchover within a replication group."""
+class GroupSwitchover(ShutdownSwitchover):
+    """A switchover within a replication group. This base class is for one without a Lease or Sentinels."""
 
     def __init__(self, local: LocalMember, group: ReplicationGroup) -> None:
         super().__init__(local)
@@ -83,29 +83,19 @@ class GroupSwitchover(ShutdownSwitchover, ABC):
         members = (replica for replica in state.online_replicas if member_at(replica.at.host))
         return best_first(members, lambda replica: Candidate(member_at(replica.at.host), replica.offset))
 
-
-class ReplicationSwitchover(GroupSwitchover):
-    """A switchover in a replication group without a Lease or Sentinels."""
-
     def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
         group = self._group
         replicas = in_sync_replicas(self._monitor.state, group.desired.member_at, max_lag_s=MAX_FOLLOWER_LAG_S)
         if (target := group.desired.member_at(replica.at.host)) is not None:
             addresses = {member: one.at for member, one in {**replicas, target: replica}.items()}
-            drive_switchover(self._local, group, group.routing, target, addresses, deadline - time.monotonic())
-
-
-class Connector(Protocol):
-    """A source of connections to the servers of a replication group."""
-
-    def connect_to(self, member: Member) -> ServerConnection:
-        """Return an authenticated connection to a member's server. Raises OSError or MalformedReplyError."""
-        ...
+            drive_switchover(
+                self._local, group.connect_to, group.routing, target, addresses, deadline - time.monotonic()
+            )
 
 
 def drive_switchover(
     local: LocalMember,
-    connector: Connector,
+    connect: Callable[[Member], ServerConnection],
     routing: Routing,
     target: Member,
     replicas: Mapping[Member, Address],
@@ -119,7 +109,7 @@ def drive_switchover(
     from valkeyctl.dataplane.replication.switchover import SwitchoverDriver  # noqa: PLC0415 - not needed for a start
 
     own = local.environment.member
-    links = {member: ServerLink(partial(connector.connect_to, member)) for member in (own, *replicas)}
+    links = {member: ServerLink(partial(connect, member)) for member in (own, *replicas)}
     driver = SwitchoverDriver(own, target, replicas[target], links, routing, clock)
     try:
         driver.run(catch_up_s)

@@ -66,7 +66,7 @@ class Leader:
         self._cached_lock: ReconcileLock | None = None
         self._debouncer = HealthDebouncer()
         self._placement = PlacementCheck()
-        self._label = ClusterRoleLabel(local.environment) if policy.labels_own_pod else None
+        self._label = ClusterRoleLabel(local) if policy.labels_own_pod else None
         self._missing_since: dict[Member, float] = {}
         self._looked_up_at, self._lookup_backoff_s = float("-inf"), LOOKUP_MIN_BACKOFF_S
         self._changes = ChangeLog(local.log, SOURCE)
@@ -84,7 +84,7 @@ class Leader:
         self._track_missing(health, state)
         # Update the label first, because a reconcile may take long.
         if self._label is not None:
-            self._update_label(self._label, health)
+            self._label.update(health)
         now = time.monotonic()
         is_placement_due = self._placement.is_due(health, self._local.environment.member, now)
         if self._debouncer.is_due(health, self._local.environment.member, now):
@@ -96,17 +96,6 @@ class Leader:
     def _desired_members(self) -> tuple[Member, ...]:
         state = self._cached_lock.desired_state if self._cached_lock is not None else None
         return () if state is None else state.members
-
-    def _update_label(self, label: ClusterRoleLabel, health: HealthResult) -> None:
-        role = label.role_to_write(health, time.monotonic())
-        if role is None:
-            return
-        try:
-            label.write(self._local.api(), role)
-            self._local.log.info(SOURCE, f"labeled this Pod as {role}")
-        except ValkeyctlError as error:
-            label.back_off(time.monotonic())
-            self._local.log.warning(SOURCE, f"cannot write the role label: {error.problem}")
 
     def _track_missing(self, health: HealthResult, state: ServerState) -> None:
         """Track since when each member has been unreachable. Reset while the local server is not serving."""

@@ -2,19 +2,20 @@
 
 from __future__ import annotations
 
+import time
 from contextlib import suppress
 
-from valkeyctl.agent.env import Environment
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.peers.desired_state import DesiredStateCache
 from valkeyctl.agent.reconcile.health import HealthResult
+from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import pod_name
 from valkeyctl.dataplane.view import Role
-from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiForbiddenError
 from valkeyctl.kube.api.objects import path_of
 from valkeyctl.kube.labels import ROLE_LABEL
 
+SOURCE = "routing"
 FIRST_LABEL_DELAY_S = 3.0
 """Seconds of good health before the first label is written. A starting instance needs the CPU for other work."""
 FIRST_LABEL_MAX_DELAY_S = 30.0
@@ -25,15 +26,27 @@ LABEL_MIN_BACKOFF_S, LABEL_MAX_BACKOFF_S = 5.0, 300.0
 class ClusterRoleLabel:
     """The role label of a cluster member's Pod, and the schedule for writing it."""
 
-    def __init__(self, environment: Environment) -> None:
-        self._environment = environment
+    def __init__(self, local: LocalMember) -> None:
+        self._local, self._environment = local, local.environment
         self._written: Role | None = None
         self._first_seen_at: float | None = None
         self._healthy_since: float | None = None
         self._not_before = 0.0
         self._backoff_s = LABEL_MIN_BACKOFF_S
 
-    def role_to_write(self, health: HealthResult, now: float) -> Role | None:
+    def update(self, health: HealthResult) -> None:
+        """Patch the label if that is due, and back off after a failure. Never raises."""
+        if (role := self._role_to_write(health, time.monotonic())) is None:
+            return
+        try:
+            _patch_label(self._local, self._environment.pod, role)
+            self._written, self._backoff_s = role, LABEL_MIN_BACKOFF_S
+        except ValkeyctlError as error:
+            self._not_before = time.monotonic() + self._backoff_s
+            self._backoff_s = min(LABEL_MAX_BACKOFF_S, 2 * self._backoff_s)
+            self._local.log.warning(SOURCE, f"cannot write the role label: {error.problem}")
+
+    def _role_to_write(self, health: HealthResult, now: float) -> Role | None:
         """Return the role to write now, or None if the label is current or the write is not due yet."""
         if health.role is None:
             return None
@@ -48,18 +61,6 @@ class ClusterRoleLabel:
         stable = self._healthy_since is not None and now - self._healthy_since >= FIRST_LABEL_DELAY_S + stagger_s
         changed = self._written is not None
         return health.role if changed or stable or now - self._first_seen_at >= FIRST_LABEL_MAX_DELAY_S else None
-
-    def write(self, api: Api, role: Role) -> None:
-        """Patch the label on the Pod. Idempotent. Raises KubeError."""
-        env = self._environment
-        path = path_of("v1", "pods", env.namespace, env.pod)
-        api.merge(path, {"metadata": {"labels": {ROLE_LABEL: str(role)}}})
-        self._written, self._backoff_s = role, LABEL_MIN_BACKOFF_S
-
-    def back_off(self, now: float) -> None:
-        """Back off after a failed write."""
-        self._not_before = now + self._backoff_s
-        self._backoff_s = min(LABEL_MAX_BACKOFF_S, 2 * self._backoff_s)
 
 
 LABEL_CHECK_S = 15.0
@@ -100,9 +101,12 @@ class RoleLabels:
 
     def _label(self, pod: str, role: Role) -> None:
         """Set a Pod's role label, unless it is already correct or the Pod does not exist."""
-        path = path_of("v1", "pods", self._environment.namespace, pod)
-        current = self._local.api().find(path)
-        if current is None or (current["metadata"].get("labels") or {}).get(ROLE_LABEL) == role:
-            return
-        self._local.api().merge(path, {"metadata": {"labels": {ROLE_LABEL: str(role)}}})
-        self._local.log.info("routing", f"labeled Pod {pod} as {role}")
+        current = self._local.api().find(path_of("v1", "pods", self._environment.namespace, pod))
+        if current is not None and (current["metadata"].get("labels") or {}).get(ROLE_LABEL) != role:
+            _patch_label(self._local, pod, role)
+
+
+def _patch_label(local: LocalMember, pod: str, role: Role) -> None:
+    path = path_of("v1", "pods", local.environment.namespace, pod)
+    local.api().merge(path, {"metadata": {"labels": {ROLE_LABEL: str(role)}}})
+    local.log.info(SOURCE, f"labeled Pod {pod} as {role}")

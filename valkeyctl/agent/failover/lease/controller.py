@@ -236,6 +236,7 @@ class LeaseController(Routing):
                 timing=self.timing,
                 endpoint_of=self._group.endpoint_of,
                 spec=self._group.spec,
+                others=self.others,
                 failover_disabled=self._group.lease_failover_disabled,
                 has_source=self._group.desired.has_source,
                 own=self._status(state),
@@ -290,9 +291,8 @@ class LeaseController(Routing):
         )
 
     def _query_peers(self, lease_state: LeaseState, failsafe_s: float = 0.0) -> Mapping[Member, LeaseSection]:
-        statuses = self._peers.query(
-            replace(self._status(self._monitor.state), failsafe_request_s=failsafe_s), lease_state.peers_to_query
-        )
+        own = replace(self._status(self._monitor.state), failsafe_request_s=failsafe_s)
+        statuses = self._peers.query(own, lease_state.others)
         for retired in (status.identity for status in statuses.values() if status.retired):
             with self.fence.lock:
                 self._retired = retired
@@ -463,8 +463,8 @@ class LeaseController(Routing):
         replicas = {member: at for member, at in self._in_sync_replicas(state).items() if member in responsive}
         until = self.fence.until
         within_s = 0.0 if until is None else until - DEMOTE_MARGIN_S - self._now() - 0.5
-        can_start = to in replicas and within_s > 0
-        if not (can_start and drive_switchover(self._local, self._peers, self, to, replicas, within_s, self._clock)):
+        can_start, connect = to in replicas and within_s > 0, self._peers.connect_to
+        if not (can_start and drive_switchover(self._local, connect, self, to, replicas, within_s, self._clock)):
             self._retry_switchover_at = self._now() + SWITCHOVER_RETRY_S
         elif self._local.disk_error(state):
             self._disk_switchover_at = self._now()

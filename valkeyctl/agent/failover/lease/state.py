@@ -152,6 +152,7 @@ class LeaseState:
 
     Attributes:
         spec: The desired state; None until it is known.
+        others: The peers to query: the other members in the spec and the other candidates.
         own: This member's status, from a recent poll of its server.
         failover_disabled: Whether the spec disables automatic failover. This loop then runs only until its Pod is
             replaced.
@@ -187,6 +188,7 @@ class LeaseState:
     timing: Timing
     endpoint_of: EndpointOf
     spec: ReplicationSpec | None
+    others: frozenset[Member]
     own: LeaseSection
     failover_disabled: bool = False
     has_source: bool = False
@@ -227,12 +229,6 @@ class LeaseState:
     def other_candidates(self) -> frozenset[Member]:
         """Return the members whose grants failsafe mode requires."""
         return self.candidates - {self.me.member}
-
-    @property
-    def peers_to_query(self) -> frozenset[Member]:
-        """Return the peers to query: the members in the spec and the candidates."""
-        desired = frozenset(self.spec.all_members) if self.spec else frozenset[Member]()
-        return (desired | self.other_candidates) - {self.me.member}
 
     @property
     def age_s(self) -> float:
@@ -284,7 +280,7 @@ class LeaseState:
         """Return the member with this host name or IP address and port, or None."""
         if address is None:
             return None
-        for member in self.peers_to_query | {self.me.member}:
+        for member in self.others | {self.me.member}:
             endpoint = self.endpoint_of(member)
             if address.host in (endpoint.host, endpoint.address) and address.port == endpoint.port:
                 return member

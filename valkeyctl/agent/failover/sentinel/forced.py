@@ -11,8 +11,7 @@ from collections.abc import Callable
 from valkeyctl.agent.failover.sentinel.rules import StartupState, members_ahead
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet
 from valkeyctl.agent.log import Log
-from valkeyctl.agent.peers.group import ReplicationGroup
-from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply, ServerConnection
+from valkeyctl.agent.server.client import MalformedReplyError, RawErrorReply
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.ranking import DataKind
 from valkeyctl.dataplane.sentinel.model import DEFAULT_INFO_PERIOD_MS, FAST_INFO_PERIOD_MS
@@ -67,38 +66,35 @@ def _all_responded(state: StartupState) -> bool:
     return set(state.members) == {state.me.member, *state.peers}
 
 
-class ForcedFailover:
-    """One attempt to replace the exited local primary."""
+def force_failover(sentinels: SentinelSet, member_at: Callable[[str], Member | None], log: Log) -> None:
+    """Request a failover of the exited local primary if that is safe, or else leave it to the Sentinels. Never raises.
 
-    def __init__(self, sentinels: SentinelSet, group: ReplicationGroup, log: Log) -> None:
-        self._sentinels, self._group, self._log = sentinels, group, log
-
-    def run(self) -> None:
-        """Request the failover if that is safe, and otherwise leave it to the Sentinels. Never raises.
-
-        The server must not start meanwhile. An interrupted attempt leaves at most a shorter `INFO` interval, which the
-        next reconcile restores.
-        """
-        state = self._sentinels.observe()
-        if not may_force(state):
-            return
-        leader = next(at for at, view in state.quorum.monitoring.items() if view.config_epoch == state.quorum.epoch)
-        try:
-            with self._sentinels.connect(leader) as link:
-                link.execute((*SET_INFO_PERIOD, FAST_INFO_PERIOD_MS))
-                self._request_once_safe(leader, link)
-                link.execute((*SET_INFO_PERIOD, DEFAULT_INFO_PERIOD_MS))
-        except (OSError, MalformedReplyError) as error:
-            self._log.warning("sentinels", f"cannot request a failover from Sentinel {leader}: {error}")
-
-    def _request_once_safe(self, leader: Address, link: ServerConnection) -> None:
-        for _ in Poll("the Sentinel to read the final offsets", OFFSETS_TIMEOUT_S, POLL_S):
-            state = self._sentinels.observe()
-            if not may_force(state):
-                break
-            if leader in state.quorum.monitoring and selects_newest(state, leader, self._group.desired.member_at):
-                reply = link.execute(("SENTINEL", "FAILOVER", self._sentinels.name))[0]
+    The server must not start meanwhile. An interrupted attempt leaves at most a shorter `INFO` interval, which the
+    next reconcile restores.
+    """
+    state = sentinels.observe()
+    if not may_force(state):
+        return
+    leader = next(at for at, view in state.quorum.monitoring.items() if view.config_epoch == state.quorum.epoch)
+    try:
+        with sentinels.connect(leader) as link:
+            link.execute((*SET_INFO_PERIOD, FAST_INFO_PERIOD_MS))
+            if _await_final_offsets(sentinels, leader, member_at):
+                reply = link.execute(("SENTINEL", "FAILOVER", sentinels.name))[0]
                 result = f"rejected: {reply.text}" if isinstance(reply, RawErrorReply) else "accepted"
-                self._log.info("sentinels", f"the primary exited: SENTINEL FAILOVER on {leader} was {result}")
-                return
-        self._log.info("sentinels", f"not requesting a failover: Sentinel {leader} may not select the newest replica")
+                log.info("sentinels", f"the primary exited: SENTINEL FAILOVER on {leader} was {result}")
+            else:
+                log.info("sentinels", f"not requesting a failover: Sentinel {leader} may not select the newest replica")
+            link.execute((*SET_INFO_PERIOD, DEFAULT_INFO_PERIOD_MS))
+    except (OSError, MalformedReplyError) as error:
+        log.warning("sentinels", f"cannot request a failover from Sentinel {leader}: {error}")
+
+
+def _await_final_offsets(sentinels: SentinelSet, leader: Address, member_at: Callable[[str], Member | None]) -> bool:
+    for _ in Poll("the Sentinel to read the final offsets", OFFSETS_TIMEOUT_S, POLL_S):
+        state = sentinels.observe()
+        if not may_force(state):
+            break
+        if leader in state.quorum.monitoring and selects_newest(state, leader, member_at):
+            return True
+    return False

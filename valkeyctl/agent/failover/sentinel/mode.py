@@ -15,10 +15,10 @@ from dataclasses import replace
 
 from valkeyctl.agent.failover.base import FailoverMode, StartAs, link_silence_s
 from valkeyctl.agent.failover.sentinel.client import SentinelQuorum, StuckFailovers
-from valkeyctl.agent.failover.sentinel.forced import ForcedFailover
+from valkeyctl.agent.failover.sentinel.forced import force_failover
 from valkeyctl.agent.failover.sentinel.rules import StartupState, is_failover_stuck, may_replace, start_as
 from valkeyctl.agent.failover.sentinel.sentinels import SentinelSet, SentinelUserSync
-from valkeyctl.agent.failover.switchover import SOURCE, GroupSwitchover, ReplicationSwitchover
+from valkeyctl.agent.failover.switchover import SOURCE, GroupSwitchover
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.log import ChangeLog
 from valkeyctl.agent.member_status import MemberStatus, PeerStatuses
@@ -137,13 +137,13 @@ class SentinelMode(FailoverMode):
     def on_exit(self) -> None:
         """Force a failover if the server was the primary and exited without its preStop hook."""
         if self._group.last_upstream is None and not (self._reporter.stopping or self._desired.has_source):
-            ForcedFailover(self.sentinels, self._group, self._local.log).run()
+            force_failover(self.sentinels, self._desired.member_at, self._local.log)
 
     def switch_over(self, deadline: float) -> str:
         """Switch over through the Sentinels; see `FailoverMode.switch_over`."""
         if not self.is_authoritative:
             # Bypass Sentinels that no longer monitor the group, so that a teardown does not register it again.
-            return ReplicationSwitchover(self._local, self._group).switch_over(deadline)
+            return super().switch_over(deadline)
         return SentinelSwitchover(self._local, self._group, self, self.sentinels).switch_over(deadline)
 
     def refresh_primary(self) -> Member | None:
