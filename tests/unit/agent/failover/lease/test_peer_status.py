@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
+from tests.unit.agent.failover.lease.pods import endpoint_of
 from tests.unit.agent.failover.lease.servers import Server
-from tests.unit.agent.failover.lease.world import endpoint_of
 from valkeyctl.agent.failover.lease.state import elect_primary, shared_info
 from valkeyctl.agent.member_status import LeaseSection, MemberStatus
 from valkeyctl.dataplane.model import Member
