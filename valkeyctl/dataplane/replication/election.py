@@ -6,12 +6,13 @@ with the most data is promoted. If that cannot be determined, the user must deci
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane.model import Member, pluralize
 from valkeyctl.dataplane.ranking import DataKind, Tier, failover_target, initial_primary, least_data_loss, tier_of
 from valkeyctl.dataplane.reconcile.plan import Blocked
+from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.replication.model import ServerView, SwitchoverState, is_relay
 from valkeyctl.dataplane.replication.state import ReplicationState
 from valkeyctl.dataplane.view import ACCESS_DENIED, Absent, Unreachable
@@ -27,14 +28,14 @@ class PrimaryChoice:
         primary: The server that is the primary and remains so.
         candidate: The candidate to promote if there is no such server.
         stale: Primaries that have no data of their own and must become replicas of `candidate` first.
-        waits: The (member, description) pairs to wait for before a promotion.
+        waits: The conditions to wait for before a promotion.
         problem: A decision that only the user can make.
     """
 
     primary: ServerView | None = None
     candidate: ServerView | None = None
     stale: tuple[ServerView, ...] = ()
-    waits: tuple[tuple[Member, str], ...] = ()
+    waits: tuple[Wait, ...] = ()
     problem: Blocked | None = None
 
 
@@ -87,7 +88,7 @@ def _designated_replica(state: ReplicationState) -> PrimaryChoice:
         )
     attached = [node for node in state.nodes.values() if is_relay(node.upstream)]
     if not attached:
-        return PrimaryChoice(waits=tuple((member, "a member is attached to the source") for member in state.nodes))
+        return PrimaryChoice(waits=tuple(Wait(member, "a member is attached to the source") for member in state.nodes))
     # Not by offset, which would change the choice between two observations.
     return PrimaryChoice(primary=max(attached, key=lambda node: (node.linked, node.has_data, -node.member.ordinal)))
 
@@ -101,14 +102,13 @@ def _keep_primary(state: ReplicationState, claimants: Sequence[ServerView]) -> P
     if survivor is not None and state.linked_to and survivor.member.ordinal != state.spec.last_primary:
         # The unresponsive member may be the real primary and this one a stray, so leave its replicas attached.
         reason = "it responds, because it has connected replicas and may be the primary"
-        return PrimaryChoice(
-            waits=tuple((member, f"{reason} ({_detail(state, member)})") for member in sorted(state.linked_to))
-        )
+        return PrimaryChoice(waits=_await_missing(state, state.linked_to, reason))
     if survivor is not None:
         return PrimaryChoice(primary=survivor)
     names = " and ".join(str(node.member) for node in claimants)
     if state.spec.external_election:
-        return PrimaryChoice(waits=tuple((node.member, f"one of {names} is elected primary") for node in claimants))
+        condition = f"one of {names} is elected primary"
+        return PrimaryChoice(waits=tuple(Wait(node.member, condition) for node in claimants))
     return PrimaryChoice(
         problem=Blocked(
             f"split brain: {names} are primaries with diverged writes, and none is known to be the elected one",
@@ -202,9 +202,7 @@ def _newest_history(state: ReplicationState, leading: Sequence[ServerView]) -> S
     return failover_target(newest, state.candidate) if newest else None
 
 
-def _promotion_blockers(
-    state: ReplicationState, candidate: ServerView
-) -> tuple[tuple[tuple[Member, str], ...], Blocked | None]:
+def _promotion_blockers(state: ReplicationState, candidate: ServerView) -> tuple[tuple[Wait, ...], Blocked | None]:
     """Return the waits and the problem that prevent promoting `candidate`, the best of the responding servers.
 
     An unresponsive member may have more data, or may be the primary. If the candidate replicated the primary until that
@@ -223,8 +221,7 @@ def _promotion_blockers(
             f"no reachable member is the primary, and a member that cannot be queried may be: {details}", ""
         )
     if alive:
-        reason = "it responds, because it is running and may be the primary"
-        return tuple((member, f"{reason} ({_detail(state, member)})") for member in alive), None
+        return _await_missing(state, alive, "it responds, because it is running and may be the primary"), None
     if candidate.linked and state.upstream_of.get(candidate.member, candidate.member) is None:
         return (), Blocked(
             f"there is no primary, and {candidate.member}, which has the most data, replicates "
@@ -234,9 +231,12 @@ def _promotion_blockers(
     has_most = candidate.was_linked or state.restarted_from_aof(candidate)
     certain = has_most or state.spec.accept_data_loss or not state.spec.formed
     others = () if has_most else state.loading if certain else state.may_hold_data
-    awaited = sorted({*state.awaited, *others})
     reason = "it responds or times out" if certain else "it responds, because it may have newer data"
-    return tuple((member, f"{reason} ({_detail(state, member)})") for member in awaited), None
+    return _await_missing(state, {*state.awaited, *others}, reason), None
+
+
+def _await_missing(state: ReplicationState, members: Iterable[Member], condition: str) -> tuple[Wait, ...]:
+    return tuple(Wait(member, f"{condition} ({_detail(state, member)})") for member in sorted(members))
 
 
 def _needs_intervention(state: ReplicationState, member: Member) -> bool:
@@ -257,9 +257,7 @@ def _bootstrap(state: ReplicationState) -> PrimaryChoice:
     blocking = {*state.awaited, *state.known_alive, *state.loading}
     if spec.formed and not spec.accept_data_loss:
         blocking |= set(state.may_hold_data)
-    waits = tuple(
-        (member, f"it responds, because it may have data ({_detail(state, member)})") for member in sorted(blocking)
-    )
+    waits = _await_missing(state, blocking, "it responds, because it may have data")
     if not waits and spec.formed and spec.persistent and not spec.empty and not spec.accept_data_loss:
         return PrimaryChoice(
             problem=Blocked(

@@ -60,8 +60,7 @@ def plan_promotion(state: ReplicationState, choice: PrimaryChoice, builder: Plan
     This order ensures that two servers never accept writes at once. The next pass chooses the same candidate, because
     it has all the data of the demoted servers.
     """
-    for member, description in choice.waits:
-        builder.wait(member, description)
+    builder.waits.extend(choice.waits)
     if choice.problem is not None:
         builder.problems.append(choice.problem)
     candidate = choice.candidate
@@ -243,7 +242,7 @@ def plan(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
         _await_members(state, (), builder)
         return builder.plan()
     choice = decide_primary(state)
-    _await_members(state, {member for member, _ in choice.waits}, builder)
+    _await_members(state, {wait.member for wait in choice.waits}, builder)
     announce_names(state, builder)
     if choice.primary is None:
         plan_promotion(state, choice, builder)

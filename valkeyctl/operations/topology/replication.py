@@ -237,7 +237,7 @@ def describe_promotion(spec: ReplicationSpec, view: ReplicationView, *, is_shown
         return ""
     line = f"promote {choice.candidate.member}, because no member is the primary"
     awaited = decide_primary(ReplicationState(replace(spec, accept_data_loss=False), view)).waits
-    if names := join_names([str(member) for member, _ in awaited]):
+    if names := join_names([str(wait.member) for wait in awaited]):
         return f"accept DATA LOSS because `allowDataLoss` is set: {line}, although {names} may have newer data"
     return "" if is_shown else line
 

@@ -95,9 +95,7 @@ def elect_primary(spec: ReplicationSpec, peers: Mapping[Member, LeaseSection], e
     if decision.problem is not None:
         return Election(None, decision.problem.reason)
     if decision.waits:
-        return Election(
-            None, "; ".join(f"{member}: wait until {description}" for member, description in decision.waits)
-        )
+        return Election(None, "; ".join(wait.describe() for wait in decision.waits))
     winner = decision.primary or decision.candidate
     return Election(winner.member) if winner is not None else Election(None, "no member is reachable")
 
