@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
+from dataclasses import fields, replace
 
 import pytest
 
@@ -15,8 +15,10 @@ from valkeyctl.dataplane.errors import WaitReason
 from valkeyctl.dataplane.model import Address, Member
 from valkeyctl.dataplane.reconcile.plan import Steps
 from valkeyctl.dataplane.reconcile.steps import BaseStep, CompletedStep
+from valkeyctl.dataplane.replication import steps as replication_steps
 from valkeyctl.dataplane.replication.plan import plan as plan_replication
 from valkeyctl.dataplane.replication.steps import Demote
+from valkeyctl.dataplane.sentinel import steps as sentinel_steps
 
 
 def wait_reasons(planned: object) -> dict[Member, WaitReason]:
@@ -40,6 +42,14 @@ def test_completed_step_does_not_depend_on_description(
 ) -> None:
     monkeypatch.setattr(type(step), "describe", lambda _: "any text")
     assert step.completed() == CompletedStep("any text", frozenset(shards), type(step), discards_writes)
+
+
+@pytest.mark.parametrize("module", [steps, replication_steps, sentinel_steps])
+def test_every_template_names_only_fields_of_its_step(module: object) -> None:
+    for kind in vars(module).values():
+        if isinstance(kind, type) and "template" in vars(kind):
+            assert kind.describe is BaseStep.describe, "an inherited method would hide the template"
+            assert kind(**dict.fromkeys((one.name for one in fields(kind)), "x")).describe().startswith("x: ")
 
 
 def test_summary_of_many_steps_keeps_their_fields() -> None:

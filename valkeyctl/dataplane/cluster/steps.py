@@ -17,9 +17,7 @@ class SetEpoch(BaseStep):
 
     epoch: int
     took_effect: ClassVar[tuple[str, ...]] = ("already non-zero", "does not know any other node")
-
-    def describe(self) -> str:
-        return f"{self.member}: set config epoch {self.epoch} (CLUSTER SET-CONFIG-EPOCH)"
+    template: ClassVar[str] = "set config epoch {epoch} (CLUSTER SET-CONFIG-EPOCH)"
 
 
 @dataclass(frozen=True)
@@ -44,9 +42,7 @@ class DropSlots(BaseStep):
     """`CLUSTER DELSLOTSRANGE`, which drops a claim without keys to slots that another node owns or should own."""
 
     slots: SlotSet
-
-    def describe(self) -> str:
-        return f"{self.member}: drop its empty claim to slots {self.slots} (CLUSTER DELSLOTSRANGE)"
+    template: ClassVar[str] = "drop its empty claim to slots {slots} (CLUSTER DELSLOTSRANGE)"
 
 
 @dataclass(frozen=True)
@@ -55,9 +51,7 @@ class Meet(BaseStep):
 
     to: Member
     retry_after_s: ClassVar[float] = 1.0
-
-    def describe(self) -> str:
-        return f"{self.member}: meet {self.to} (CLUSTER MEET)"
+    template: ClassVar[str] = "meet {to} (CLUSTER MEET)"
 
 
 @dataclass(frozen=True)
@@ -66,9 +60,7 @@ class Announce(BaseStep):
 
     to: Member
     retry_after_s: ClassVar[float] = 1.0
-
-    def describe(self) -> str:
-        return f"{self.member}: announce its role and slots to {self.to} (CLUSTER MEET)"
+    template: ClassVar[str] = "announce its role and slots to {to} (CLUSTER MEET)"
 
 
 @dataclass(frozen=True)
@@ -77,9 +69,7 @@ class ClusterReplicate(BaseStep):
 
     primary: Member
     primary_id: str
-
-    def describe(self) -> str:
-        return f"{self.member}: replicate {self.primary} (CLUSTER REPLICATE)"
+    template: ClassVar[str] = "replicate {primary} (CLUSTER REPLICATE)"
 
 
 @dataclass(frozen=True)
@@ -87,9 +77,7 @@ class Detach(BaseStep):
     """The conversion of a replica of another shard's primary into an empty primary. That primary keeps the data."""
 
     retry_after_s: ClassVar[float] = 1.0
-
-    def describe(self) -> str:
-        return f"{self.member}: stop replicating a node of another shard (CLUSTER REPLICATE NO ONE)"
+    template: ClassVar[str] = "stop replicating a node of another shard (CLUSTER REPLICATE NO ONE)"
 
 
 @dataclass(frozen=True)
@@ -97,9 +85,7 @@ class ForceFailover(BaseStep):
     """`CLUSTER FAILOVER FORCE` on a replica that has lost its primary and would not start an election by itself."""
 
     retry_after_s: ClassVar[float] = 6.0
-
-    def describe(self) -> str:
-        return f"{self.member}: start an election because its primary is gone (CLUSTER FAILOVER FORCE)"
+    template: ClassVar[str] = "start an election because its primary is gone (CLUSTER FAILOVER FORCE)"
 
 
 @dataclass(frozen=True)
@@ -115,17 +101,15 @@ class TakeOver(BaseStep):
     confirm_after_s: ClassVar[float] = 5.0
     # The node is already a primary: it failed over by itself, or the reply to an earlier attempt was lost.
     took_effect: ClassVar[tuple[str, ...]] = ("CLUSTER FAILOVER to a replica",)
+    template: ClassVar[str] = (
+        "take over without an election, as `takeover` allows (CLUSTER FAILOVER TAKEOVER); "
+        "DATA LOSS: a majority of the primaries is gone, and their unreplicated writes are lost"
+    )
 
     @property
     def discards_writes(self) -> bool:
         """Return True: writes that only the lost primary had are gone."""
         return True
-
-    def describe(self) -> str:
-        return (
-            f"{self.member}: take over without an election, as `takeover` allows (CLUSTER FAILOVER TAKEOVER); "
-            "DATA LOSS: a majority of the primaries is gone, and their unreplicated writes are lost"
-        )
 
 
 @dataclass(frozen=True)
@@ -144,9 +128,7 @@ class ClusterSwitchover(BaseStep):
     version: str = field(default="", compare=False)
     retry_after_s: ClassVar[float] = 6.0
     confirm_after_s: ClassVar[float] = 0.001
-
-    def describe(self) -> str:
-        return f"{self.member}: switch over from {self.primary} (CLUSTER FAILOVER)"
+    template: ClassVar[str] = "switch over from {primary} (CLUSTER FAILOVER)"
 
 
 @dataclass(frozen=True)
@@ -160,9 +142,7 @@ class Forget(BaseStep):
     name: str
     former_member: Member | None = field(default=None, compare=False)
     took_effect: ClassVar[tuple[str, ...]] = ("Unknown node",)
-
-    def describe(self) -> str:
-        return f"{self.member}: forget {self.name} (CLUSTER FORGET {self.node_id[:8]})"
+    template: ClassVar[str] = "forget {name} (CLUSTER FORGET {node_id:.8})"
 
 
 @dataclass(frozen=True)
@@ -170,9 +150,7 @@ class CloseSlot(BaseStep):
     """`CLUSTER SETSLOT STABLE` for an open slot of which no key has migrated."""
 
     slot: int
-
-    def describe(self) -> str:
-        return f"{self.member}: close slot {self.slot} (CLUSTER SETSLOT STABLE)"
+    template: ClassVar[str] = "close slot {slot} (CLUSTER SETSLOT STABLE)"
 
 
 @dataclass(frozen=True)
@@ -223,9 +201,7 @@ class MigrateKeys(BaseStep):
     max_key_bytes: int = field(default=1 << 20, compare=False)
     timeout_s: float = field(default=3.0, compare=False)
     pipelined: bool = field(default=True, compare=False)
-
-    def describe(self) -> str:
-        return f"{self.member}: migrate slots to {self.to} key by key (MIGRATE)"
+    template: ClassVar[str] = "migrate slots to {to} key by key (MIGRATE)"
 
 
 @dataclass(frozen=True)
@@ -238,9 +214,7 @@ class Leave(BaseStep):
 
     retry_after_s: ClassVar[float] = 1.0
     confirm_after_s: ClassVar[float] = 1.0
-
-    def describe(self) -> str:
-        return f"{self.member}: leave the cluster (CLUSTER RESET HARD)"
+    template: ClassVar[str] = "leave the cluster (CLUSTER RESET HARD)"
 
 
 @dataclass(frozen=True)
@@ -248,9 +222,7 @@ class ResetNode(BaseStep):
     """`CLUSTER RESET HARD` on an empty member whose node ID may be banned by a `CLUSTER FORGET`."""
 
     retry_after_s: ClassVar[float] = 1.0
-
-    def describe(self) -> str:
-        return f"{self.member}: get a new node ID because its current one may be banned (CLUSTER RESET HARD)"
+    template: ClassVar[str] = "get a new node ID because its current one may be banned (CLUSTER RESET HARD)"
 
 
 @dataclass(frozen=True)
@@ -263,9 +235,7 @@ class LeaveForeignCluster(BaseStep):
 
     retry_after_s: ClassVar[float] = 1.0
     confirm_after_s: ClassVar[float] = 3.0
-
-    def describe(self) -> str:
-        return f"{self.member}: leave a foreign cluster, of which it holds no data (CLUSTER RESET HARD)"
+    template: ClassVar[str] = "leave a foreign cluster, of which it holds no data (CLUSTER RESET HARD)"
 
 
 def format_slots(slots: SlotSet) -> str:
@@ -279,9 +249,7 @@ class SetNodeTimeout(BaseStep):
     """`CONFIG SET cluster-node-timeout`, which shortens the timeout of a new primary or restores the desired value."""
 
     timeout_ms: int
-
-    def describe(self) -> str:
-        return f"{self.member}: set the node timeout to {self.timeout_ms} ms (CONFIG SET cluster-node-timeout)"
+    template: ClassVar[str] = "set the node timeout to {timeout_ms} ms (CONFIG SET cluster-node-timeout)"
 
 
 @dataclass(frozen=True)
@@ -289,9 +257,7 @@ class SetClientAddress(BaseStep):
     """`CONFIG SET cluster-announce-*`, which changes the address that clients get in redirections and slot maps."""
 
     directives: tuple[tuple[str, str], ...]
-
-    def describe(self) -> str:
-        return f"{self.member}: change the address that it announces to clients (CONFIG SET cluster-announce-*)"
+    template: ClassVar[str] = "change the address that it announces to clients (CONFIG SET cluster-announce-*)"
 
 
 Action = (

@@ -35,12 +35,14 @@ class BaseStep:
         retry_after_s: Seconds that the effect may take to become visible. An identical step is not retried earlier.
         confirm_after_s: Seconds for which consecutive plans must contain the step before it is applied.
         took_effect: Parts of the error replies that mean that the step has already taken effect or is in progress.
+        template: The description after the member's name, with fields in braces. `describe` may be overridden instead.
     """
 
     member: Member
     retry_after_s: ClassVar[float] = 0.0
     confirm_after_s: ClassVar[float] = 0.0
     took_effect: ClassVar[tuple[str, ...]] = ()
+    template: ClassVar[str]
 
     @property
     def discards_writes(self) -> bool:
@@ -49,7 +51,7 @@ class BaseStep:
 
     def describe(self) -> str:
         """Return a one-line description, for display only."""
-        raise NotImplementedError
+        return f"{self.member}: {self.template.format_map(vars(self))}"
 
     def completed(self) -> CompletedStep:
         """Return the record that reports this step as applied, on the shards of all members that the step refers to."""
@@ -63,7 +65,4 @@ class Wait(BaseStep):
 
     condition: str
     reason: WaitReason = WaitReason.OTHER
-
-    def describe(self) -> str:
-        """Return a one-line description, for display only."""
-        return f"{self.member}: wait until {self.condition}"
+    template: ClassVar[str] = "wait until {condition}"

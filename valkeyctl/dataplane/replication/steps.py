@@ -48,9 +48,7 @@ class Replicate(BaseStep):
     primary: Member
     to: Address
     retry_after_s: ClassVar[float] = 1.0
-
-    def describe(self) -> str:
-        return f"{self.member}: replicate {self.primary}"
+    template: ClassVar[str] = "replicate {primary}"
 
 
 @dataclass(frozen=True)
@@ -92,9 +90,7 @@ class Switchover(BaseStep):
     to: Address
     followers: tuple[Member, ...] = field(default=(), compare=False)
     retry_after_s: ClassVar[float] = 6.0
-
-    def describe(self) -> str:
-        return f"{self.member}: switch over to {self.target}"
+    template: ClassVar[str] = "switch over to {target}"
 
 
 @dataclass(frozen=True)
@@ -103,9 +99,7 @@ class DemoteFenced(BaseStep):
 
     retry_after_s: ClassVar[float] = 1.0
     confirm_after_s: ClassVar[float] = MAX_FENCE_S
-
-    def describe(self) -> str:
-        return f"{self.member}: demote the fenced primary of an interrupted switchover"
+    template: ClassVar[str] = "demote the fenced primary of an interrupted switchover"
 
 
 @dataclass(frozen=True)
@@ -119,9 +113,7 @@ class AbortSwitchover(BaseStep):
     retry_after_s: ClassVar[float] = 1.0
     confirm_after_s: ClassVar[float] = 8.0
     took_effect: ClassVar[tuple[str, ...]] = ("No failover in progress",)
-
-    def describe(self) -> str:
-        return f"{self.member}: abort a stuck switchover (FAILOVER ABORT)"
+    template: ClassVar[str] = "abort a stuck switchover (FAILOVER ABORT)"
 
 
 Action: TypeAlias = SetAnnounceIp | Promote | Replicate | Demote | Switchover | DemoteFenced | AbortSwitchover

@@ -23,9 +23,7 @@ class Monitor(BaseStep):
     parameters: Parameters
     retry_after_s: ClassVar[float] = 1.0
     took_effect: ClassVar[tuple[str, ...]] = ("Duplicate master name", "Duplicate primary name")
-
-    def describe(self) -> str:
-        return f"{self.member}: monitor {self.name} at {self.address}"
+    template: ClassVar[str] = "monitor {name} at {address}"
 
 
 @dataclass(frozen=True)
@@ -38,9 +36,7 @@ class Remonitor(Monitor):
     confirm_after_s: ClassVar[float] = 6.0
     retry_after_s: ClassVar[float] = 3.0
     took_effect: ClassVar[tuple[str, ...]] = ("No such master",)
-
-    def describe(self) -> str:
-        return f"{self.member}: remove {self.name} and monitor it again at {self.address}"
+    template: ClassVar[str] = "remove {name} and monitor it again at {address}"
 
 
 @dataclass(frozen=True)
@@ -49,9 +45,7 @@ class Remove(BaseStep):
 
     name: str
     took_effect: ClassVar[tuple[str, ...]] = ("No such master",)
-
-    def describe(self) -> str:
-        return f"{self.member}: stop monitoring {self.name}"
+    template: ClassVar[str] = "stop monitoring {name}"
 
 
 @dataclass(frozen=True)
@@ -69,9 +63,7 @@ class StopMonitoring(Remove):
     """
 
     confirm_after_s: ClassVar[float] = 6.0
-
-    def describe(self) -> str:
-        return f"{self.member}: stop monitoring {self.name}, because the Sentinels can no longer fail it over"
+    template: ClassVar[str] = "stop monitoring {name}, because the Sentinels can no longer fail it over"
 
 
 @dataclass(frozen=True)
@@ -95,9 +87,7 @@ class SetQuorum(BaseStep):
 
     name: str
     quorum: int
-
-    def describe(self) -> str:
-        return f"{self.member}: set the quorum to {self.quorum}"
+    template: ClassVar[str] = "set the quorum to {quorum}"
 
 
 @dataclass(frozen=True)
@@ -146,9 +136,7 @@ class SetPriority(BaseStep):
 
     priority: int
     retry_after_s: ClassVar[float] = 1.0
-
-    def describe(self) -> str:
-        return f"{self.member}: set replica-priority {self.priority}"
+    template: ClassVar[str] = "set replica-priority {priority}"
 
 
 @dataclass(frozen=True)
@@ -169,9 +157,7 @@ class FollowPrimary(BaseStep):
     to: Member
     retry_after_s: ClassVar[float] = 5.0
     took_effect: ClassVar[tuple[str, ...]] = ("INPROG",)
-
-    def describe(self) -> str:
-        return f"{self.member}: fail over {self.name} to {self.to}, which is already the primary (SENTINEL FAILOVER)"
+    template: ClassVar[str] = "fail over {name} to {to}, which is already the primary (SENTINEL FAILOVER)"
 
 
 @dataclass(frozen=True)
@@ -189,9 +175,7 @@ class SentinelFailover(BaseStep):
     followers: tuple[Member, ...] = field(default=(), compare=False)
     witnesses: tuple[Member, ...] = field(default=(), compare=False)
     retry_after_s: ClassVar[float] = 3.0
-
-    def describe(self) -> str:
-        return f"{self.member}: switch over {self.name} to {self.to}, through {self.sentinel} (SENTINEL FAILOVER)"
+    template: ClassVar[str] = "switch over {name} to {to}, through {sentinel} (SENTINEL FAILOVER)"
 
 
 Action = (
