@@ -1,6 +1,7 @@
 """Journey: the previous release deploys all three topologies, and the working tree upgrades them under writes."""
 
 import json
+import os
 import re
 import shutil
 import statistics
@@ -42,8 +43,8 @@ class Release:
 
 @pytest.fixture(scope="module")
 def old() -> Iterator[Release]:
-    version, commit = commits().popitem()
-    with checkout(commit) as folder:
+    version = os.environ.get("TEST_UPGRADE_FROM") or commits().popitem()[0]
+    with checkout(version) as folder:
         yield Release(version, folder)
 
 
