@@ -81,17 +81,20 @@ class Resource:
         return any(part.startswith(("valkey:", "pulumi-python:dynamic/valkey:")) for part in types.split("$"))
 
     @property
+    def object_name(self) -> str:
+        """The Kubernetes name if it is known, and otherwise the Pulumi name."""
+        return self._metadata_field("name") or self.name
+
+    @property
     def label(self) -> str:
         """The name to use in messages, such as `StatefulSet valkey/sessions-s0`. Omits an unknown namespace."""
         namespace = self._metadata_field("namespace")
         prefix = f"{namespace}/" if namespace is not None else ""
-        name = self._metadata_field("name")
-        return f"{self.kind} {prefix}{self.name if name is None else name}"
+        return f"{self.kind} {prefix}{self.object_name}"
 
     def matches_name(self, patterns: Sequence[str]) -> bool:
         """Return whether a glob pattern matches the Pulumi name or the Kubernetes name."""
-        names = (self.name, self._metadata_field("name"))
-        return any(fnmatchcase(name, pattern) for name in names if name is not None for pattern in patterns)
+        return any(fnmatchcase(name, pattern) for name in (self.name, self.object_name) for pattern in patterns)
 
     def _metadata_field(self, key: str) -> str | None:
         """Return a field of `metadata`, or None if it is missing, unknown or not a string."""

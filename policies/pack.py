@@ -103,7 +103,7 @@ def _with_final_name(inputs: Resource, final: PolicyResource) -> Resource:
 
     The provider generates the new name of an auto-named replacement only after the engine has validated the inputs.
     """
-    name = as_str(at(pulumi_compat.output_metadata(final), "name")) if inputs.is_kubernetes else ""
+    name = as_str(pulumi_compat.output_name(final)) if inputs.is_kubernetes else ""
     if not name or as_str(at(inputs.props, "metadata", "name")) in ("", name):
         return inputs
     return replace(inputs, props={**inputs.props, "metadata": {**inputs.props["metadata"], "name": name}})

@@ -39,9 +39,21 @@ def at(value: Any, *path: str) -> Any:
     return value
 
 
-def as_list(value: Any) -> list[Any]:
-    """Return the known items of a list, or an empty list for any other value."""
-    return [entry for entry in value if entry is not UNKNOWN] if _is_list(value) else []
+def each(value: Any, *path: str) -> list[Any]:
+    """Return the known values at a path on which every list stands for its items, as in `kubectl explain`.
+
+    For example, `each(pod_spec, "containers", "ports")` returns the ports of all containers.
+    """
+    if _is_list(value):
+        return [found for item in value for found in each(item, *path)]
+    if path:
+        return each(as_map(value).get(path[0]), *path[1:])
+    return [] if value is None or value is UNKNOWN else [value]
+
+
+def strings(value: Any, *path: str) -> set[str]:
+    """Return the non-empty strings among the results of `each`."""
+    return {as_str(found) for found in each(value, *path)} - {""}
 
 
 def has_unknown(value: Any) -> bool:
@@ -125,11 +137,11 @@ def selects(selector: Any, labels: Any) -> bool | None:
     actual, wanted = as_map(labels), as_map(at(selector, "matchLabels"))
     if any(actual.get(key) != value for key, value in wanted.items()):
         return False
-    return all(_matches_expression(expression, actual) for expression in as_list(at(selector, "matchExpressions")))
+    return all(_matches_expression(expression, actual) for expression in each(selector, "matchExpressions"))
 
 
 def _matches_expression(expression: Any, labels: Mapping[str, Any]) -> bool:
-    key, values = as_str(at(expression, "key")), as_list(at(expression, "values"))
+    key, values = as_str(at(expression, "key")), each(expression, "values")
     return {
         "In": labels.get(key) in values,
         "NotIn": labels.get(key) not in values,

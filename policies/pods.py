@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Any
 
 from .model import UNKNOWN, Resource
-from .parsing import as_list, as_map, as_str, at, selects
+from .parsing import as_map, as_str, at, each, selects, strings
 
 _TEMPLATES: Mapping[str, tuple[str, ...]] = {
     "StatefulSet": ("spec", "template"),
@@ -25,10 +25,14 @@ _TEMPLATES: Mapping[str, tuple[str, ...]] = {
 REPLICATED = ("StatefulSet", "Deployment", "ReplicaSet", "ReplicationController")
 #: Workloads that do not run to completion.
 LONG_RUNNING = (*REPLICATED, "DaemonSet", "Pod")
-_POD_INDEX = "apps.kubernetes.io/pod-index"
-_POD_NAME = "statefulset.kubernetes.io/pod-name"
+#: Labels that the StatefulSet controller adds, so they are not in the template, and are unique to each of its Pods.
+ORDINAL_LABEL, POD_NAME_LABEL = "apps.kubernetes.io/pod-index", "statefulset.kubernetes.io/pod-name"
 INSTANCE_LABEL = "app.kubernetes.io/instance"
-_SHARD = "valkeyctl/shard"
+SHARD_LABEL = "valkeyctl/shard"
+#: The paths of a container's lifecycle hooks and probes.
+HANDLERS = ("lifecycle.postStart", "lifecycle.preStop", "livenessProbe", "readinessProbe", "startupProbe")
+#: The types of volume that do not keep data after their Pod is deleted.
+EPHEMERAL_VOLUMES = ("configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "image", "projected", "secret")
 
 
 @dataclass(frozen=True)
@@ -83,7 +87,7 @@ def containers(resource: Resource) -> list[Container]:
     spec = pod_spec(resource)
     found: list[Container] = []
     for field in ("initContainers", "containers"):
-        for index, container in enumerate(as_list(at(spec, field))):
+        for index, container in enumerate(each(spec, field)):
             name = as_str(at(container, "name")) or f"{field}[{index}]"
             init = field == "initContainers" and at(container, "restartPolicy") != "Always"
             found.append(Container(f"{'init container' if init else 'container'} {name}", container, init))
@@ -92,7 +96,7 @@ def containers(resource: Resource) -> list[Container]:
 
 def command_of(container: Any) -> list[str]:
     """Return the known words of a container's `command` and `args`."""
-    return [str(word) for field in ("command", "args") for word in as_list(at(container, field))]
+    return [str(word) for field in ("command", "args") for word in each(container, field)]
 
 
 def namespace_of(resource: Resource) -> Any:
@@ -105,6 +109,11 @@ def same_namespace(first: Resource, second: Resource) -> bool:
     """Return whether two resources may be in the same namespace. An unknown namespace matches any other."""
     namespaces = (namespace_of(first), namespace_of(second))
     return UNKNOWN in namespaces or namespaces[0] == namespaces[1]
+
+
+def neighbors(workload: Resource, kind: str, resources: Sequence[Resource]) -> list[Resource]:
+    """Return the Kubernetes objects of a kind that may be in the workload's namespace."""
+    return [one for one in resources if one.kind == kind and one.is_kubernetes and same_namespace(one, workload)]
 
 
 def instance_of(workload: Resource) -> tuple[str, str, str] | None:
@@ -122,46 +131,42 @@ def member_ordinal(workload: Resource) -> int | None:
 
     With `workloadType: Deployment`, the Deployments of a shard together take the place of its StatefulSet.
     """
-    ordinal = as_str(at(pod_labels(workload), _POD_INDEX))
+    ordinal = as_str(at(pod_labels(workload), ORDINAL_LABEL))
     is_member = workload.kind == "Deployment" and workload.is_from_component and ordinal.isdecimal()
     return int(ordinal) if is_member else None
 
 
 def same_shard(first: Resource, second: Resource) -> bool:
     """Return whether two workloads of the components belong to the same shard of the same instance."""
-    shards = [at(pod_labels(workload), _SHARD) for workload in (first, second)]
+    shards = [at(pod_labels(workload), SHARD_LABEL) for workload in (first, second)]
     return instance_of(first) == instance_of(second) and shards[0] == shards[1]
 
 
 def selects_pods(selector: Any, workload: Resource) -> bool | None:
     """Return whether a label selector matches at least one Pod of the workload, or None if that is unknown."""
     labels = pod_labels(workload)
-    wanted, name = at(selector, "matchLabels", _POD_NAME), as_str(at(workload.props, "metadata", "name"))
-    # The StatefulSet controller adds the pod-name label, so it is not in the template.
-    pod_name_parts = as_str(wanted).rpartition("-")
-    if workload.kind == "StatefulSet" and pod_name_parts[0] == (name or workload.name) and pod_name_parts[2].isdigit():
-        labels = {**as_map(labels), _POD_NAME: wanted}
-    # It also adds the pod-index label.
-    ordinal = at(selector, "matchLabels", _POD_INDEX)
-    if workload.kind == "StatefulSet" and as_str(ordinal).isdigit():
-        labels = {**as_map(labels), _POD_INDEX: ordinal}
+    for label, prefix in ((POD_NAME_LABEL, f"{workload.object_name}-"), (ORDINAL_LABEL, "")):
+        wanted = as_str(at(selector, "matchLabels", label))
+        if workload.kind == "StatefulSet" and wanted.startswith(prefix) and wanted.removeprefix(prefix).isdigit():
+            labels = {**as_map(labels), label: wanted}
     return selects(selector, labels)
 
 
-def mounted_volume_names(container: Any) -> set[str]:
-    """Return the names of the volumes that a container mounts."""
-    return {as_str(at(mount, "name")) for mount in as_list(at(container, "volumeMounts"))} - {""}
+def volume_types(volume: Any) -> list[str]:
+    """Return the types of a volume, such as `emptyDir`. A valid one has at most one."""
+    return [key for key, source in as_map(volume).items() if key != "name" and source is not None]
+
+
+def volume_sources(volumes: Any) -> list[Any]:
+    """Return one or more volumes, and the sources of the projected ones."""
+    return [*each(volumes), *each(volumes, "projected", "sources")]
 
 
 def config_map_names(workload: Resource) -> set[str]:
     """Return the names of the ConfigMaps that the workload's Pods mount or read environment variables from."""
-    spec = pod_spec(workload)
-    names: set[Any] = set()
-    for volume in as_list(at(spec, "volumes")):
-        for source in (volume, *as_list(at(volume, "projected", "sources"))):
-            names.add(as_str(at(source, "configMap", "name")))
-    for container in containers(workload):
-        names |= {as_str(at(source, "configMapRef", "name")) for source in as_list(at(container.spec, "envFrom"))}
-        variables = as_list(at(container.spec, "env"))
-        names |= {as_str(at(variable, "valueFrom", "configMapKeyRef", "name")) for variable in variables}
-    return names - {""}
+    specs = [container.spec for container in containers(workload)]
+    return (
+        strings(volume_sources(at(pod_spec(workload), "volumes")), "configMap", "name")
+        | strings(specs, "envFrom", "configMapRef", "name")
+        | strings(specs, "env", "valueFrom", "configMapKeyRef", "name")
+    )

@@ -8,14 +8,15 @@ those features. It depends on:
 - the SDK's encoding of secrets and unknown values;
 - the `PULUMI_*` environment variables of the Python language host, only if an old CLI does not call `ConfigureStack`.
 
-`self_check` verifies the first two at start-up.
+`self_check` and the imports verify the first two at start-up.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from typing import Any, Protocol, cast
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from typing import Any, Protocol
 
 import grpc
 import pulumi_policy.policy
@@ -31,6 +32,7 @@ from pulumi_policy import (
 )
 
 from .model import UNKNOWN, Resource, Stack, StackName
+from .parsing import at
 
 
 class IncompatibleSdkError(Exception):
@@ -46,8 +48,8 @@ class IncompatibleSdkError(Exception):
 
 try:
     from pulumi.runtime.proto import analyzer_pb2
-    from pulumi_policy.deserialize import SPECIAL_SECRET_SIG, SPECIAL_SIG_KEY, deserialize_properties
-    from pulumi_policy.proxy import UNKNOWN_STRING_VALUE, UnknownValueError, unknown_checking_proxy
+    from pulumi_policy.deserialize import SPECIAL_SECRET_SIG, SPECIAL_SIG_KEY
+    from pulumi_policy.proxy import UnknownValueError, _is_unknown  # pyright: ignore[reportPrivateUsage]
 except ImportError as error:
     raise IncompatibleSdkError(str(error)) from error
 
@@ -80,7 +82,7 @@ class Observer(Protocol):
 
 def self_check() -> None:
     """Raise IncompatibleSdkError unless the installed SDKs have the internals that this module depends on."""
-    if problems := [*_servicer_problems(), *_protocol_problems(), *_decoding_problems()]:
+    if problems := [*_servicer_problems(), *_protocol_problems()]:
         raise IncompatibleSdkError("; ".join(problems))
 
 
@@ -104,12 +106,6 @@ def _protocol_problems() -> Iterator[str]:
         message = analyzer_pb2.DESCRIPTOR.message_types_by_name.get(name)
         present = message.fields_by_name if message is not None else ()
         yield from (f"the analyzer protocol has no field {name}.{field}" for field in fields if field not in present)
-
-
-def _decoding_problems() -> Iterator[str]:
-    encoded = {"secret": {SPECIAL_SIG_KEY: SPECIAL_SECRET_SIG, "value": "x"}, "list": [1.0, UNKNOWN_STRING_VALUE]}
-    if _decode(encoded) != {"secret": "x", "list": [1.0, UNKNOWN]}:
-        yield "pulumi-policy decodes secrets or unknown values differently"
 
 
 def install_hooks(validate_profile: ProfileValidator, observer: Observer) -> None:
@@ -206,55 +202,36 @@ class ResourceAndStackPolicy(ResourceValidationPolicy, StackValidationPolicy):
 
 
 def _resource_from_request(request: Any) -> Resource:
-    encoded = json_format.MessageToDict(request.properties)
     # Helm stores a release's values in a Secret. Any other object exposes a value to every reader of the object,
     # even if the program marks the value as secret, so the rules must see it.
-    if request.type.startswith(_HELM_TYPE_PREFIX):
-        encoded = _mask_secrets(encoded)
+    is_helm = request.type.startswith(_HELM_TYPE_PREFIX)
     return Resource(
         urn=request.urn,
         type=request.type,
         name=request.name,
-        props=_decode(encoded),
+        props=_decode(json_format.MessageToDict(request.properties), mask_secrets=is_helm),
         protect=request.options.protect,
         ignore_changes=tuple(request.options.ignoreChanges),
         aliases=tuple(request.options.aliases),
     )
 
 
-def _mask_secrets(encoded: Any) -> Any:
-    """Replace each secret in encoded properties with the marker for an unknown value."""
-    if isinstance(encoded, dict):
-        fields = cast("dict[str, Any]", encoded)
-        if fields.get(SPECIAL_SIG_KEY) == SPECIAL_SECRET_SIG:
-            return UNKNOWN_STRING_VALUE
-        return {key: _mask_secrets(value) for key, value in fields.items()}
-    return [_mask_secrets(item) for item in cast("list[Any]", encoded)] if isinstance(encoded, list) else encoded
+def _decode(value: Any, *, mask_secrets: bool = False) -> Any:
+    """Convert encoded properties to dicts and lists that contain UNKNOWN. `mask_secrets` makes each secret unknown."""
+    if isinstance(value, list):
+        return [_decode(item, mask_secrets=mask_secrets) for item in value]
+    if not isinstance(value, dict):
+        return UNKNOWN if _is_unknown(value) else value
+    if value.get(SPECIAL_SIG_KEY) == SPECIAL_SECRET_SIG:
+        return UNKNOWN if mask_secrets else _decode(value["value"])
+    return {key: _decode(item, mask_secrets=mask_secrets) for key, item in value.items()}
 
 
-def _decode(encoded: dict[str, Any]) -> Any:
-    return to_plain(unknown_checking_proxy(deserialize_properties(encoded)))
-
-
-def to_plain(value: Any) -> Any:
-    """Convert the SDK's proxies, which raise on access to an unknown value, to dicts and lists that contain UNKNOWN."""
-    if isinstance(value, Mapping):
-        return {key: _plain_item(value, key) for key in value}
-    if isinstance(value, Sequence) and not isinstance(value, str | bytes):
-        return [_plain_item(value, index) for index in range(len(value))]
-    return value
-
-
-def _plain_item(proxy: Any, key: Any) -> Any:
-    try:
-        return to_plain(proxy[key])
-    except UnknownValueError:
-        return UNKNOWN
-
-
-def output_metadata(resource: PolicyResource) -> Any:
-    """Return the `metadata` output of a resource in a stack validation: plain data, UNKNOWN, or None if absent."""
-    return _plain_item(resource.props, "metadata") if "metadata" in resource.props else None
+def output_name(resource: PolicyResource) -> Any:
+    """Return the `metadata.name` output of a resource in a stack validation, or None if it is absent or unknown."""
+    with suppress(UnknownValueError):
+        return at(resource.props, "metadata", "name")
+    return None
 
 
 def stack_from_environment() -> Stack:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from .model import SCOPE, UNKNOWN, Context, Params, Resource, Rule, Violation
-from .parsing import as_list, as_str, at
+from .parsing import as_str, at, strings
 from .pods import LONG_RUNNING, config_map_names, instance_of, pod_labels, pod_spec, selects_pods
 from .servers import server_container, valkey_containers
 
@@ -72,9 +72,8 @@ def _serves(resource: Resource, workload: Resource) -> bool:
     if resource.kind == "Namespace":
         return True
     if resource.kind == "StorageClass":
-        templates = as_list(at(workload.props, "spec", "volumeClaimTemplates"))
-        name = as_str(at(resource.props, "metadata", "name"))
-        return name in {as_str(at(template, "spec", "storageClassName")) for template in templates} - {""}
+        classes = strings(workload.props, "spec", "volumeClaimTemplates", "spec", "storageClassName")
+        return as_str(at(resource.props, "metadata", "name")) in classes
     if resource.kind == "PersistentVolume":
         return _mounts_pvc(workload, as_str(at(resource.props, "spec", "claimRef", "name")))
     if resource.kind in _MOUNTED:
@@ -99,15 +98,10 @@ def selector_of(resource: Resource) -> Any:
 
 def _mounts_pvc(workload: Resource, name: str) -> bool:
     """Return whether the workload's Pods mount the named PVC, directly or through a volumeClaimTemplate."""
-    volumes = as_list(at(pod_spec(workload), "volumes"))
-    if name and name in {as_str(at(volume, "persistentVolumeClaim", "claimName")) for volume in volumes}:
-        return True
     prefix, _, ordinal = name.rpartition("-")
-    workload_name = as_str(at(workload.props, "metadata", "name")) or workload.name
-    templates = as_list(at(workload.props, "spec", "volumeClaimTemplates")) if workload.kind == "StatefulSet" else []
-    return ordinal.isdigit() and prefix in {
-        f"{as_str(at(template, 'metadata', 'name'))}-{workload_name}" for template in templates
-    }
+    templates = strings(workload.props, "spec", "volumeClaimTemplates", "metadata", "name")
+    by_template = ordinal.isdigit() and prefix in {f"{template}-{workload.object_name}" for template in templates}
+    return by_template or name in strings(pod_spec(workload), "volumes", "persistentVolumeClaim", "claimName")
 
 
 def _known_same_namespace(first: Resource, second: Resource) -> bool:

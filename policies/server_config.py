@@ -5,11 +5,12 @@ from __future__ import annotations
 from base64 import b64decode
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Any
 
 from .model import Resource
-from .parsing import OPERATORS, as_int, as_list, as_map, as_str, at, has_unknown, parse_arguments, parse_config
-from .pods import containers, pod_spec, same_namespace
+from .parsing import OPERATORS, as_int, as_map, as_str, at, each, has_unknown, parse_arguments, parse_config
+from .pods import containers, neighbors, pod_spec, volume_sources
 from .servers import is_sentinel, server_arguments, server_command, server_container
 
 _POD_CODE = "pulumi-python:dynamic/valkey:PodCode"
@@ -17,32 +18,56 @@ _POD_CODE = "pulumi-python:dynamic/valkey:PodCode"
 _SERVER_VOLUME, _SENTINEL_VOLUME = "config", "code-source"
 
 
-def server_settings(
-    workload: Resource, resources: Sequence[Resource], container: Any = None
-) -> dict[str, list[str]] | None:
-    """Return a server's settings by directive name. The last occurrence of a directive wins.
+@dataclass(frozen=True)
+class ServerConfig:
+    """The configuration of a server or Sentinel.
 
-    `container` selects the server, and defaults to `server_container(workload)`. Return None if the configuration
-    cannot be determined, for example if its ConfigMap is unknown or not part of the program. An `include` that cannot
-    be resolved stays in the result.
+    `directives` are in the order in which they apply. An `include` that cannot be resolved stays among them. They are
+    empty unless `is_known`, which is false if, for example, the ConfigMap is unknown or not part of the program.
     """
-    lines = server_directives(workload, resources, container)
-    return None if lines is None else dict(lines)
+
+    directives: Sequence[tuple[str, list[str]]] = ()
+    is_known: bool = False
+
+    def value(self, name: str, default: str = "") -> str:
+        """Return the arguments of a directive, separated by spaces. Its last occurrence wins."""
+        return " ".join(dict(self.directives).get(name, [default]))
+
+    def knows(self, name: str) -> bool:
+        """Return whether the server is known to use the `value` of a directive, or else its own default."""
+        settings = dict(self.directives)
+        return self.is_known and (name in settings or "include" not in settings)
+
+    def port(self, name: str = "port", default: int = 6379) -> int:
+        """Return the port in a directive, or `default` if it is missing or not a number."""
+        value = self.value(name).partition(" ")[0]
+        return int(value) if value.isdecimal() and value.isascii() else default
+
+    @property
+    def tls_port(self) -> int:
+        """The TLS port, or 0 if it is disabled or unknown."""
+        return self.port("tls-port", 0)
+
+    @property
+    def lacks_tls(self) -> bool:
+        """Whether the server is known not to listen for TLS."""
+        return self.knows("tls-port") and not self.tls_port
+
+    @property
+    def plaintext_port(self) -> int:
+        """The plaintext port, or 0 if it is disabled or unknown."""
+        return self.port() if self.knows("port") else 0
 
 
-def server_directives(
-    workload: Resource, resources: Sequence[Resource], container: Any = None
-) -> list[tuple[str, list[str]]] | None:
-    """Return the configuration like `server_settings`, but as a list that keeps repeated directives."""
+def server_config(workload: Resource, resources: Sequence[Resource], container: Any = None) -> ServerConfig:
+    """Return the configuration of the server in `container`, which defaults to `server_container(workload)`."""
     spec, server = pod_spec(workload), container or server_container(workload)
-    if any(
-        map(has_unknown, (at(spec, "volumes"), at(server, "command"), at(server, "args"), at(server, "volumeMounts")))
-    ):
-        return None
-    from_command = list(parse_arguments(server_command(server)))
+    if has_unknown([at(spec, "volumes"), at(server, "command"), at(server, "args"), at(server, "volumeMounts")]):
+        return ServerConfig()
+    from_command = command_directives(server)
     config_path = _config_file(server)
     if config_path == "" and not workload.is_from_component:
-        return from_command
+        return ServerConfig(from_command, is_known=True)
     files = _mounted_files(workload, server, resources)
     if workload.is_from_component:
         # The components start the server through a script that loads the mounted .conf files.
@@ -50,8 +75,14 @@ def server_directives(
     else:
         found = [file for file in files or {} if config_path and _matches_path(file, config_path)][:1] or None
     if found is None or files is None:
-        return None
-    return [*(line for file in found for line in _expand_includes(file, files, frozenset())), *from_command]
+        return ServerConfig()
+    from_files = (line for file in found for line in _expand_includes(file, files, frozenset()))
+    return ServerConfig([*from_files, *from_command], is_known=True)
+
+
+def command_directives(server: Any) -> list[tuple[str, list[str]]]:
+    """Return the directives on the command line of a server's container."""
+    return list(parse_arguments(server_command(server)))
 
 
 def _config_file(server: Any) -> str | None:
@@ -87,21 +118,19 @@ def _mounted_files(workload: Resource, server: Any, resources: Sequence[Resource
     """
     found: dict[str, str] = {}
     has_unresolved = False
-    mounts = {as_str(at(entry, "name")): entry for entry in as_list(at(server, "volumeMounts"))}
+    mounts = {as_str(at(entry, "name")): entry for entry in each(server, "volumeMounts")}
     if workload.is_from_component and mounts:
         mounts.setdefault(_SENTINEL_VOLUME if is_sentinel(workload) else _SERVER_VOLUME, {})
-    sub_path_mounts = [entry for entry in as_list(at(server, "volumeMounts")) if as_str(at(entry, "subPath"))]
-    for volume in as_list(at(pod_spec(workload), "volumes")):
+    sub_path_mounts = [entry for entry in each(server, "volumeMounts") if as_str(at(entry, "subPath"))]
+    for volume in each(pod_spec(workload), "volumes"):
         if mounts and at(volume, "name") not in mounts:
             continue
-        sources = [at(volume, "configMap")]
-        sources += [at(source, "configMap") for source in as_list(at(volume, "projected", "sources"))]
-        for source in (entry for entry in map(as_map, sources) if isinstance(entry.get("name"), str)):
-            data = _config_map_data(as_str(source["name"]), workload, resources)
+        for source in each(volume_sources(volume), "configMap"):
+            data = _config_map_data(at(source, "name"), workload, resources)
             if data is None:
                 has_unresolved = True
                 continue
-            paths = {at(entry, "key"): as_str(at(entry, "path")) for entry in as_list(source.get("items"))}
+            paths = {at(entry, "key"): as_str(at(entry, "path")) for entry in each(source, "items")}
             files = {paths.get(file) or file: content for file, content in data.items()}
             file_mounts = [entry for entry in sub_path_mounts if at(entry, "name") == at(volume, "name")]
             for entry in file_mounts:
@@ -113,18 +142,15 @@ def _mounted_files(workload: Resource, server: Any, resources: Sequence[Resource
     return None if has_unresolved and not found else found
 
 
-def _config_map_data(name: str, workload: Resource, resources: Sequence[Resource]) -> Mapping[str, str] | None:
-    for resource in resources:
-        if resource.type == _POD_CODE and at(resource.props, "config_map") == name:
-            return {str(file): as_str(text) for file, text in as_map(at(resource.props, "texts")).items()}
-        if resource.kind == "ConfigMap" and resource.is_kubernetes and same_namespace(resource, workload):
-            resource_name = at(resource.props, "metadata", "name") or resource.name
-            data = at(resource.props, "data")
-            if resource_name == name:
-                # A ConfigMap with only binary content has no settings. An unknown one can have any.
-                binary = at(resource.props, "binaryData")
-                missing = data is None and binary is None
-                return None if missing or has_unknown(data) or has_unknown(binary) else text_entries(resource)
+def _config_map_data(name: Any, workload: Resource, resources: Sequence[Resource]) -> Mapping[str, str] | None:
+    for code in resources:
+        if code.type == _POD_CODE and at(code.props, "config_map") == name:
+            return {str(file): as_str(text) for file, text in as_map(at(code.props, "texts")).items()}
+    for config_map in neighbors(workload, "ConfigMap", resources):
+        if (at(config_map.props, "metadata", "name") or config_map.name) == name:
+            # A ConfigMap with only binary content has no settings. An unknown one can have any.
+            content = [at(config_map.props, "data"), at(config_map.props, "binaryData")]
+            return None if content == [None, None] or has_unknown(content) else text_entries(config_map)
     return None
 
 
@@ -140,39 +166,14 @@ def text_entries(config_map: Resource) -> dict[str, str]:
     return entries
 
 
-def has_tls_port(workload: Resource, resources: Sequence[Resource], server: Any = None) -> bool | None:
-    """Return whether the server listens for TLS, or None if unknown. `server` selects the container."""
-    settings = server_settings(workload, resources, server)
-    if settings is None or ("include" in settings and "tls-port" not in settings):
-        return None
-    return bool(configured_port(settings, "tls-port", 0))
-
-
-def plaintext_port(workload: Resource, resources: Sequence[Resource], server: Any = None) -> int:
-    """Return the server's plaintext port, or 0 if it is disabled or unknown."""
-    settings = server_settings(workload, resources, server)
-    unknown = settings is None or ("include" in settings and "port" not in settings)
-    return 0 if unknown else configured_port(settings or {}, "port", 6379)
-
-
-def configured_port(settings: Mapping[str, Sequence[str]], name: str, default: int) -> int:
-    """Return the port in the directive `name`, or `default` if it is missing or not a number."""
-    value = next(iter(settings.get(name, [])), str(default))
-    return int(value) if value.isdecimal() and value.isascii() else default
-
-
 def target_ports(service: Resource, workload: Resource) -> list[int | None]:
     """Return the Pod ports that a Service targets, with None for each one that cannot be resolved."""
-    ports = as_list(at(service.props, "spec", "ports"))
+    ports = each(service.props, "spec", "ports")
     return [port_number(at(port, "targetPort") or at(port, "port"), workload) for port in ports]
 
 
 def port_number(port: Any, workload: Resource) -> int | None:
     """Resolve a port number or the name of a container port. Return None if it cannot be resolved."""
-    named = (
-        at(declared, "containerPort")
-        for container in containers(workload)
-        for declared in as_list(at(container.spec, "ports"))
-        if as_str(port) and at(declared, "name") == port
-    )
+    declared = each([container.spec for container in containers(workload)], "ports")
+    named = (at(entry, "containerPort") for entry in declared if as_str(port) and at(entry, "name") == port)
     return as_int(next(named, port))

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from .model import Resource
-from .parsing import as_list, as_str, at, parse_image, script_words
+from .parsing import as_str, at, each, parse_image, script_words
 from .pods import Container, command_of, containers, pod_labels
 
 SERVER = "server"
@@ -90,7 +90,7 @@ def _is_script(word: str) -> bool:
 
 def server_command(container: Any) -> list[str]:
     """Return the command and arguments, plus VALKEY_EXTRA_FLAGS, which the official image appends to them."""
-    variables = {as_str(at(var, "name")): as_str(at(var, "value")) for var in as_list(at(container, "env"))}
+    variables = {as_str(at(var, "name")): as_str(at(var, "value")) for var in each(container, "env")}
     return [*command_of(container), *filter(None, [variables.get("VALKEY_EXTRA_FLAGS", "")])]
 
 
@@ -102,7 +102,7 @@ def server_arguments(server: Any) -> list[str] | None:
         return words[program_index + 1 :]
     # The image's entrypoint starts the server if the first argument is an option or a .conf file.
     first = words[0] if words else "-"
-    uses_entrypoint = not as_list(at(server, "command")) and (first.startswith("-") or first.endswith(".conf"))
+    uses_entrypoint = not each(server, "command") and (first.startswith("-") or first.endswith(".conf"))
     # Bitnami's entrypoint builds the configuration from its own variables and files.
     uses_entrypoint = uses_entrypoint and "bitnami" not in as_str(at(server, "image"))
     return words if uses_entrypoint else None

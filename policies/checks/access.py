@@ -8,25 +8,11 @@ from pathlib import PurePosixPath
 from typing import Any
 
 from ..model import Context, Params, Resource, Violation
-from ..parsing import as_int, as_list, as_map, as_str, at, parse_arguments
+from ..parsing import as_int, as_map, as_str, at, each, strings
 from ..pods import INSTANCE_LABEL, containers, instance_of, namespace_of, pod_spec, same_namespace, selects_pods
 from ..scope import selector_of, workloads_in_scope
-from ..server_config import (
-    configured_port,
-    has_tls_port,
-    plaintext_port,
-    server_directives,
-    server_settings,
-    target_ports,
-)
-from ..servers import (
-    data_containers,
-    data_workloads,
-    is_sentinel,
-    sentinel_containers,
-    server_command,
-    server_container,
-)
+from ..server_config import command_directives, server_config, target_ports
+from ..servers import data_containers, data_workloads, is_sentinel, server_container, valkey_containers
 from .users import find_open_user, has_password, secures_default_user
 
 _EXTERNAL_TYPES = ("NodePort", "LoadBalancer")
@@ -41,10 +27,10 @@ def tls(resources: Sequence[Resource], _params: Params, _: Context) -> Iterator[
     """Report servers that accept plaintext connections."""
     for workload in data_workloads(resources):
         for server in data_containers(workload):
-            encrypted = has_tls_port(workload, resources, server.spec)
-            if encrypted is False:
+            config = server_config(workload, resources, server.spec)
+            if config.lacks_tls:
                 yield Violation(workload, "TLS is disabled (tls-port is 0 or not set)")
-            elif encrypted and plaintext_port(workload, resources, server.spec):
+            elif config.tls_port and config.plaintext_port:
                 yield Violation(workload, "the plaintext port is open in addition to TLS (port is not 0)")
 
 
@@ -52,7 +38,7 @@ def exposed_service(resources: Sequence[Resource], _params: Params, _: Context) 
     """Report Services that expose a server externally without TLS or without a password."""
     for service in (resource for resource in resources if resource.kind == "Service" and resource.is_kubernetes):
         service_type = as_str(at(service.props, "spec", "type"))
-        if service_type not in _EXTERNAL_TYPES and not as_list(at(service.props, "spec", "externalIPs")):
+        if service_type not in _EXTERNAL_TYPES and not each(service.props, "spec", "externalIPs"):
             continue
         if service_type == "LoadBalancer" and _is_internal(service):
             continue
@@ -74,12 +60,11 @@ def exposed_service(resources: Sequence[Resource], _params: Params, _: Context) 
 
 
 def _missing_protections(service: Resource, workload: Resource, resources: Sequence[Resource]) -> Iterator[str]:
-    plain = plaintext_port(workload, resources)
-    if has_tls_port(workload, resources) is False or (plain and plain in target_ports(service, workload)):
+    config = server_config(workload, resources)
+    if config.lacks_tls or (config.plaintext_port and config.plaintext_port in target_ports(service, workload)):
         yield "TLS"
     # If the config files are unknown, only the command line counts.
-    from_command = parse_arguments(server_command(server_container(workload)))
-    directives = server_directives(workload, resources) or list(from_command)
+    directives = config.directives or command_directives(server_container(workload))
     if not (has_password(workload) or secures_default_user(directives)) or find_open_user(directives):
         yield "a password"
 
@@ -87,7 +72,7 @@ def _missing_protections(service: Resource, workload: Resource, resources: Seque
 def _is_internal(service: Resource) -> bool:
     """Return whether a load balancer is internal, based on its annotations or its source ranges."""
     annotations = as_map(at(service.props, "metadata", "annotations"))
-    ranges = as_list(at(service.props, "spec", "loadBalancerSourceRanges"))
+    ranges = each(service.props, "spec", "loadBalancerSourceRanges")
     annotated = any(_INTERNAL.search(f"{key}={value}") for key, value in annotations.items())
     return annotated or (bool(ranges) and all(as_str(cidr).startswith(_PRIVATE) for cidr in ranges))
 
@@ -100,19 +85,11 @@ def _instance_selector(service: Resource) -> Any:
 
 def _may_target_server(service: Resource, workload: Resource, resources: Sequence[Resource]) -> bool:
     """Return whether a Service may target the server, that is, unless it targets only ports of other containers."""
-    server_names = {
-        as_str(at(server.spec, "name")) for server in (*data_containers(workload), *sentinel_containers(workload))
-    }
-    other_ports = {
-        as_int(at(port, "containerPort"))
-        for container in containers(workload)
-        if as_str(at(container.spec, "name")) not in server_names
-        for port in as_list(at(container.spec, "ports"))
-    }
-    settings = server_settings(workload, resources) or {}
-    server_ports = {configured_port(settings, "port", 6379), configured_port(settings, "tls-port", 0)}
+    servers, config = valkey_containers(workload), server_config(workload, resources)
+    others = [container.spec for container in containers(workload) if container not in servers]
+    other_ports = set(map(as_int, each(others, "ports", "containerPort"))) - {config.port(), config.tls_port}
     targets = target_ports(service, workload)
-    return not targets or any(target not in other_ports or target in server_ports for target in targets)
+    return not targets or any(target not in other_ports for target in targets)
 
 
 def shared_tls_secrets(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
@@ -129,15 +106,11 @@ def shared_tls_secrets(resources: Sequence[Resource], params: Params, _: Context
 
 def _tls_secret(workload: Resource, resources: Sequence[Resource]) -> str:
     """Return the name of the Secret that is mounted at the server's `tls-key-file`, or "" if none is known."""
-    key_file = PurePosixPath(*(server_settings(workload, resources) or {}).get("tls-key-file", [])[:1])
+    key_file = PurePosixPath(server_config(workload, resources).value("tls-key-file"))
     volumes = {
         as_str(at(mount, "name"))
-        for mount in as_list(at(server_container(workload), "volumeMounts"))
+        for mount in each(server_container(workload), "volumeMounts")
         if key_file.is_absolute() and key_file.is_relative_to(as_str(at(mount, "mountPath")) or "unknown")
     }
-    secrets = (
-        as_str(at(volume, "secret", "secretName"))
-        for volume in as_list(at(pod_spec(workload), "volumes"))
-        if as_str(at(volume, "name")) in volumes
-    )
-    return next(filter(None, secrets), "")
+    mounted = [volume for volume in each(pod_spec(workload), "volumes") if as_str(at(volume, "name")) in volumes]
+    return min(strings(mounted, "secret", "secretName"), default="")

@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
-from ..parsing import as_list, as_map, as_str, at, has_unknown
-from ..pods import INSTANCE_LABEL, LONG_RUNNING, member_ordinal, pod_labels, pod_spec, same_namespace
-from ..server_config import server_settings
+from ..parsing import as_map, as_str, at, each, has_unknown
+from ..pods import INSTANCE_LABEL, LONG_RUNNING, member_ordinal, neighbors, pod_labels, pod_spec
+from ..server_config import server_config
 from ..servers import data_containers, data_workloads, is_sentinel
 from .resources import is_persistent, may_be_persistent
 
@@ -50,26 +50,24 @@ def retained(resource: Resource, params: Params, _: Context) -> Iterator[Violati
     elif resource.kind == "PersistentVolumeClaim" and resource.is_kubernetes:
         if at(resource.props, "metadata", "annotations", RECLAIM_ANNOTATION) == "Delete":
             yield Violation(resource, "is deleted with its instance (reclaimPolicy: Delete)")
-    elif resource.kind in ("StorageClass", "PersistentVolume"):
-        field = "reclaimPolicy" if resource.kind == "StorageClass" else "persistentVolumeReclaimPolicy"
-        reclaim_policy = at(resource.props, *(("spec", field) if resource.kind == "PersistentVolume" else (field,)))
+    elif resource.kind == "PersistentVolume":
+        yield from _reclaims(resource, "persistentVolumeReclaimPolicy", at(resource.props, "spec"))
+    elif resource.kind == "StorageClass":
         # The default reclaimPolicy of a StorageClass is Delete.
-        by_default = (
-            resource.kind == "StorageClass"
-            and reclaim_policy is None
-            and bool(as_str(at(resource.props, "provisioner")))
-        )
-        if reclaim_policy in ("Delete", "Recycle") or by_default:
-            yield Violation(
-                resource, f"does not retain data when a PVC is deleted ({field}: {reclaim_policy or 'Delete'})"
-            )
+        default = "Delete" if as_str(at(resource.props, "provisioner")) else None
+        yield from _reclaims(resource, "reclaimPolicy", resource.props, default)
+
+
+def _reclaims(resource: Resource, field: str, parent: Any, default: str | None = None) -> Iterator[Violation]:
+    if (policy := at(parent, field) or default) in ("Delete", "Recycle"):
+        yield Violation(resource, f"does not retain data when a PVC is deleted ({field}: {policy})")
 
 
 def persistence_disabled(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
     """Report servers that have a persistent volume but have both RDB and AOF disabled."""
     for workload in filter(is_persistent, data_workloads(resources)) if params["required"] else ():
-        settings = server_settings(workload, resources) or {}
-        if settings.get("save") == [""] and settings.get("appendonly", [])[:1] != ["yes"]:
+        config = server_config(workload, resources)
+        if config.value("save", "default") == "" and config.value("appendonly") != "yes":
             yield Violation(workload, 'has a volume, but RDB and AOF are disabled (save "" and appendonly no)')
 
 
@@ -79,13 +77,8 @@ def unscheduled_backups(resources: Sequence[Resource], _params: Params, _: Conte
         instance = at(pod_labels(workload), INSTANCE_LABEL)
         if not workload.is_from_component or not isinstance(instance, str):
             continue
-        cron_jobs = [
-            resource
-            for resource in resources
-            if resource.kind == "CronJob"
-            and at(resource.props, "metadata", "name") in (f"{instance}-backup", UNKNOWN)
-            and same_namespace(resource, workload)
-        ]
+        in_namespace, names = neighbors(workload, "CronJob", resources), (f"{instance}-backup", UNKNOWN)
+        cron_jobs = [cron_job for cron_job in in_namespace if at(cron_job.props, "metadata", "name") in names]
         # The CronJob of a paused instance is suspended whatever its schedule is.
         is_running = at(workload.props, "spec", "replicas") not in (0, UNKNOWN)
         if not cron_jobs:
@@ -99,16 +92,15 @@ def storage_classes(resource: Resource, params: Params, _: Context) -> Iterator[
     approved: Sequence[str] = params["classes"]
     if not approved or not resource.is_kubernetes:
         return
-    specs = [at(resource.props, "spec")] if resource.kind == "PersistentVolumeClaim" else []
-    if resource.kind == "StatefulSet":
-        specs = [at(template, "spec") for template in as_list(at(resource.props, "spec", "volumeClaimTemplates"))]
-    volumes = as_list(at(pod_spec(resource), "volumes"))
-    specs += [at(volume, "ephemeral", "volumeClaimTemplate", "spec") for volume in volumes]
-    for spec in specs:
+    for spec in (
+        *each(resource.props if resource.kind == "PersistentVolumeClaim" else None, "spec"),
+        *each(resource.props if resource.kind == "StatefulSet" else None, "spec", "volumeClaimTemplates", "spec"),
+        *each(pod_spec(resource), "volumes", "ephemeral", "volumeClaimTemplate", "spec"),
+    ):
         name = at(spec, "storageClassName")
         # An empty class with a volumeName binds the PVC to one specific, existing volume.
         statically_bound = name == "" and at(spec, "volumeName") not in (None, "")
-        if spec is None or name is UNKNOWN or name in approved or statically_bound:
+        if name is UNKNOWN or name in approved or statically_bound:
             continue
         unnamed = "no StorageClass" if name == "" else "the default StorageClass"
         used = f"StorageClass {name}" if name else unnamed
@@ -173,11 +165,7 @@ def _changed_immutable_fields(old: Resource, new: Resource) -> Iterator[str]:
         old_value, new_value = at(old.props, *path), at(new.props, *path)
         if any(field == ignored or field.startswith(f"{ignored}.") for ignored in new.ignore_changes):
             continue
-        if (
-            has_unknown(old_value)
-            or has_unknown(new_value)
-            or any(at(version.props, path[0]) is None for version in (old, new))
-        ):
+        if has_unknown([old_value, new_value]) or None in (at(old.props, path[0]), at(new.props, path[0])):
             continue
         # The provider chooses a name or namespace that the program omits.
         if _without_empty(old_value) != _without_empty(new_value) and (

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator
 
 from ..model import Context, Params, Resource, Violation
-from ..parsing import Image, as_list, as_str, at, parse_image
+from ..parsing import Image, as_str, at, each, parse_image
 from ..pods import containers, pod_spec
 from ..servers import valkey_containers
 
@@ -84,7 +84,7 @@ def _images(resource: Resource) -> Iterator[tuple[str, str]]:
     for container in containers(resource):
         if reference := as_str(at(container.spec, "image")):
             yield f"{container.label} uses image", reference
-    for volume in as_list(at(pod_spec(resource), "volumes")):
+    for volume in each(pod_spec(resource), "volumes"):
         if reference := as_str(at(volume, "image", "reference")):
             yield f"volume {as_str(at(volume, 'name'))} uses image", reference
 

@@ -6,10 +6,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
-from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown
-from ..pods import same_namespace, selects_pods
+from ..parsing import as_int, as_map, as_str, at, each, has_unknown
+from ..pods import neighbors, selects_pods
 from ..scope import workloads_in_scope
-from ..server_config import configured_port, port_number, server_settings
+from ..server_config import port_number, server_config
 from ..servers import data_containers, is_sentinel
 
 BUS_PORT = 16379
@@ -39,41 +39,38 @@ def open_client_ports(resources: Sequence[Resource], params: Params, _: Context)
 
 def _ingress_policies(workload: Resource, resources: Sequence[Resource]) -> Iterator[tuple[Resource, bool | None]]:
     """Yield each ingress NetworkPolicy of the workload's namespace, and whether it selects the Pods, if known."""
-    for policy in resources:
-        is_policy = policy.kind == "NetworkPolicy" and policy.is_kubernetes
+    for policy in neighbors(workload, "NetworkPolicy", resources):
         types = at(policy.props, "spec", "policyTypes")
-        is_for_ingress = not types or has_unknown(types) or "Ingress" in as_list(types)
-        if is_policy and is_for_ingress and same_namespace(policy, workload):
+        if not types or has_unknown(types) or "Ingress" in each(types):
             yield policy, selects_pods(at(policy.props, "spec", "podSelector"), workload)
 
 
 def _policies_that_open(ports: range, workload: Resource, resources: Sequence[Resource]) -> Iterator[Resource]:
     """Yield the NetworkPolicies that are known to admit every source to one of the workload's `ports`."""
     for policy, selected in _ingress_policies(workload, resources):
-        rules = as_list(at(policy.props, "spec", "ingress")) if selected else []
+        rules = each(policy.props, "spec", "ingress") if selected else []
         if any(_allows_all_sources(rule) and _allows_port(rule, ports, workload) for rule in rules):
             yield policy
 
 
 def _client_ports(workload: Resource, resources: Sequence[Resource]) -> list[int]:
     """Return the plaintext and TLS ports on which the server or Sentinel accepts clients."""
-    settings = server_settings(workload, resources) or {}
-    default = SENTINEL_PORT if is_sentinel(workload) else 6379
-    return sorted({configured_port(settings, "port", default), configured_port(settings, "tls-port", 0)} - {0})
+    config, default = server_config(workload, resources), SENTINEL_PORT if is_sentinel(workload) else 6379
+    return sorted({config.port("port", default), config.tls_port} - {0})
 
 
 def _bus_ports(workload: Resource, resources: Sequence[Resource]) -> range:
     """Return the ports that the cluster bus may use, or no ports if cluster mode is known to be off."""
-    settings = server_settings(workload, resources) or {}
+    config = server_config(workload, resources)
     # `cluster-enabled` defaults to no.
-    standalone = settings and "include" not in settings and settings.get("cluster-enabled", ["no"])[:1] == ["no"]
+    is_complete = config.directives and "include" not in dict(config.directives)
+    standalone = is_complete and config.value("cluster-enabled", "no") == "no"
     if standalone or not data_containers(workload):
         return range(0)
     if workload.is_from_component:
         return COMPONENT_BUS_PORTS
-    plain, encrypted = configured_port(settings, "port", 6379), configured_port(settings, "tls-port", 0)
-    clients = encrypted if settings.get("tls-cluster") == ["yes"] or not plain else plain
-    port = configured_port(settings, "cluster-port", 0) or (clients + 10000 if clients else BUS_PORT)
+    clients = config.tls_port if config.value("tls-cluster") == "yes" or not config.port() else config.port()
+    port = config.port("cluster-port", 0) or (clients + 10000 if clients else BUS_PORT)
     return range(port, port + 1)
 
 
@@ -88,7 +85,7 @@ def _allows_all_sources(rule: Any) -> bool:
             _selects_all(at(peer, "namespaceSelector"))
             and (at(peer, "podSelector") is None or _selects_all(at(peer, "podSelector")))
         )
-        for peer in as_list(peers)
+        for peer in each(peers)
     )
 
 
@@ -97,7 +94,7 @@ def _selects_all(selector: Any) -> bool:
         return False
     # Kubernetes sets this label on every namespace.
     always = {"key": "kubernetes.io/metadata.name", "operator": "Exists"}
-    return all(always.items() <= as_map(expression).items() for expression in as_list(at(selector, "matchExpressions")))
+    return all(always.items() <= as_map(expression).items() for expression in each(selector, "matchExpressions"))
 
 
 def _is_wide(cidr: str) -> bool:
@@ -113,7 +110,7 @@ def _allows_port(rule: Any, ports: range, workload: Resource) -> bool:
         return False
     if not entries:
         return True
-    for entry in as_list(entries):
+    for entry in each(entries):
         low, high = port_number(at(entry, "port"), workload), as_int(at(entry, "endPort"))
         if at(entry, "protocol") in ("UDP", "SCTP"):
             continue

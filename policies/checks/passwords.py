@@ -7,9 +7,9 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ..model import Context, Params, Resource, Violation
-from ..parsing import as_list, as_map, as_str, at
+from ..parsing import as_map, as_str, at, each, strings
 from ..password_scan import contains_password, scan_command, scan_data, scan_file
-from ..pods import command_of, containers, pod_spec
+from ..pods import HANDLERS, command_of, containers, pod_spec
 from ..server_config import text_entries
 
 
@@ -31,28 +31,17 @@ def plain_password(resource: Resource, _params: Params, context: Context) -> Ite
         for name in dict.fromkeys(scan_file(file, content)):
             location = f" ({name})" if name else ""
             yield Violation(resource, f"{file} contains a password in plain text{location}")
+    # A variable that holds the name of a mounted Secret is not a password.
+    secret_names = strings(pod_spec(resource), "volumes", "secret", "secretName")
     for container in containers(resource):
-        for option in dict.fromkeys(option for words in _commands(container.spec) for option in scan_command(words)):
+        handlers = (at(container.spec, *handler.split("."), "exec") for handler in HANDLERS)
+        commands = map(command_of, (container.spec, *handlers))
+        for option in dict.fromkeys(option for words in commands for option in scan_command(words)):
             yield Violation(resource, f"{container.label} has a password on its command line ({option})")
-        for variable in as_list(at(container.spec, "env")):
+        for variable in each(container.spec, "env"):
             name, value = as_str(at(variable, "name")), as_str(at(variable, "value"))
-            if contains_password(name, value) and value not in _secret_names(resource):
+            if contains_password(name, value) and value not in secret_names:
                 yield Violation(resource, f"{container.label} has a password in its environment ({name})")
-
-
-def _commands(container: Any) -> Iterator[list[str]]:
-    """Yield the container's command, and the commands of its probes and lifecycle hooks."""
-    yield command_of(container)
-    hooks = [at(container, "lifecycle", hook) for hook in ("postStart", "preStop")]
-    probes = [at(container, f"{probe}Probe") for probe in ("liveness", "readiness", "startup")]
-    for handler in (*hooks, *probes):
-        yield [str(word) for word in as_list(at(handler, "exec", "command"))]
-
-
-def _secret_names(resource: Resource) -> set[str]:
-    """Return the names of the mounted Secrets. A variable that holds such a name is not a password."""
-    volumes = as_list(at(pod_spec(resource), "volumes"))
-    return {as_str(at(volume, "secret", "secretName")) for volume in volumes}
 
 
 def _plain_keys(config: Mapping[str, str]) -> Iterator[str]:

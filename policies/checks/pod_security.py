@@ -9,22 +9,10 @@ from collections.abc import Iterator
 from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
-from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown
-from ..pods import Container, containers, pod_spec
+from ..parsing import as_int, as_str, at, each, has_unknown
+from ..pods import EPHEMERAL_VOLUMES, HANDLERS, Container, containers, pod_spec, volume_types
 
-_VOLUMES = frozenset(
-    {
-        "configMap",
-        "csi",
-        "downwardAPI",
-        "emptyDir",
-        "ephemeral",
-        "image",
-        "persistentVolumeClaim",
-        "projected",
-        "secret",
-    }
-)
+_VOLUMES = (*EPHEMERAL_VOLUMES, "persistentVolumeClaim")
 _SECCOMP = ("RuntimeDefault", "Localhost")
 _APP_ARMOR = (None, "", UNKNOWN, "RuntimeDefault", "Localhost")
 _SELINUX_TYPES = ("", "container_t", "container_init_t", "container_kvm_t", "container_engine_t")
@@ -58,12 +46,12 @@ def _pod_problems(spec: Any) -> Iterator[str]:
     for field in ("hostNetwork", "hostPID", "hostIPC"):
         if at(spec, field) is True:
             yield f"the Pod shares a host namespace ({field})"
-    for sysctl in as_list(at(spec, "securityContext", "sysctls")):
+    for sysctl in each(spec, "securityContext", "sysctls"):
         if (name := as_str(at(sysctl, "name"))) and name not in _SYSCTLS:
             yield f"the Pod sets an unsafe sysctl ({name})"
-    for volume in as_list(at(spec, "volumes")):
-        for kind, source in as_map(volume).items():
-            if kind != "name" and source is not None and kind not in _VOLUMES:
+    for volume in each(spec, "volumes"):
+        for kind in volume_types(volume):
+            if kind not in _VOLUMES:
                 yield f"volume {as_str(at(volume, 'name'))} has the disallowed type {kind}"
 
 
@@ -77,9 +65,9 @@ def _container_problems(container: Container, spec: Any, params: Params) -> Iter
     if at(container_context, "allowPrivilegeEscalation") is not False:
         yield f"{label} allows privilege escalation (allowPrivilegeEscalation is not false)"
     capabilities = at(container_context, "capabilities")
-    if "ALL" not in as_list(at(capabilities, "drop")):
+    if "ALL" not in each(capabilities, "drop"):
         yield f"{label} keeps capabilities (capabilities.drop lacks ALL)"
-    if set(map(str, as_list(at(capabilities, "add")))) - {"NET_BIND_SERVICE"}:
+    if set(map(str, each(capabilities, "add"))) - {"NET_BIND_SERVICE"}:
         yield f"{label} adds capabilities other than NET_BIND_SERVICE (capabilities.add)"
     if _effective(container_context, pod_context, "runAsNonRoot") is not True:
         yield f"{label} may run as root (runAsNonRoot is not true)"
@@ -91,17 +79,14 @@ def _container_problems(container: Container, spec: Any, params: Params) -> Iter
     yield from (f"{label} sets the host of a probe or hook ({field})" for field in _host_fields(container.spec))
     if params["readOnlyRoot"] and at(container_context, "readOnlyRootFilesystem") is not True:
         yield f"{label} has a writable root filesystem (readOnlyRootFilesystem is not true)"
-    if any(at(port, "hostPort") for port in as_list(at(container.spec, "ports"))):
+    if any(at(port, "hostPort") for port in each(container.spec, "ports")):
         yield f"{label} binds a port on the node (hostPort)"
 
 
 def _host_fields(container: Any) -> Iterator[str]:
     """Yield the path of each `host` field in probes and hooks. The kubelet connects to that host from the node."""
-    probes = [(f"{probe}Probe",) for probe in ("liveness", "readiness", "startup")]
-    for path in (*probes, ("lifecycle", "postStart"), ("lifecycle", "preStop")):
-        for action in ("httpGet", "tcpSocket"):
-            if as_str(at(container, *path, action, "host")):
-                yield ".".join((*path, action, "host"))
+    fields = (f"{handler}.{action}.host" for handler in HANDLERS for action in ("httpGet", "tcpSocket"))
+    return (field for field in fields if as_str(at(container, *field.split("."))))
 
 
 def _isolation_problems(label: str, container_context: Any, pod_context: Any) -> Iterator[str]:

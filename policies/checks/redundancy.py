@@ -7,12 +7,16 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
-from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown, selects
+from ..parsing import as_int, as_map, as_str, at, each, has_unknown, selects
 from ..pods import (
+    ORDINAL_LABEL,
+    POD_NAME_LABEL,
     REPLICATED,
+    SHARD_LABEL,
     instance_of,
     member_ordinal,
     namespace_of,
+    neighbors,
     pod_labels,
     pod_spec,
     same_namespace,
@@ -20,7 +24,7 @@ from ..pods import (
     selects_pods,
 )
 from ..scope import workloads_in_scope
-from ..server_config import server_directives, server_settings
+from ..server_config import server_config
 from ..servers import data_containers, is_sentinel, sentinel_containers
 
 #: The dynamic resource that configures the quorum of the Sentinels.
@@ -34,10 +38,6 @@ _ROLES = {
 }
 _ROLE_WORD = re.compile(rf"[-_]?\b({'|'.join(_ROLES)})\b")
 _ROLE_LABELS = ("app.kubernetes.io/component", "component", "app.kubernetes.io/role", "role")
-_ORDINAL_LABEL = "apps.kubernetes.io/pod-index"
-#: Labels that are unique to each Pod of a StatefulSet.
-_PER_POD_LABELS = (_ORDINAL_LABEL, "statefulset.kubernetes.io/pod-name")
-_SHARD_LABEL = "valkeyctl/shard"
 
 
 def replicas(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
@@ -77,12 +77,12 @@ def replicas_across_workloads(resources: Sequence[Resource], params: Params, _: 
 
 def _too_few_cluster_pods(workload: Resource, resources: Sequence[Resource], params: Params) -> Iterator[Violation]:
     """Report a workload that runs a whole cluster but has too few Pods for three primaries and their replicas."""
-    settings, count, minimum = server_settings(workload, resources) or {}, pod_count(workload), params["minReplicas"]
+    config, count, minimum = server_config(workload, resources), pod_count(workload), params["minReplicas"]
     alone = not any(
         other is not workload and _has_data(other) and instance_of(other) == instance_of(workload)
         for other in resources
     )
-    is_whole_cluster = alone and instance_of(workload) is not None and settings.get("cluster-enabled") == ["yes"]
+    is_whole_cluster = alone and instance_of(workload) is not None and config.value("cluster-enabled") == "yes"
     if is_whole_cluster and minimum and count and 3 <= count < 3 * (1 + minimum):
         needed = f"3 primaries with minReplicas {minimum} need {3 * (1 + minimum)}"
         yield Violation(workload, f"runs a cluster of {count} Pods; {needed}")
@@ -90,13 +90,8 @@ def _too_few_cluster_pods(workload: Resource, resources: Sequence[Resource], par
 
 def _is_autoscaled(workload: Resource, resources: Sequence[Resource]) -> bool:
     """Return whether a HorizontalPodAutoscaler may target the workload."""
-    name = as_str(at(workload.props, "metadata", "name")) or workload.name
-    return any(
-        resource.kind == "HorizontalPodAutoscaler"
-        and at(resource.props, "spec", "scaleTargetRef", "name") in (name, UNKNOWN)
-        and same_namespace(resource, workload)
-        for resource in resources
-    )
+    scalers = neighbors(workload, "HorizontalPodAutoscaler", resources)
+    return any(at(one.props, "spec", "scaleTargetRef", "name") in (workload.object_name, UNKNOWN) for one in scalers)
 
 
 def _has_data(resource: Resource) -> bool:
@@ -145,9 +140,10 @@ def sentinel_quorum(resources: Sequence[Resource], _params: Params, _: Context) 
             continue
         if count < 3 or count % 2 == 0:
             yield Violation(workload, f"the Sentinel count is {count}; it must be odd and at least 3")
-        lines = server_directives(workload, resources, sentinels[0].spec) or []
-        for quorum in (item for name, words in lines if name == "sentinel" for item in _quorums(words)):
-            yield from _quorum_violations(workload, count, quorum)
+        for name, words in server_config(workload, resources, sentinels[0].spec).directives:
+            # The directive is `sentinel monitor <name> <host> <port> <quorum>`.
+            if name == "sentinel" and len(words) >= 5 and words[0].lower() == "monitor" and words[4].isdecimal():
+                yield from _quorum_violations(workload, count, int(words[4]))
 
 
 def _same_sentinel_group(first: Resource, second: Resource) -> bool:
@@ -181,17 +177,17 @@ def _spreads_primaries(workload: Resource, *, strict: bool) -> bool:
     spec = pod_spec(workload)
     if has_unknown(at(spec, "topologySpreadConstraints")):
         return True
-    first_pod = {**as_map(pod_labels(workload)), _ORDINAL_LABEL: "0"}
+    first_pod = {**as_map(pod_labels(workload)), ORDINAL_LABEL: "0"}
     by_ordinal = [
         term
         for term in _spread_constraints(spec, strict=strict)
-        if at(term, "topologyKey") in (HOST, ZONE) and _counts_by(term, _ORDINAL_LABEL)
+        if at(term, "topologyKey") in (HOST, ZONE) and _counts_by(term, ORDINAL_LABEL)
     ]
     # A rule for all Pods is enough if it allows only one of them per node or zone.
     exclusive = [term for term in _anti_affinities(spec, strict=strict) if at(term, "topologyKey") in (HOST, ZONE)]
     return any(
         at(term, "labelSelector") is not None
-        and not _counts_by(term, _SHARD_LABEL)
+        and not _counts_by(term, SHARD_LABEL)
         and selects(at(term, "labelSelector"), first_pod) is not False
         for term in (*by_ordinal, *exclusive)
     )
@@ -205,7 +201,7 @@ def _is_cluster_shard(resource: Resource) -> bool:
 
 def _counts_by(term: Any, label: str) -> bool:
     """Return whether an anti-affinity term or a spread constraint counts only the Pods with one value of `label`."""
-    return label in as_list(at(term, "matchLabelKeys")) or label in as_map(at(term, "labelSelector", "matchLabels"))
+    return label in each(term, "matchLabelKeys") or label in as_map(at(term, "labelSelector", "matchLabels"))
 
 
 def disruption_budget(resources: Sequence[Resource], params: Params, _: Context) -> Iterator[Violation]:
@@ -279,11 +275,9 @@ def _int_or_percent(value: Any, pods: int) -> int | None:
 
 def pod_count(resource: Resource) -> int | None:
     """Return the workload's number of Pods, or None if it is unknown, as for a DaemonSet."""
-    if resource.kind not in (*REPLICATED, "Pod"):
+    if resource.kind not in (*REPLICATED, "Pod") or at(resource.props, "spec") is None:
         return None
     value = at(resource.props, "spec", "replicas")
-    if at(resource.props, "spec") is None:
-        return None
     return 1 if value is None else as_int(value)
 
 
@@ -315,38 +309,36 @@ def _has_spreading_term(resource: Resource, key: str, *, strict: bool) -> bool:
     terms = [term for term in _anti_affinities(spec, strict=strict) if at(term, "topologyKey") in keys]
     constraints = [term for term in _spread_constraints(spec, strict=strict) if at(term, "topologyKey") == key]
     # An even spread of all Pods of a cluster can still put a whole shard in one place.
-    terms += [term for term in constraints if not _is_cluster_shard(resource) or _counts_by(term, _SHARD_LABEL)]
+    terms += [term for term in constraints if not _is_cluster_shard(resource) or _counts_by(term, SHARD_LABEL)]
     return any(_applies_to_own_pods(term, resource) for term in terms)
 
 
 def _anti_affinities(spec: Any, *, strict: bool) -> list[Any]:
     """Return the Pod anti-affinity terms of a Pod spec. `strict` omits the preferred ones."""
     affinity = at(spec, "affinity", "podAntiAffinity")
-    required = as_list(at(affinity, "requiredDuringSchedulingIgnoredDuringExecution"))
-    preferred = as_list(at(affinity, "preferredDuringSchedulingIgnoredDuringExecution"))
+    required = each(affinity, "requiredDuringSchedulingIgnoredDuringExecution")
+    preferred = each(affinity, "preferredDuringSchedulingIgnoredDuringExecution")
     return [*required, *(at(term, "podAffinityTerm") for term in preferred if not strict)]
 
 
 def _spread_constraints(spec: Any, *, strict: bool) -> list[Any]:
     """Return the topology spread constraints of a Pod spec. `strict` omits the soft ones."""
-    constraints = as_list(at(spec, "topologySpreadConstraints"))
+    constraints = each(spec, "topologySpreadConstraints")
     return [term for term in constraints if not strict or at(term, "whenUnsatisfiable") != "ScheduleAnyway"]
 
 
 def _is_pinned_to_zone(spec: Any) -> bool:
     """Return whether the Pods are pinned to one zone, which is taken to mean one workload per zone."""
     required = at(spec, "affinity", "nodeAffinity", "requiredDuringSchedulingIgnoredDuringExecution")
-    zones = [_zones_of(term) for term in as_list(at(required, "nodeSelectorTerms"))]
+    zones = [_zones_of(term) for term in each(required, "nodeSelectorTerms")]
     single_zone = bool(zones) and len(zones[0]) == 1 and all(allowed == zones[0] for allowed in zones)
     return single_zone or at(spec, "nodeSelector", ZONE) is not None
 
 
 def _zones_of(term: Any) -> list[Any]:
     """Return the zones that a node selector term allows, or an empty list if it does not list zones."""
-    expressions = (expression for expression in as_list(at(term, "matchExpressions")) if at(expression, "key") == ZONE)
-    return next(
-        (as_list(at(expression, "values")) for expression in expressions if at(expression, "operator") == "In"), []
-    )
+    by_zone = (one for one in each(term, "matchExpressions") if (at(one, "key"), at(one, "operator")) == (ZONE, "In"))
+    return each(next(by_zone, None), "values")
 
 
 def _applies_to_own_pods(term: Any, resource: Resource) -> bool:
@@ -355,16 +347,11 @@ def _applies_to_own_pods(term: Any, resource: Resource) -> bool:
     It has no effect if it lacks a selector, if matchLabelKeys counts each Pod separately, or if maxSkew allows all Pods
     in one topology domain.
     """
-    if any(key in _PER_POD_LABELS for key in as_list(at(term, "matchLabelKeys"))):
+    if any(key in (ORDINAL_LABEL, POD_NAME_LABEL) for key in each(term, "matchLabelKeys")):
         return False
     selector, namespaces, skew = at(term, "labelSelector"), at(term, "namespaces"), as_int(at(term, "maxSkew"))
     namespace = namespace_of(resource)
-    elsewhere = (
-        bool(namespaces)
-        and not has_unknown(namespaces)
-        and namespace is not UNKNOWN
-        and namespace not in as_list(namespaces)
-    )
+    elsewhere = namespaces and not has_unknown([namespaces, namespace]) and namespace not in each(namespaces)
     if selector is None or (elsewhere and at(term, "namespaceSelector") is None):
         return False
     return selects(selector, pod_labels(resource)) is not False and (skew or 1) < max(pod_count(resource) or 0, 2)
@@ -372,9 +359,3 @@ def _applies_to_own_pods(term: Any, resource: Resource) -> bool:
 
 def _constraint(params: Params) -> str:
     return "hard scheduling constraint" if params["strength"] == "required" else "scheduling constraint"
-
-
-def _quorums(words: Sequence[str]) -> Iterator[int]:
-    """Yield the quorum of a `sentinel monitor <name> <host> <port> <quorum>` directive."""
-    if len(words) >= 5 and words[0].lower() == "monitor" and words[4].isdecimal():
-        yield int(words[4])

@@ -8,21 +8,17 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from ..model import UNKNOWN, Context, Params, Resource, Violation
-from ..parsing import as_int, as_list, as_map, as_str, at, has_unknown, parse_arguments, parse_memory, parse_quantity
-from ..pods import INSTANCE_LABEL, containers, mounted_volume_names, namespace_of, pod_labels, pod_spec
+from ..parsing import as_int, as_str, at, each, has_unknown, parse_memory, parse_quantity, strings
+from ..pods import EPHEMERAL_VOLUMES, INSTANCE_LABEL, containers, namespace_of, pod_labels, pod_spec, volume_types
 from ..scope import workloads_in_scope
-from ..server_config import server_settings
-from ..servers import data_containers, data_workloads, is_sentinel, server_command, server_container
+from ..server_config import command_directives, server_config
+from ..servers import data_containers, data_workloads, is_sentinel, server_container
 
 PREFLIGHT = "pulumi-python:dynamic/valkey:Preflight"
 _DEFAULT_GRACE_S = 30
 _MIB = 1 << 20
 #: Values that a variable, a script or a template computes at run time.
 _COMPUTED = re.compile(r"[$`]|\{\{|^$")
-#: The keys of a volume that does not keep data after its Pod is deleted.
-_EPHEMERAL_VOLUME_KEYS = frozenset(
-    {"name", "configMap", "csi", "downwardAPI", "emptyDir", "ephemeral", "image", "projected", "secret"}
-)
 
 
 def requests_and_limits(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
@@ -69,14 +65,11 @@ def _configured_maxmemory(workload: Resource, server: Any, resources: Sequence[R
     """Return the server's maxmemory value: "0" (unlimited) if it is not set, None if it is unknown."""
     if has_unknown(at(server, "command")) or has_unknown(at(server, "args")):
         return None
-    from_command = dict(parse_arguments(server_command(server)))
-    settings = server_settings(workload, resources, server)
-    if "maxmemory" not in from_command and (
-        settings is None or ("include" in settings and "maxmemory" not in settings)
-    ):
-        return None
     # The command line overrides config files, including unknown ones.
-    return " ".join({**(settings or {}), **from_command}.get("maxmemory", ["0"]))
+    if (words := dict(command_directives(server)).get("maxmemory")) is not None:
+        return " ".join(words)
+    config = server_config(workload, resources, server)
+    return config.value("maxmemory", "0") if config.knows("maxmemory") else None
 
 
 def _maxmemory_problems(configured: str, limit: int, params: Params) -> Iterator[str]:
@@ -98,13 +91,13 @@ def volume_size(resources: Sequence[Resource], _params: Params, _: Context) -> I
 
 
 def _volume_size_problem(workload: Resource, resources: Sequence[Resource]) -> str:
-    size, settings = _volume_bytes(workload, resources), server_settings(workload, resources)
-    if not size or settings is None or "include" in settings:
+    size, config = _volume_bytes(workload, resources), server_config(workload, resources)
+    if not size or not config.is_known or "include" in dict(config.directives):
         return ""
-    maxmemory = parse_memory(" ".join(settings.get("maxmemory", ["0"])))
+    maxmemory = parse_memory(config.value("maxmemory", "0"))
     data = _memory_limit(workload, server_container(workload)) if maxmemory == 0 else maxmemory or 0
     # Valkey has save points unless `save ""` removes them.
-    uses_aof, uses_rdb = settings.get("appendonly") == ["yes"], settings.get("save") != [""]
+    uses_aof, uses_rdb = config.value("appendonly") == "yes", config.value("save", "default") != ""
     # By default, an AOF grows to twice its base before it is rewritten. The new file is written next to the old ones.
     copies = 2 * uses_aof + uses_rdb + 1
     if not (uses_aof or uses_rdb) or size >= copies * data:
@@ -127,10 +120,10 @@ def _volume_bytes(workload: Resource, resources: Sequence[Resource]) -> int:
             if (at(props, "namespace"), at(props, "instance")) == instance
         ]
     else:
-        mounted = mounted_volume_names(server_container(workload))
+        mounted = strings(server_container(workload), "volumeMounts", "name")
         sizes = [
             at(template, "spec", "resources", "requests", "storage")
-            for template in as_list(at(workload.props, "spec", "volumeClaimTemplates"))
+            for template in each(workload.props, "spec", "volumeClaimTemplates")
             if not mounted or as_str(at(template, "metadata", "name")) in mounted
         ]
     return 0 if has_unknown(sizes) else int(max((parse_quantity(size) or 0 for size in sizes), default=0))
@@ -159,24 +152,20 @@ def grace_period(resource: Resource, params: Params, _: Context) -> Iterator[Vio
 
 def is_persistent(resource: Resource) -> bool:
     """Return whether the server is known to have a volume that outlives its Pod."""
-    volumes = as_list(at(pod_spec(resource), "volumes"))
-    claimed = {as_str(at(volume, "name")) for volume in volumes if not _is_ephemeral(volume)}
-    templates = as_list(at(resource.props, "spec", "volumeClaimTemplates"))
+    volumes = each(pod_spec(resource), "volumes")
+    claimed = {as_str(at(volume, "name")) for volume in volumes if set(volume_types(volume)) - set(EPHEMERAL_VOLUMES)}
+    templates = each(resource.props, "spec", "volumeClaimTemplates")
     names = claimed | {as_str(at(template, "metadata", "name")) for template in templates}
-    mounted = mounted_volume_names(server_container(resource))
+    mounted = strings(server_container(resource), "volumeMounts", "name")
     # A volume that only another container mounts does not hold the server's data.
     return "" in names or bool(names & mounted if mounted else names)
-
-
-def _is_ephemeral(volume: Any) -> bool:
-    return {key for key, value in as_map(volume).items() if value is not None} <= _EPHEMERAL_VOLUME_KEYS
 
 
 def may_be_persistent(resource: Resource) -> bool:
     """Return whether the server has a persistent volume, or may have one because its volumes are unknown."""
     templates, volumes = at(resource.props, "spec", "volumeClaimTemplates"), at(pod_spec(resource), "volumes")
     mounts = at(server_container(resource), "volumeMounts")
-    return is_persistent(resource) or any(map(has_unknown, (templates, volumes, mounts)))
+    return is_persistent(resource) or has_unknown([templates, volumes, mounts])
 
 
 def required_labels(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:

@@ -7,12 +7,12 @@ import re
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from ..model import UNKNOWN, Context, Params, Resource, Violation
-from ..parsing import as_list, as_map, as_str, at, has_unknown, parse_arguments, parse_config
+from ..model import Context, Params, Resource, Violation
+from ..parsing import as_map, as_str, at, each, has_unknown, parse_config, strings
 from ..password_scan import is_secret_reference
-from ..pods import config_map_names, containers, mounted_volume_names, pod_spec, pod_template
-from ..server_config import server_directives, text_entries
-from ..servers import server_command, server_container
+from ..pods import config_map_names, containers, pod_spec, pod_template, volume_sources
+from ..server_config import command_directives, server_config, text_entries
+from ..servers import server_container
 
 _DEFAULT = "default"
 #: The key of the ConfigMap in which the Valkey components list an instance's application users.
@@ -41,8 +41,7 @@ def open_users(resource: Resource, _params: Params, _: Context) -> Iterator[Viol
     server = server_container(resource)
     if server is None:
         return
-    from_command = list(parse_arguments(server_command(server)))
-    if user := find_open_user(from_command):
+    if user := find_open_user(command_directives(server)):
         yield Violation(resource, f"the server's command line allows {user}")
     elif not has_password(resource) and not config_map_names(resource):
         yield _open_by_default(resource)
@@ -53,7 +52,7 @@ def missing_password(resources: Sequence[Resource], _params: Params, _: Context)
     for workload in resources:
         if server_container(workload) is None or not config_map_names(workload) or has_password(workload):
             continue
-        if not secures_default_user(server_directives(workload, resources) or ()):
+        if not secures_default_user(server_config(workload, resources).directives):
             yield _open_by_default(workload)
 
 
@@ -113,7 +112,7 @@ def _needs_no_password(rules: Sequence[str], *, on: bool) -> bool:
 
 def has_password(workload: Resource) -> bool:
     """Return whether the server may get a password from a Secret or from its command line."""
-    from_command = list(parse_arguments(server_command(server_container(workload))))
+    from_command = command_directives(server_container(workload))
     settings = dict(from_command)
     by_command = any(settings.get(name, [""])[:1] != [""] for name in ("requirepass", "aclfile"))
     return _has_secret(workload) or by_command or bool(_users(from_command).get(_DEFAULT))
@@ -125,20 +124,16 @@ def _has_secret(resource: Resource) -> bool:
     A Secret that only an exporter or a backup sidecar uses does not count.
     """
     spec, server = pod_spec(resource), server_container(resource)
-    if spec is UNKNOWN or has_unknown(at(spec, "volumes")) or _is_injected(resource):
+    if has_unknown([at(spec, "volumes"), at(server, "volumeMounts")]) or _is_injected(resource):
         return True
-    volumes = as_list(at(spec, "volumes"))
-    secret = {as_str(at(volume, "name")) for volume in volumes if _is_secret(volume)}
-    all_names = {as_str(at(volume, "name")) for volume in volumes}
-    server_volumes = mounted_volume_names(server) or all_names
-    if _env_has_secret(server) or secret & server_volumes or has_unknown(at(server, "volumeMounts")):
+    volumes = each(spec, "volumes")
+    secret = strings(list(filter(_is_secret, volumes)), "name")
+    server_volumes = strings(server, "volumeMounts", "name") or strings(volumes, "name")
+    if _env_has_secret(server) or secret & server_volumes:
         return True
-    shared = server_volumes - {as_str(at(volume, "name")) for volume in volumes if at(volume, "configMap") is not None}
-    return any(
-        mounted_volume_names(container.spec) & shared
-        and (_env_has_secret(container.spec) or mounted_volume_names(container.spec) & secret)
-        for container in containers(resource)
-    )
+    shared = server_volumes - strings([volume for volume in volumes if at(volume, "configMap") is not None], "name")
+    mounts = ((container.spec, strings(container.spec, "volumeMounts", "name")) for container in containers(resource))
+    return any(mounted & shared and (_env_has_secret(other) or mounted & secret) for other, mounted in mounts)
 
 
 def _is_injected(resource: Resource) -> bool:
@@ -149,21 +144,15 @@ def _is_injected(resource: Resource) -> bool:
 
 
 def _is_secret(volume: Any) -> bool:
-    sources = (volume, *as_list(at(volume, "projected", "sources")))
-    named = [as_str(at(source, "secret", "secretName")) or as_str(at(source, "secret", "name")) for source in sources]
-    drivers = [as_str(at(source, "csi", "driver")) for source in sources]
-    return any(name and not _CERTIFICATES.search(name) for name in (*named, *drivers))
+    paths = (("secret", "secretName"), ("secret", "name"), ("csi", "driver"))
+    return any(not _CERTIFICATES.search(name) for path in paths for name in strings(volume_sources(volume), *path))
 
 
 def _env_has_secret(container: Any) -> bool:
     variables, env_from = at(container, "env"), at(container, "envFrom")
-    if has_unknown(variables) or has_unknown(env_from):
+    if has_unknown([variables, env_from]) or any(map(is_secret_reference, strings(variables, "value"))):
         return True
-    by_key = any(
-        at(variable, "valueFrom", "secretKeyRef") or is_secret_reference(as_str(at(variable, "value")))
-        for variable in as_list(variables)
-    )
-    return by_key or any(at(source, "secretRef") for source in as_list(env_from))
+    return any(each(variables, "valueFrom", "secretKeyRef")) or any(each(env_from, "secretRef"))
 
 
 def privileged_users(resource: Resource, params: Params, _: Context) -> Iterator[Violation]:
@@ -188,7 +177,7 @@ def _application_users(resource: Resource) -> Sequence[Any]:
     """Return the enabled users in the ConfigMap of an instance."""
     text = as_str(at(resource.props, "data", _USERS_FILE)) if resource.kind == "ConfigMap" else ""
     try:
-        return [user for user in as_list(json.loads(text)) if at(user, "enabled") is not False]
+        return [user for user in each(json.loads(text)) if at(user, "enabled") is not False]
     except ValueError:
         return []
 

@@ -20,10 +20,9 @@ def test_installed_sdk_passes() -> None:
         ("pulumi_policy.policy._PolicyAnalyzerServicer", object, "AnalyzeStack does not exist"),
         ("pulumi_policy.PolicyPack.__init__", lambda _self: None, "PolicyPack does not use"),
         ("policies.pulumi_compat._REQUEST_FIELDS", {"AnalyzeRequest": ("gone",)}, "AnalyzeRequest.gone"),
-        ("policies.pulumi_compat.UNKNOWN_STRING_VALUE", "another marker", "unknown values"),
         ("pulumi_policy.policy._PolicyAnalyzerServicer.AnalyzeStack", lambda _self: None, "does not select policies"),
     ],
-    ids=["method", "servicer lookup", "protocol field", "encoding", "policy selection"],
+    ids=["method", "servicer lookup", "protocol field", "policy selection"],
 )
 def test_sdk_change_is_detected(monkeypatch: pytest.MonkeyPatch, target: str, value: object, cause: str) -> None:
     monkeypatch.setattr(target, value)

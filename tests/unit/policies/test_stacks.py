@@ -19,7 +19,7 @@ from policies.model import Context, Resource
 from policies.pods import with_desired_storage
 from policies.rules import BY_NAME
 from policies.scope import evaluate, evaluate_stack
-from policies.server_config import server_settings
+from policies.server_config import server_config
 from policies.servers import is_sentinel
 from settings import parse
 from tests.unit.components.recording import record
@@ -340,4 +340,4 @@ def test_open_bus_port_of_a_component_is_reported() -> None:
 def test_the_settings_of_sentinels_are_read_from_their_code() -> None:
     resources = resources_of(with_architecture("dev", "failover"))
     sentinels = next(filter(is_sentinel, resources))
-    assert (server_settings(sentinels, resources) or {})["port"] == ["26379"]
+    assert server_config(sentinels, resources).value("port") == "26379"
