@@ -6,13 +6,25 @@ from collections.abc import Iterator, Mapping, Sequence
 from ipaddress import ip_network
 from typing import Annotated, Literal
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, Field
+from pydantic import AfterValidator, Field
 
 from valkeyctl.dataplane.model import is_external_host
 
-from ..names import label_key_problem, object_name_problem
+from ..names import object_name_problem
 from .deferred import Plain
-from .validation import Model, Problem, did_you_mean, fail, yaml_key
+from .validation import (
+    ON_OR_OFF,
+    LabelKey,
+    Model,
+    Problem,
+    between,
+    checked,
+    did_you_mean,
+    fail,
+    map_or,
+    unique,
+    yaml_key,
+)
 
 CLUSTER_IP, NODE_PORT, LOAD_BALANCER = "ClusterIP", "NodePort", "LoadBalancer"
 #: In the value of an annotation, this stands for the name of the Service.
@@ -31,22 +43,19 @@ def _domain(value: str) -> str:
     return value
 
 
-def _hostnames(value: object) -> object:
-    if isinstance(value, bool):
-        return {"enabled": value}
-    return value if isinstance(value, Mapping | BaseModel) else fail("must be true, false, or {domain: example.com}")
-
-
-def _port(value: int) -> int:
-    return value if 0 < value < 1 << 16 else fail("must be a port in the cluster's node port range, such as 30079")
-
-
 def _cidr(value: str) -> str:
     try:
         ip_network(value)
     except ValueError:
         fail("must be a CIDR block without host bits, such as 10.0.0.0/8")
     return value if "/" in value else fail("must be a CIDR block; for a single IPv4 address, append /32")
+
+
+def _annotation_problem(key: str) -> str:
+    return "is reserved for the component" if key.startswith(_RESERVED_ANNOTATIONS) else ""
+
+
+_NodePort = Annotated[int, between(1, 65535, "must be a port in the cluster's node port range, such as 30079")]
 
 
 class Hostnames(Model):
@@ -70,26 +79,26 @@ class Access(Model):
         description="Type of the exposed Services: one for each member of a cluster, or else `<instance>-rw` and "
         "`<instance>-ro`. `ClusterIP` exposes nothing. `NodePort` requires Valkey 9.0 for a cluster.",
     )
-    annotations: Mapping[str, str] = Field(
+    annotations: Mapping[Annotated[LabelKey, checked(_annotation_problem)], str] = Field(
         default={},
         description="Annotations of the exposed Services, or with `ClusterIP` of the Services that clients use. "
         f"`{SERVICE_PLACEHOLDER}` in a value is replaced with the name of the Service.",
         examples=[{"networking.gke.io/load-balancer-type": "Internal"}],
     )
-    ports: Mapping[str, Annotated[int, AfterValidator(_port)]] = Field(
+    ports: Mapping[str, _NodePort] = Field(
         default={},
         description="Fixed node ports, by the Service's name without the instance prefix: `rw`, `ro`, `s0-1` or "
         "`sentinel-2`. With `NodePort`, Kubernetes chooses the others. "
         "A load balancer always listens on 6379, or 26379 for a Sentinel.",
         examples=[{"s0-0": 30079}],
     )
-    hostnames: Annotated[Hostnames, BeforeValidator(_hostnames)] = Field(
+    hostnames: Annotated[Hostnames, map_or(ON_OR_OFF, "must be true, false, or {domain: example.com}")] = Field(
         default=Hostnames(enabled=False),
         description="With `true`, cluster nodes announce the DNS names of their Pods instead of IP addresses, so that "
         "an idle client survives a rollout. TLS implies that. `{domain: …}` sets the names for outside clients.",
         examples=[True],
     )
-    ip_families: Sequence[Literal["IPv4", "IPv6"]] = Field(
+    ip_families: Annotated[Sequence[Literal["IPv4", "IPv6"]], unique()] = Field(
         default=(),
         description="IP families of the exposed Services. Defaults to the Kubernetes cluster's primary family. Only a "
         "`cluster` can use another one, or both. Kubernetes does not allow changing the first one.",
@@ -136,9 +145,6 @@ class Access(Model):
         if self.domain and not self.hostnames.enabled:
             yield Problem(("hostnames", "enabled"), self.hostnames.enabled, "contradicts domain; remove one")
         yield from _routing_problems(self)
-        if len(set(self.ip_families)) < len(self.ip_families):
-            yield Problem(("ipFamilies",), self.ip_families, "must list each family once")
-        yield from _annotation_problems(self.annotations)
         owners: dict[int, str] = {}
         for name, port in self.ports.items():
             if owners.setdefault(port, name) != name:
@@ -166,14 +172,6 @@ def _routing_problems(access: Access) -> Iterator[Problem]:
         yield Problem(("externalTrafficPolicy",), access.external_traffic_policy, reason)
 
 
-def _annotation_problems(annotations: Mapping[str, str]) -> Iterator[Problem]:
-    for key, value in annotations.items():
-        if key.startswith(_RESERVED_ANNOTATIONS):
-            yield Problem(("annotations", key), value, "is reserved for the component")
-        elif label_key_problem(key):
-            yield Problem(("annotations", key), value, "the key must be a qualified name, such as example.com/team")
-
-
 def port_problems(access: Access, services: Sequence[str]) -> Iterator[Problem]:
     """Yield a problem for each fixed port that names none of the exposed `services`."""
     for name, port in access.ports.items():
@@ -185,7 +183,7 @@ def port_problems(access: Access, services: Sequence[str]) -> Iterator[Problem]:
 def cluster_problems(access: Access, *, tls: bool, announces_ports: bool) -> Iterator[Problem]:
     """Yield the problems of a cluster. `announces_ports` is whether its image is known to be Valkey 9.0 or later."""
     if access.sentinels:
-        yield _only_failover()
+        yield Problem((*_PATH, "sentinels"), access.sentinels, "is supported only by architecture: failover")
     if access.traffic_distribution:
         reason = "has no effect in a cluster, which has no -ro Service; remove it, and enable AZ affinity in the client"
         yield Problem((*_PATH, "trafficDistribution"), access.traffic_distribution, reason)
@@ -201,26 +199,20 @@ def cluster_problems(access: Access, *, tls: bool, announces_ports: bool) -> Ite
         yield from _require_domain(access, "outside clients cannot resolve the DNS names of Pods")
 
 
-def group_problems(access: Access, *, tls: bool, own_sentinels: bool | None) -> Iterator[Problem]:
-    """Yield the problems of a replication group. `own_sentinels` is None if its topology has no Sentinels."""
+def group_problems(access: Access, *, tls: bool, own_sentinels: bool) -> Iterator[Problem]:
+    """Yield the problems of a replication group. `own_sentinels` is whether it creates Sentinels."""
     if len(access.ip_families) > 1:
         reason = "must have one entry, because the -rw and -ro Services route to the Pods' primary IP addresses"
         yield Problem((*_PATH, "ipFamilies"), access.ip_families, reason)
     if not access.sentinels:
         return
-    if own_sentinels is None:
-        yield _only_failover()
-    elif not own_sentinels:
-        reason = "requires Sentinels of the instance's own; remove sentinel.reference, or connect through -rw"
+    if not own_sentinels:
+        reason = "requires architecture: failover without sentinel.reference; remove it, and connect through -rw"
         yield Problem((*_PATH, "sentinels"), access.sentinels, reason)
     elif access.type == NODE_PORT:
         yield from _require_domain(access, "Sentinels need addresses that stay the same when a Pod changes its node")
     elif tls:
         yield from _require_domain(access, "TLS clients verify the host name that a Sentinel returns")
-
-
-def _only_failover() -> Problem:
-    return Problem((*_PATH, "sentinels"), value=True, reason="is supported only by architecture: failover")
 
 
 def _require_domain(access: Access, cause: str) -> Iterator[Problem]:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import date, timedelta
 from functools import partial
@@ -11,7 +11,7 @@ from itertools import pairwise
 from typing import Annotated, ClassVar
 from urllib.parse import urlsplit
 
-from pydantic import AfterValidator, Field, PlainValidator
+from pydantic import AfterValidator, Field
 
 from valkeyctl.backup.names import AZURE_KEY, GCS_KEY, KEY_ID_VARIABLE, MAX_SHRINK_PERCENT, SECRET_KEY_VARIABLE
 from valkeyctl.dataplane.connection.tls import CA_FILE
@@ -19,9 +19,21 @@ from valkeyctl.kube.labels import JOB_IMAGE_KEYS, backup_name
 
 from ..config.versions import reference_problem
 from .deferred import Plain, UnresolvedError
-from .pod import PodCustomization, string_map
+from .pod import PodCustomization, StringMap
 from .resources import Amounts, Resources, VolumeSize
-from .validation import Model, ObjectName, Problem, SecretKeyName, between, checked, did_you_mean, fail, raise_problems
+from .validation import (
+    Model,
+    ObjectName,
+    Problem,
+    SecretKeyName,
+    SecretReference,
+    between,
+    checked,
+    did_you_mean,
+    fail,
+    matching,
+    raise_problems,
+)
 
 RCLONE_IMAGE = "rclone/rclone:1.73.3"
 #: Wider than the rules of Amazon S3, because other servers allow more.
@@ -108,19 +120,6 @@ def longest_interval_s(schedule: str) -> int:
     return max(later - earlier for earlier, later in pairwise([*times, times[0] + days_apart * _DAY_S]))
 
 
-def _time_zone(value: str) -> str:
-    # The API server checks the name, because this machine may have no time zone database.
-    if not re.fullmatch(r"[A-Za-z][\w+-]*(/[\w+-]+)*", value, re.ASCII) or value.lower() == "local":
-        fail("must be a name from the tz database, such as Europe/Berlin")
-    return value
-
-
-def _bucket(value: str) -> str:
-    if not re.fullmatch(BUCKET, value):
-        fail("must be only the name of a bucket, such as backups; a prefix goes into path")
-    return value
-
-
 def _storage_path(value: str) -> str:
     path = value.strip("/")
     if path and not all(map(_PATH_SEGMENT.fullmatch, path.split("/"))):
@@ -145,23 +144,19 @@ def _port_of(url: str) -> int:
     return parts.port or (_HTTP_PORT if parts.scheme == "http" else _HTTPS_PORT)
 
 
-def _word(value: str) -> str:
-    if not re.fullmatch(r"[\w-]+", value, re.ASCII):
-        fail("must be only a name, of letters, digits and hyphens; a URL goes into endpoint")
-    return value
-
-
 #: A relative path without `..`. Leading and trailing slashes are removed.
 StoragePath = Annotated[str, AfterValidator(_storage_path)]
-_Word = Annotated[str, AfterValidator(_word)]
+_Word = Annotated[
+    str, matching(r"[\w-]+", "must be only a name, of letters, digits and hyphens; a URL goes into endpoint")
+]
+# The API server checks the name, because this machine may have no time zone database.
+_TIME_ZONE = r"(?i)(?!local$)[a-z][\w+-]*(/[\w+-]+)*"
+_TimeZone = Annotated[str, matching(_TIME_ZONE, "must be a name from the tz database, such as Europe/Berlin")]
 
 
-class S3Credentials(Model):
+class S3Credentials(SecretReference):
     """A reference to an access key in a Kubernetes Secret."""
 
-    name: ObjectName = Field(
-        description="Name of a Secret in the instance's namespace.", examples=["backup-credentials"]
-    )
     access_key_id_key: SecretKeyName = Field(
         default=KEY_ID_VARIABLE, description="Key of the access key ID in the Secret.", examples=["accessKey"]
     )
@@ -172,28 +167,21 @@ class S3Credentials(Model):
     )
 
 
-class AzureCredentials(Model):
+class AzureCredentials(SecretReference):
     """A reference to the access key of a storage account in a Kubernetes Secret."""
 
-    name: ObjectName = Field(
-        description="Name of a Secret in the instance's namespace.", examples=["backup-credentials"]
-    )
     key: SecretKeyName = Field(default=AZURE_KEY, description="Key of the access key in the Secret.", examples=["key"])
 
 
-class GcsCredentials(Model):
+class GcsCredentials(SecretReference):
     """A reference to the JSON key of a Google service account in a Kubernetes Secret."""
 
-    name: ObjectName = Field(
-        description="Name of a Secret in the instance's namespace.", examples=["backup-credentials"]
-    )
     key: SecretKeyName = Field(default=GCS_KEY, description="Key of the JSON key in the Secret.", examples=["sa.json"])
 
 
-class CaSecret(Model):
+class CaSecret(SecretReference):
     """A reference to a PEM bundle of CA certificates in a Kubernetes Secret."""
 
-    name: ObjectName = Field(description="Name of a Secret in the instance's namespace.", examples=["s3-ca"])
     key: SecretKeyName = Field(default=CA_FILE, description="Key of the bundle in the Secret.", examples=["ca.crt"])
 
 
@@ -220,7 +208,9 @@ class Bucket(Model):
             yield Problem(("endpoint",), self.endpoint, "must start with https://, because caSecret is set")
 
 
-_BucketName = Annotated[str, AfterValidator(_bucket)]
+_BucketName = Annotated[
+    str, matching(BUCKET, "must be only the name of a bucket, such as backups; a prefix goes into path")
+]
 _IDENTITY = "If omitted, the workload identity of the ServiceAccount `<instance>-backup` is used."
 
 
@@ -342,10 +332,6 @@ class JobResources(Resources):
     container: ClassVar[str] = "a Job"
     min_memory: ClassVar[str] = "192Mi"
 
-    limits: Amounts = Field(
-        default=Amounts(), description="Resource limits of the container.", examples=[{"memory": "256Mi"}]
-    )
-
 
 class JobSettings(PodCustomization):
     """Settings of the Jobs that move data. Their Pods also follow the instance's Pod settings and `agent.image`."""
@@ -365,7 +351,7 @@ class JobSettings(PodCustomization):
         "a bucket.",
         examples=[f"registry.example.com/{RCLONE_IMAGE}"],
     )
-    service_account_annotations: Annotated[Mapping[str, str], PlainValidator(string_map)] | None = Field(
+    service_account_annotations: StringMap | None = Field(
         default=None,
         description="Annotations of the Jobs' ServiceAccount `<instance>-backup`, such as the role of a workload "
         "identity.",
@@ -447,7 +433,7 @@ class Backup(JobSettings):
         description='Cron schedule, such as `"0 3 * * *"`. If omitted, backups are taken only on demand.',
         examples=["0 3 * * *"],
     )
-    time_zone: Annotated[str, AfterValidator(_time_zone)] = Field(
+    time_zone: _TimeZone = Field(
         default=_UTC, description="Time zone of `schedule` and `verify.schedule`.", examples=["Europe/Berlin"]
     )
     retention: Retention = Field(

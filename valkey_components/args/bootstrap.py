@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-import re
 from collections.abc import Iterator
 from typing import Annotated, ClassVar
 
@@ -18,27 +17,17 @@ from .backup import Backup, CaSecret, Destination, JobSettings
 from .deferred import Plain
 from .pod import PodCustomization
 from .resources import Resources
-from .validation import Model, ObjectName, Problem, SecretKey, ShortString, between, fail, raise_problems
+from .validation import Model, ObjectName, Port, Problem, SecretKey, ShortString, fail, matching, raise_problems
 
 #: A backup's name is that of its directory, which may have been renamed.
 BACKUP_NAME = r"\w[\w.-]*"
 SHA256 = r"[0-9a-fA-F]{64}"
 
 
-def _backup_name(value: str) -> str:
-    if not re.fullmatch(BACKUP_NAME, value, re.ASCII):
-        fail(f"must be {LATEST} or a name from `valkeyctl backup list`, such as 20261130-030000-4f9c")
-    return value
-
-
 def _file(value: str) -> str:
     if not value.isprintable() or "$" in value or {"", ".", ".."} & set(value.split("/")):
         fail("must be a relative path without $, such as dump.rdb or exports/dump.rdb")
     return value
-
-
-def _sha256(value: str) -> str:
-    return value.lower() if re.fullmatch(SHA256, value) else fail("must be 64 hexadecimal digits, as sha256sum prints")
 
 
 def _host(value: str) -> str:
@@ -51,11 +40,11 @@ def _host(value: str) -> str:
     return value
 
 
-def _username(value: str) -> str:
-    return value if re.fullmatch(r"\S+", value) else fail("must be the name of an ACL user, without spaces")
-
-
 Host = Annotated[str, AfterValidator(_host)]
+_BackupName = Annotated[
+    str, matching(BACKUP_NAME, f"must be {LATEST} or a name from `valkeyctl backup list`, such as 20261130-030000-4f9c")
+]
+_Sha256 = Annotated[str, matching(SHA256, "must be 64 hexadecimal digits, as sha256sum prints")]
 
 
 class BootstrapBackup(Destination):
@@ -63,7 +52,7 @@ class BootstrapBackup(Destination):
 
     is_optional: ClassVar[bool] = True
 
-    name: Annotated[str, AfterValidator(_backup_name)] = Field(
+    name: _BackupName = Field(
         default=LATEST,
         description=f"Name of the backup, as `valkeyctl backup list` shows it, or `{LATEST}`.",
         examples=["20261130-030000-4f9c"],
@@ -78,7 +67,7 @@ class BootstrapRdb(Destination):
         "bucket or volume.",
         examples=["exports/dump.rdb"],
     )
-    sha256: Annotated[str, AfterValidator(_sha256)] | None = Field(
+    sha256: Annotated[_Sha256, AfterValidator(str.lower)] | None = Field(
         default=None,
         description="Expected SHA-256 checksum of the file. It is checked before the first key is written.",
         examples=["0" * 64],
@@ -112,10 +101,8 @@ class SourceServer(Model):
     host: Host = Field(
         description="DNS name or IP address of the primary, or of any node of a cluster.", examples=["redis.legacy.svc"]
     )
-    port: Annotated[int, between(1, 65535, "must be a port, 1 to 65535")] = Field(
-        default=CLIENT_PORT, description="Client port of the source.", examples=[6380]
-    )
-    username: Annotated[str, AfterValidator(_username)] | None = Field(
+    port: Port = Field(default=CLIENT_PORT, description="Client port of the source.", examples=[6380])
+    username: Annotated[str, matching(r"\S+", "must be the name of an ACL user, without spaces")] | None = Field(
         default=None,
         description="ACL user on the source. Defaults to `default`. Requires `passwordSecret`.",
         examples=["migration"],

@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Annotated, ClassVar, Literal
 
-from pydantic import BaseModel, BeforeValidator, Field, PlainValidator
+from pydantic import Field, PlainValidator
 
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem
 from valkeyctl.dataplane.errors import InvalidSlotsError
@@ -16,56 +16,30 @@ from valkeyctl.dataplane.model import Migration as MigrationDefaults
 from ..config.versions import is_at_least, version_of
 from .access import cluster_problems, port_problems
 from .deferred import Plain
-from .instance import InstanceSettings, Location, common_problems
-from .validation import Model, Problem, between, fail, raise_problems
+from .instance import InstanceSettings, Location, common_problems, ordinal_problems
+from .validation import Model, Ordinal, Problem, between, fail, map_or
 
 _MIGRATION_DEFAULTS = MigrationDefaults()
 #: The first version with atomic slot migration.
 _ATOMIC_MIGRATION_SINCE = (9, 0)
 
 
-def _slots(value: object) -> dict[int, str]:
-    if not isinstance(value, Mapping):
-        fail('must be a map from shard to slots, such as {"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}')
-    slots: dict[int, str] = {}
-    problems: list[Problem] = []
-    for key, ranges in value.items():
-        text = str(ranges) if isinstance(ranges, int) and not isinstance(ranges, bool) else ranges
-        if not re.fullmatch(r"0|[1-9]\d{0,2}", str(key)):
-            problems.append(Problem((str(key),), ranges, "the key must be a shard number, starting at 0"))
-        elif not isinstance(text, str):
-            problems.append(Problem((str(key),), ranges, 'must be a string of slot ranges, such as "0-5460,7000"'))
-        else:
-            slots[int(key)] = text
-            try:
-                SlotSet.parse(text)
-            except InvalidSlotsError as error:
-                reason = ". ".join(part for part in (error.problem, error.remedy) if part)
-                problems.append(Problem((str(key),), ranges, reason))
-    raise_problems(problems)
-    return slots
+def _shard(key: object) -> int:
+    is_number = re.fullmatch(r"0|[1-9]\d{0,2}", str(key))
+    return int(str(key)) if is_number else fail("the key must be a shard number, starting at 0")
 
 
-def _primaries(value: object) -> dict[int, int]:
-    if not isinstance(value, Mapping):
-        fail('must be a map from shard to the ordinal of its primary, such as {"0": 1}')
-    ordinals: dict[int, int] = {}
-    problems: list[Problem] = []
-    for key, ordinal in value.items():
-        if not re.fullmatch(r"0|[1-9]\d{0,2}", str(key)):
-            problems.append(Problem((str(key),), ordinal, "the key must be a shard number, starting at 0"))
-        elif not isinstance(ordinal, int) or isinstance(ordinal, bool) or ordinal < 0:
-            problems.append(Problem((str(key),), ordinal, "must be a Pod ordinal, starting at 0"))
-        else:
-            ordinals[int(key)] = ordinal
-    raise_problems(problems)
-    return ordinals
+def _slot_ranges(value: object) -> str:
+    if isinstance(value, bool) or not isinstance(value, str | int):
+        fail('must be a string of slot ranges, such as "0-5460,7000"')
+    try:
+        SlotSet.parse(str(value))
+    except InvalidSlotsError as error:
+        fail(". ".join(part for part in (error.problem, error.remedy) if part))
+    return str(value)
 
 
-def _takeover(value: object) -> object:
-    if value == "never":
-        return None
-    return fail("must be never, or {afterSeconds: N}") if not isinstance(value, Mapping | BaseModel | None) else value
+_Shard = Annotated[int, PlainValidator(_shard)]
 
 
 class Takeover(Model):
@@ -127,7 +101,7 @@ class ClusterSettings(InstanceSettings):
     replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"a shard has 0 to {MAX_REPLICAS} replicas")]] = Field(
         default=1, description=f"Number of replicas per primary, 0 to {MAX_REPLICAS}.", examples=[2]
     )
-    slots: Annotated[Mapping[int, str], PlainValidator(_slots)] | None = Field(
+    slots: Mapping[_Shard, Annotated[str, PlainValidator(_slot_ranges)]] | None = Field(
         default=None,
         description='Explicit map from shard to slots, such as `{"0": 0-5460, "1": 5461-10922, "2": 10923-16383}`. '
         "Every slot from 0 to 16383 must appear once. If omitted, slots are balanced evenly with the fewest moves.",
@@ -137,7 +111,7 @@ class ClusterSettings(InstanceSettings):
         default=Migration(), description="Settings for the slot migration that follows a change of `shards` or `slots`."
     )
     rollout: Rollout = Field(default=Rollout(), description="Settings for rolling updates.")
-    primaries: Annotated[Mapping[int, int], PlainValidator(_primaries)] = Field(
+    primaries: Mapping[_Shard, Ordinal] = Field(
         default={},
         description='Map from shard to the ordinal of its primary, such as `{"0": 1}` for the Pod `<instance>-s0-1`. '
         "`pulumi up` switches over to that member after it is in sync. A failover can move the role between runs.",
@@ -153,7 +127,7 @@ class ClusterSettings(InstanceSettings):
         description="Switches primaries over when the loss of one Kubernetes node or zone would leave no majority of "
         "them. The agents do that after a failover, and `pulumi up` at the end of an update. A pinned primary stays.",
     )
-    takeover: Annotated[Takeover | None, BeforeValidator(_takeover)] = Field(
+    takeover: Annotated[Takeover | None, map_or({"never": None}, "must be never, or {afterSeconds: N}")] = Field(
         default=None,
         description="Policy for a shard that cannot elect a new primary, because most primaries are lost or because "
         "its replicas were disconnected for too long or have restarted. If omitted or `never`, recovery is manual. "
@@ -163,6 +137,7 @@ class ClusterSettings(InstanceSettings):
 
     def _problems(self) -> Iterator[Problem]:
         """Yield the cross-key problems of a cluster's spec, each with the path of the key to change."""
+        yield from super()._problems()
         yield from common_problems(self, self.replicas)
         if self.shards < 3 and not self.allow_few_shards:
             reason = (
@@ -179,8 +154,7 @@ class ClusterSettings(InstanceSettings):
         access, announces_ports = self.networking.access, is_at_least(self.server_image, 9, 0)
         yield from cluster_problems(access, tls=self.tls is not None, announces_ports=announces_ports)
         yield from port_problems(access, self.exposed_services)
-        yield from _slots_problems(self)
-        yield from _primaries_problems(self)
+        yield from _layout_problems(self)
 
     @property
     def exposed_services(self) -> list[str]:
@@ -200,29 +174,20 @@ class ClusterArgs(ClusterSettings, Location):
     """Arguments of `ValkeyCluster`: the spec of a cluster, its namespace and the connection."""
 
 
-def _slots_problems(args: ClusterSettings) -> Iterator[Problem]:
+def _layout_problems(args: ClusterSettings) -> Iterator[Problem]:
+    """Yield the conflicts of `slots` and `primaries` with the numbers of shards and replicas."""
+    no_such_shard = f"no such shard; the {args.shards} shards are numbered 0 to {args.shards - 1}"
+    for key, by_shard in (("slots", args.slots or {}), ("primaries", args.primaries)):
+        unknown = (shard for shard in by_shard if shard >= args.shards)
+        yield from (Problem((key, str(shard)), by_shard[shard], no_such_shard) for shard in unknown)
+    for shard, ordinal in args.primaries.items():
+        yield from ordinal_problems(("primaries", str(shard)), ordinal, args.replicas)
     if args.slots is None:
         return
-    for shard in sorted(set(args.slots) - set(range(args.shards))):
-        reason = f"no such shard; the {args.shards} shards are numbered 0 to {args.shards - 1}"
-        yield Problem(("slots", str(shard)), args.slots[shard], reason)
-    missing = [str(shard) for shard in range(args.shards) if shard not in args.slots]
-    if missing:
+    if missing := [str(shard) for shard in range(args.shards) if shard not in args.slots]:
         where = f"shard {missing[0]}" if len(missing) == 1 else f"shards {', '.join(missing)}"
-        yield Problem(("slots",), dict(args.slots), f"has no entry for {where}")
+        yield Problem(("slots",), args.slots, f"has no entry for {where}")
     elif len(args.slots) == args.shards:
-        problem = coverage_problem(tuple(SlotSet.parse(args.slots[shard]) for shard in range(args.shards)))
-        if problem:
-            yield Problem(
-                ("slots",), dict(args.slots), f"must assign every slot from 0 to 16383 exactly once: {problem}"
-            )
-
-
-def _primaries_problems(args: ClusterSettings) -> Iterator[Problem]:
-    for shard, ordinal in sorted(args.primaries.items()):
-        if shard >= args.shards:
-            reason = f"no such shard; the {args.shards} shards are numbered 0 to {args.shards - 1}"
-            yield Problem(("primaries", str(shard)), ordinal, reason)
-        elif ordinal > args.replicas:
-            ordinals = f"0 to {args.replicas}" if args.replicas else "0"
-            yield Problem(("primaries", str(shard)), ordinal, f"no such member; the ordinal must be {ordinals}")
+        layout = tuple(SlotSet.parse(args.slots[shard]) for shard in range(args.shards))
+        if problem := coverage_problem(layout):
+            yield Problem(("slots",), args.slots, f"must assign every slot from 0 to 16383 exactly once: {problem}")

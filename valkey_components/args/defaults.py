@@ -13,13 +13,20 @@ from ..config.reserved import reserved_reason
 from ..config.validate import LEGACY_NAMES
 from ..config.versions import SETTINGS
 from .cluster import ClusterArgs, ClusterSettings
-from .instance import MOVED_KEYS
 from .replication import FailoverArgs, FailoverSettings, ReplicaArgs, ReplicaSettings
 from .sentinel import SENTINEL_POD_KEYS
-from .validation import Model, Path, Problem, did_you_mean, fail, raise_problems, reraise_with, unknown_key
+from .validation import Model, Path, Problem, did_you_mean, error_with, fail, raise_problems, unknown_key
 
 #: Mutually exclusive keys. An instance that sets one does not inherit the default of the other.
 _ALTERNATIVE_KEYS = {"version": "image", "image": "version"}
+#: Key that users may write at the top level of an instance → its place in the spec.
+MOVED_KEYS: Mapping[str, str] = {
+    "service": "networking.access",
+    "sidecars": "containers",
+    "spreadPrimaries": "scheduling.zone.spread.primaries and scheduling.node.spread.primaries",
+    "metrics": "exporter and monitoring",
+    "tls": "networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`",
+}
 
 
 def merge_defaults(defaults: Mapping[str, Any], own: Mapping[str, Any]) -> dict[str, Any]:
@@ -122,31 +129,17 @@ def with_defaults(defaults: Mapping[str, Any], instances: Mapping[str, Any]) -> 
     instance supports is kept, so that validation reports it.
     """
     in_use = {architecture_of(own, defaults) for own in instances.values()}
-    return {
-        name: merge_defaults(
-            _without_sentinel_pod_keys(_applicable_defaults(architecture_of(own, defaults), defaults, in_use), own),
-            cast("Mapping[str, Any]", own),
-        )
-        if isinstance(own, Mapping)
-        else own
-        for name, own in instances.items()
-    }
+    merged = dict(instances)
+    for name, own in instances.items():
+        if isinstance(own, Mapping):
+            merged[name] = merge_defaults(_applicable_defaults(own, defaults, in_use), own)
+    return merged
 
 
-def _without_sentinel_pod_keys(defaults: Mapping[str, Any], own: object) -> Mapping[str, Any]:
-    """Drop the defaults for Sentinel Pods if the instance references Sentinels instead of creating its own."""
-    shared = defaults.get("sentinel")
-    own_sentinel = cast("Mapping[str, Any]", own).get("sentinel") if isinstance(own, Mapping) else None
-    if not isinstance(shared, Mapping) or not isinstance(own_sentinel, Mapping) or not own_sentinel.get("reference"):
-        return defaults
-    entries = cast("Mapping[str, Any]", shared)
-    return {
-        **defaults,
-        "sentinel": {k: value for k, value in entries.items() if k not in SENTINEL_POD_KEYS or k in own_sentinel},
-    }
-
-
-def _applicable_defaults(architecture: str, defaults: Mapping[str, Any], in_use: Collection[str]) -> dict[str, Any]:
+def _applicable_defaults(
+    own: Mapping[str, Any], defaults: Mapping[str, Any], in_use: Collection[str]
+) -> dict[str, Any]:
+    architecture = architecture_of(own, defaults)
     supported = keys_of(architecture)
     others = {key for other in in_use for key in keys_of(other)}
     applicable = {key: value for key, value in defaults.items() if key in supported or key not in others}
@@ -156,6 +149,10 @@ def _applicable_defaults(architecture: str, defaults: Mapping[str, Any], in_use:
     for owner, path in _TOPOLOGY_SPECIFIC.items():
         if architecture != owner and owner in in_use:
             applicable = _without(applicable, path)
+    # An instance that references Sentinels has no Sentinel Pods of its own.
+    if isinstance(sentinel := own.get("sentinel"), Mapping) and sentinel.get("reference"):
+        for key in SENTINEL_POD_KEYS.difference(sentinel):
+            applicable = _without(applicable, ("sentinel", key))
     return applicable
 
 
@@ -217,7 +214,7 @@ def _validate_instance(value: object) -> AnyInstance:
     try:
         instance = INSTANCE_MODELS[architecture].model_validate(known, by_alias=True, by_name=False)
     except ValidationError as error:
-        reraise_with(error, [*problems, *_masked_problems(error, known, architecture)])
+        raise error_with([*problems, *_masked_problems(error, known, architecture)], error.errors()) from None
     raise_problems(problems)
     return instance
 
@@ -243,6 +240,7 @@ def _masked_problems(error: ValidationError, known: Mapping[str, Any], architect
 
 #: Key or `config` setting at which a rule reports a problem → the other keys that the rule reads.
 _RULE_INPUTS: Mapping[str, Collection[str]] = {
+    "bootstrap": ("backup",),
     "config": ("version", "image", "modules", "networking"),
     "appendonly": ("persistence",),
     "save": ("persistence",),

@@ -7,7 +7,7 @@ unknown keys, wrong types and out-of-range values.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal
 
@@ -21,7 +21,7 @@ from valkeyctl.providers import Connection
 
 from ..config import validate
 from ..config.reserved import OBSOLETE_DIRECTIVES
-from ..config.validate import MIN_AGENT_MEMORY, ConfigValue, to_strings
+from ..config.validate import MIN_AGENT_MEMORY, Config
 from ..config.versions import (
     DEFAULT_VERSION,
     image_of,
@@ -41,7 +41,6 @@ from .monitoring import Monitoring
 from .networking import Networking, Tls
 from .pod import KubernetesObject, ObjectMetadata, PodSettings
 from .resources import Amounts, Resources, VolumeSize
-from .scheduling import SCHEDULING_KEYS
 from .standby import Standby, standby_problems
 from .users import ConnectionSecret, UserPasswords, Users
 from .validation import (
@@ -52,40 +51,19 @@ from .validation import (
     Problem,
     SecretKey,
     ShortString,
+    Text,
     between,
     checked,
     fail,
-    list_of,
     memory_bytes,
     raise_problems,
     size_bytes,
 )
 
-#: Key that users may write at the top level of an instance → its place in the spec.
-MOVED_KEYS: Mapping[str, str] = {
-    **{key: f"scheduling.{key}" for key in SCHEDULING_KEYS},
-    "service": "networking.access",
-    "sidecars": "containers",
-    "spreadPrimaries": "scheduling.zone.spread.primaries and scheduling.node.spread.primaries",
-    "metrics": "exporter and monitoring",
-    "tls": "networking.tls, as in `networking: {tls: {certificate: {secretName: …}}}`",
-}
-
-
 #: A stock Python image; the agent bundle contains all dependencies. The tag omits the patch version to receive fixes.
 AGENT_IMAGE = "python:3.13-slim"
 EXPORTER_IMAGE = "oliver006/redis_exporter:v1.86.0"
 _PASSWORD_FLAG = re.compile(r"--?(redis\.password|basic-auth-password)(=|$)")
-
-
-def _version(value: object) -> str:
-    if isinstance(value, int | float) and not isinstance(value, bool):
-        fail(f'must be a string; write "{value}" in quotes')
-    if not isinstance(value, str):
-        fail("must be a string")
-    if problem := version_problem(value):
-        fail(problem)
-    return value
 
 
 def _registry(value: str) -> str:
@@ -100,15 +78,9 @@ def _exporter_args(args: Sequence[str]) -> Sequence[str]:
     return args
 
 
-def _config(value: object) -> dict[str, str]:
-    texts, problems = to_strings(value)
-    raise_problems(problems)
-    return texts
-
-
 Image = Annotated[str, checked(image_problem)]
 Registry = Annotated[str, AfterValidator(_registry)]
-Version = Annotated[str, PlainValidator(_version)]
+Version = Annotated[Text, checked(version_problem)]
 
 
 class AgentResources(Resources):
@@ -116,10 +88,6 @@ class AgentResources(Resources):
 
     container: ClassVar[str] = "an agent"
     min_memory: ClassVar[str] = MIN_AGENT_MEMORY
-
-    limits: Amounts = Field(
-        default=Amounts(), description="Resource limits of the container.", examples=[{"memory": "256Mi"}]
-    )
 
 
 class Agent(Model):
@@ -160,10 +128,6 @@ class ExporterResources(Resources):
     container: ClassVar[str] = "an exporter"
     min_memory: ClassVar[str] = "16Mi"
 
-    limits: Amounts = Field(
-        default=Amounts(), description="Resource limits of the container.", examples=[{"memory": "64Mi"}]
-    )
-
 
 class Exporter(Model):
     """Settings of the `metrics-exporter` sidecar, which serves the Prometheus metrics of a server or Sentinel."""
@@ -176,7 +140,7 @@ class Exporter(Model):
         description="Image of redis_exporter, with a tag or digest.",
         examples=[f"registry.example.com/{EXPORTER_IMAGE}"],
     )
-    args: Annotated[Sequence[str], list_of("[-ping-on-connect]"), AfterValidator(_exporter_args)] = Field(
+    args: Annotated[Sequence[str], AfterValidator(_exporter_args)] = Field(
         default=(),
         description="Command-line flags of the exporter. They override the built-in settings.",
         examples=[["-ping-on-connect"]],
@@ -234,11 +198,8 @@ class Auth(Model):
     )
 
 
-class InstanceSettings(ObjectMetadata, PodSettings):
-    """Spec keys that all topologies share."""
-
-    #: Whether the servers run in cluster mode.
-    cluster_mode: ClassVar[bool] = False
+class ComponentSettings(ObjectMetadata, PodSettings):
+    """Spec keys that an instance shares with a standalone set of Sentinels."""
 
     image: Image | None = Field(
         default=None,
@@ -257,7 +218,34 @@ class InstanceSettings(ObjectMetadata, PodSettings):
         "Docker Hub, in the Pods of the servers, Sentinels and Jobs. `python` becomes `<prefix>/library/python`.",
         examples=["registry.example.com/docker-hub"],
     )
-    config: Annotated[Mapping[str, ConfigValue], PlainValidator(_config)] = Field(
+    networking: Networking = Field(default=Networking(), description="Network settings of the servers and Sentinels.")
+    exporter: Exporter = Field(
+        default=Exporter(), description="Settings of the metrics exporter in the server Pods and Sentinel Pods."
+    )
+
+    def _problems(self) -> Iterator[Problem]:
+        """Yield a problem if both `image` and `version` are set."""
+        if self.image is not None and self.version is not None:
+            yield Problem(("version",), self.version, "image and version are mutually exclusive; remove one")
+
+    @property
+    def tls(self) -> Tls | None:
+        """Shorthand for `networking.tls`."""
+        return self.networking.tls
+
+    @property
+    def server_image(self) -> str:
+        """The effective server image: `image`, or else the official image of `version` or of the default version."""
+        return in_registry(self.image or image_of(self.version or DEFAULT_VERSION), self.image_registry)
+
+
+class InstanceSettings(ComponentSettings):
+    """Spec keys that all topologies share."""
+
+    #: Whether the servers run in cluster mode.
+    cluster_mode: ClassVar[bool] = False
+
+    config: Config = Field(
         default={},
         description="Map of `valkey.conf` settings. A value is a string, a number, a boolean (for `yes` and `no`), "
         "or a list of strings for a setting with several entries. See *Server settings*.",
@@ -300,12 +288,8 @@ class InstanceSettings(ObjectMetadata, PodSettings):
         description="Copies of `<instance>-connection`, the Secret with which applications connect as `default`.",
         examples=[{"namespaces": ["shop"]}],
     )
-    networking: Networking = Field(default=Networking(), description="Network settings of the servers and Sentinels.")
     agent: Agent = Field(
         default=Agent(), description="Settings of the agent sidecar in each server Pod.", examples=[{"log": "json"}]
-    )
-    exporter: Exporter = Field(
-        default=Exporter(), description="Settings of the metrics exporter in the server Pods and Sentinel Pods."
     )
     monitoring: Monitoring = Field(
         default=Monitoring(),
@@ -371,11 +355,6 @@ class InstanceSettings(ObjectMetadata, PodSettings):
         return self.allow_downtime and not self.paused
 
     @property
-    def tls(self) -> Tls | None:
-        """Shorthand for `networking.tls`."""
-        return self.networking.tls
-
-    @property
     def is_standby(self) -> bool:
         """Whether the instance is the standby of another one."""
         return self.standby is not None and self.standby.enabled
@@ -392,11 +371,6 @@ class InstanceSettings(ObjectMetadata, PodSettings):
     def bootstrap_job(self) -> Bootstrap | None:
         """`bootstrap`, if a Job copies the data. A followed source needs no Job."""
         return self.bootstrap if self.followed_source is None else None
-
-    @property
-    def server_image(self) -> str:
-        """The effective server image: `image`, or else the official image of `version` or of the default version."""
-        return in_registry(self.image or image_of(self.version or DEFAULT_VERSION), self.image_registry)
 
 
 if TYPE_CHECKING:
@@ -438,7 +412,6 @@ NODE_TIMEOUT_MS = (1000, 120_000)
 
 def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
     """Yield the cross-key problems that apply to every topology. `replicas` is the number per primary."""
-    yield from image_problems(args.image, args.version)
     if args.workload_type == "Deployment" and not args.cluster_mode:
         reason = "Deployment requires architecture: cluster; omit the key to use a StatefulSet"
         yield Problem(("workloadType",), args.workload_type, reason)
@@ -457,10 +430,10 @@ def common_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
     yield from _config_problems(args, replicas)
 
 
-def image_problems(image: str | None, version: str | None) -> Iterator[Problem]:
-    """Yield a problem if both `image` and `version` are set."""
-    if image is not None and version is not None:
-        yield Problem(("version",), version, "image and version are mutually exclusive; remove one")
+def ordinal_problems(path: Path, ordinal: int, replicas: int) -> Iterator[Problem]:
+    """Yield a problem at `path` unless a shard with `replicas` replicas has a member with the ordinal."""
+    if ordinal > replicas:
+        yield Problem(path, ordinal, f"no such member; the ordinal must be {f'0 to {replicas}' if replicas else 0}")
 
 
 def config_warnings(args: InstanceSettings) -> Iterator[str]:

@@ -8,7 +8,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field, PlainValidator
 
-from .validation import Model, Problem, duplicates, fail, list_of, raise_problems
+from .validation import Model, Problem, fail, unique
 
 #: A line break would inject another directive into `valkey.conf`.
 _CONTROL_CHARACTER = re.compile(r"[\x00-\x1f\x7f\u0085\u2028\u2029]")
@@ -21,7 +21,8 @@ CREDENTIAL_REASON = "is reserved: passwords do not belong in the stack config"
 _BUNDLE_DIR, _BUNDLED = "/usr/lib/valkey", ("libjson.so", "libvalkey_bloom.so", "libsearch.so", "libvalkey_ldap.so")
 
 
-def _argument(value: object) -> str:
+def config_text(value: object) -> str:
+    """Validate a scalar for `valkey.conf`, and return it as a string. A boolean becomes "yes" or "no"."""
     if isinstance(value, bool):
         return "yes" if value else "no"
     if not isinstance(value, str | int):
@@ -44,19 +45,14 @@ class Module(Model):
         description="Absolute path of the shared library, in the server image or on a volume of the server container.",
         examples=["/usr/lib/valkey/libjson.so"],
     )
-    args: Annotated[Sequence[Annotated[str, PlainValidator(_argument)]], list_of("[size, 10]")] | None = Field(
+    args: Sequence[Annotated[str, PlainValidator(config_text)]] | None = Field(
         default=None,
         description="Arguments of the module. They are stored in a ConfigMap, so they must not be secret.",
         examples=[["--reader-threads", 4]],
     )
 
 
-def _unique(modules: Sequence[Module]) -> Sequence[Module]:
-    raise_problems(duplicates([module.path for module in modules], "path"))
-    return modules
-
-
-Modules = Annotated[Sequence[Module], list_of(f"[{{path: {_BUNDLE_DIR}/{_BUNDLED[0]}}}]"), AfterValidator(_unique)]
+Modules = Annotated[Sequence[Module], unique("path")]
 
 
 def is_module_setting(name: str) -> bool:

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, KEY_FILE
 from ..names import certificate_name, object_name_problem
 from .access import Access
 from .deferred import Plain
-from .validation import Model, ObjectName, Problem, fail, list_of
+from .validation import Model, ObjectName, Port, Problem, fail
 
 
 def _dns_name(value: str) -> str:
@@ -60,12 +60,10 @@ class Certificate(Model):
         "instance is paused.",
         examples=[{"name": "internal-ca", "kind": "ClusterIssuer"}],
     )
-    dns_names: Annotated[Sequence[Annotated[str, AfterValidator(_dns_name)]], list_of("[cache.example.com]")] | None = (
-        Field(
-            default=None,
-            description="Additional DNS names for the certificate that `issuerRef` requests.",
-            examples=[["sessions.example.com"]],
-        )
+    dns_names: Sequence[Annotated[str, AfterValidator(_dns_name)]] | None = Field(
+        default=None,
+        description="Additional DNS names for the certificate that `issuerRef` requests.",
+        examples=[["sessions.example.com"]],
     )
 
     def _problems(self) -> Iterator[Problem]:
@@ -121,24 +119,17 @@ class NetworkPolicyPeer(Model):
         return ()
 
 
-Peers = Annotated[Sequence[NetworkPolicyPeer], list_of("[{podSelector: {matchLabels: {app: web}}}]")]
-
-
-def _port(value: int) -> int:
-    return value if 0 < value < 1 << 16 else fail("must be a port, 1 to 65535")
-
-
 class ApiServerEgress(Model):
     """The destination of the egress rule for the Kubernetes API server."""
 
-    to: Annotated[Peers, Field(min_length=1)] | None = Field(
+    to: Annotated[Sequence[NetworkPolicyPeer], Field(min_length=1)] | None = Field(
         default=None,
         description="NetworkPolicy peers that match the addresses of `kubectl -n default get endpointslice "
         "kubernetes`. Defaults to any address, because those of a managed control plane change.",
         examples=[[{"ipBlock": {"cidr": "10.0.0.0/28"}}]],
     )
-    ports: Annotated[Sequence[Annotated[int, AfterValidator(_port)]], list_of("[6443]"), Field(min_length=1)] | None = (
-        Field(default=None, description="TCP ports of that EndpointSlice. Defaults to 443 and 6443.", examples=[[8443]])
+    ports: Annotated[Sequence[Port], Field(min_length=1)] | None = Field(
+        default=None, description="TCP ports of that EndpointSlice. Defaults to 443 and 6443.", examples=[[8443]]
     )
 
 
@@ -150,13 +141,13 @@ class NetworkPolicy(Model):
         description="Whether to create NetworkPolicies. Without them, protect the cluster bus yourself: it has no "
         "password.",
     )
-    clients: Peers | None = Field(
+    clients: Sequence[NetworkPolicyPeer] | None = Field(
         default=None,
         description="NetworkPolicy peers that may connect to ports 6379 and 26379. If omitted, any source may. An "
         "empty list allows none. Members and Sentinels can always connect to each other.",
         examples=[[{"podSelector": {"matchLabels": {"app": "web"}}}]],
     )
-    scrapers: Peers | None = Field(
+    scrapers: Sequence[NetworkPolicyPeer] | None = Field(
         default=None,
         description="NetworkPolicy peers that may connect to the metrics ports, 9121 and 9380. If omitted, any source "
         "may. An empty list allows none.",

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
-from typing import Annotated, Any, Literal, cast
+from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, BeforeValidator, Field, PlainValidator
+from pydantic import AfterValidator, Field
 
 from valkeyctl.kube.api.objects import AddedMetadata
 from valkeyctl.kube.labels import (
@@ -28,10 +28,21 @@ from valkeyctl.kube.labels import (
     instance_labels,
 )
 
-from ..names import label_key_problem, label_value_problem
 from .deferred import Plain, lazy
 from .scheduling import Scheduling, sentinel_scheduling
-from .validation import KubernetesObject, Model, ObjectName, Problem, fail, raise_problems
+from .validation import (
+    KubernetesObject,
+    LabelKey,
+    LabelValue,
+    Model,
+    ObjectName,
+    Problem,
+    Text,
+    checked,
+    fail,
+    raise_problems,
+    unique,
+)
 
 #: Labels that identify an instance's Pods, or that their controller sets.
 _RESERVED_LABELS = (
@@ -48,72 +59,29 @@ _RESERVED_LABELS = (
 )
 
 
-def _list_of_named(value: object) -> object:
-    if not isinstance(value, list | tuple):
-        fail("must be a list of maps, each with a `name`")
-    items = cast("Sequence[Any]", value)
-    raise_problems(_name_problems(items))
-    return items
+def _except(*reserved: str) -> AfterValidator:
+    """Return a validator for a label or annotation key that refuses `reserved` ones and this project's prefix."""
+    reason = "is reserved, because the instance identifies and tracks its objects by it"
+    return checked(lambda key: reason if key in reserved or key.startswith(f"{MANAGER}/") else "")
 
 
-def _name_problems(items: Sequence[Any]) -> Iterator[Problem]:
-    seen: set[str] = set()
-    for index, item in enumerate(items):
-        name = cast("Mapping[str, Any]", item).get("name") if isinstance(item, Mapping) else getattr(item, "name", None)
-        if not isinstance(name, str) or not name:
-            yield Problem((index,), item, "must be a map with a `name`, as in a Kubernetes Pod")
-        elif name in seen:
-            yield Problem((index, "name"), name, "is listed twice")
-        else:
-            seen.add(name)
-
-
-def string_map(value: object, reserved: Sequence[str] = ()) -> dict[str, str]:
-    """Validate a map of labels or annotations. `reserved` keys and this project's prefix are refused."""
-    if not isinstance(value, Mapping):
-        fail("must be a map from key to string, such as {team: payments}")
-    entries = {str(key): item for key, item in cast("Mapping[Any, Any]", value).items()}
-    raise_problems(_entry_problems(entries, reserved))
-    return entries
-
-
-def _entry_problems(entries: Mapping[str, Any], reserved: Sequence[str]) -> Iterator[Problem]:
-    for key, value in entries.items():
-        if key in reserved or key.startswith(f"{MANAGER}/"):
-            yield Problem((key,), value, "is reserved, because the instance identifies and tracks its objects by it")
-        elif isinstance(value, bool | int | float):
-            yield Problem((key,), value, f'must be a string; write "{str(value).lower()}" in quotes')
-        elif not isinstance(value, str):
-            yield Problem((key,), value, "must be a string")
-
-
-def _labels(value: object) -> dict[str, str]:
-    return string_map(value, _RESERVED_LABELS)
-
-
-def object_labels(value: object) -> dict[str, str]:
-    """Validate labels for objects other than Pods, whose labels the API server validates in a dry run."""
-    labels = string_map(value, (*instance_labels(""), SERVICE_LABEL, MANAGED_LABEL))
-    reasons = {key: label_key_problem(key) or label_value_problem(text) for key, text in labels.items()}
-    raise_problems(Problem((key,), labels[key], reason) for key, reason in reasons.items() if reason)
-    return labels
-
-
-def _object_annotations(value: object) -> dict[str, str]:
-    return string_map(value, (FORCE_ANNOTATION,))
+#: A map of annotations.
+StringMap = Mapping[Annotated[str, _except()], Text]
+#: Labels for objects other than Pods, whose labels the API server validates in a dry run.
+ObjectLabels = Mapping[Annotated[LabelKey, _except(*instance_labels(""), SERVICE_LABEL, MANAGED_LABEL)], LabelValue]
 
 
 class ObjectMetadata(Model):
     """Spec keys that are merged into the metadata of all objects of an instance or a set of Sentinels."""
 
-    labels: Annotated[Mapping[str, str], PlainValidator(object_labels)] = Field(
+    labels: ObjectLabels = Field(
         default={},
         description="Labels to add to every object except Events and the Pods of servers and Sentinels, which take "
         "`podLabels`. A change replaces no Pod. Those in `valkey:defaults` also go on the namespace, if the stack "
         "created it.",
         examples=[{"team": "payments"}],
     )
-    annotations: Annotated[Mapping[str, str], PlainValidator(_object_annotations)] = Field(
+    annotations: Mapping[Annotated[str, _except(FORCE_ANNOTATION)], Text] = Field(
         default={},
         description="Annotations to add to the same objects as `labels`.",
         examples=[{"example.com/owner": "payments"}],
@@ -151,7 +119,12 @@ def _grace_period(seconds: int) -> int:
     return seconds if seconds > 0 else fail("must be at least 1 second; omit it to use a safe default")
 
 
-_NamedObjects = Annotated[Sequence[KubernetesObject], BeforeValidator(_list_of_named)]
+def _named(item: Mapping[str, Any]) -> Mapping[str, Any]:
+    name = item.get("name")
+    return item if name and isinstance(name, str) else fail("must be a map with a `name`, as in a Kubernetes Pod")
+
+
+_NamedObjects = Annotated[Sequence[Annotated[KubernetesObject, AfterValidator(_named)]], unique("name")]
 
 
 class ImagePullSecret(Model):
@@ -175,7 +148,7 @@ class PodDisruptionBudget(Model):
 class PodCustomization(Model):
     """Spec keys that are merged into the Pods of servers, Sentinels or Jobs."""
 
-    image_pull_secrets: Annotated[Sequence[ImagePullSecret], BeforeValidator(_list_of_named)] | None = Field(
+    image_pull_secrets: Annotated[Sequence[ImagePullSecret], unique("name")] | None = Field(
         default=None,
         description="Image pull Secrets in the Pods' namespace, such as `[{name: registry}]`. They apply to all "
         "images.",
@@ -198,10 +171,10 @@ class PodCustomization(Model):
         description="Kubernetes volumes to add to the Pods.",
         examples=[[{"name": "scratch", "emptyDir": {}}]],
     )
-    pod_labels: Annotated[Mapping[str, str], PlainValidator(_labels)] | None = Field(
+    pod_labels: Mapping[Annotated[str, _except(*_RESERVED_LABELS)], Text] | None = Field(
         default=None, description="Labels to add to the Pods.", examples=[{"team": "payments"}]
     )
-    pod_annotations: Annotated[Mapping[str, str], PlainValidator(string_map)] | None = Field(
+    pod_annotations: StringMap | None = Field(
         default=None, description="Annotations to add to the Pods.", examples=[{"example.com/owner": "payments"}]
     )
     pod_security_context: Annotated[KubernetesObject, AfterValidator(_pod_security_context)] | None = Field(

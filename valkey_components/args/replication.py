@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from typing import Annotated, TypeVar
+from typing import Annotated, Any, TypeVar
 
-from pydantic import BaseModel, BeforeValidator, Field, PlainValidator
+from pydantic import Field, PlainValidator
 
 from valkeyctl.dataplane.model import MAX_REPLICAS, Member
 from valkeyctl.dataplane.sentinel.model import sentinel
@@ -14,22 +14,19 @@ from valkeyctl.dataplane.sentinel.model import sentinel
 from ..names import sentinel_name_problem
 from .access import group_problems, port_problems
 from .deferred import Plain, UnresolvedError
-from .instance import InstanceSettings, Location, common_problems, too_few_replicas_reason
+from .instance import InstanceSettings, Location, common_problems, ordinal_problems, too_few_replicas_reason
 from .scheduling import scheduling_problems, sentinel_scheduling
 from .sentinel import Sentinel, SentinelReference, quorum_problems
-from .validation import Model, Problem, ShortString, between, fail
+from .validation import ON_OR_OFF, Model, Ordinal, Problem, ShortString, between, fail, map_or
 
 
 def _common_problems(args: ReplicationSettings) -> Iterator[Problem]:
     """Yield the cross-key problems of a replication group's spec, each with the path of the key to change."""
     yield from common_problems(args, args.replicas)
-    own_sentinels = args.sentinel.reference is None if isinstance(args, FailoverSettings) else None
+    own_sentinels = isinstance(args, FailoverSettings) and args.sentinel.reference is None
     yield from group_problems(args.networking.access, tls=args.tls is not None, own_sentinels=own_sentinels)
     yield from port_problems(args.networking.access, args.exposed_services)
-    ordinals = f"0 to {args.replicas}" if args.replicas else "0"
-    no_such_member = f"no such member; the ordinal must be {ordinals}"
-    if args.primary is not None and args.primary > args.replicas:
-        yield Problem(("primary",), args.primary, no_such_member)
+    yield from ordinal_problems(("primary",), args.primary or 0, args.replicas)
     if args.switchover is not None:
         if args.primary is not None:
             reason = (
@@ -37,7 +34,7 @@ def _common_problems(args: ReplicationSettings) -> Iterator[Problem]:
             )
             yield Problem(("switchover",), args.switchover.token, reason)
         elif isinstance(args.switchover.to, int) and args.switchover.to > args.replicas:
-            yield Problem(("switchover", "to"), args.switchover.to, no_such_member)
+            yield from ordinal_problems(("switchover", "to"), args.switchover.to, args.replicas)
         elif not args.replicas:
             yield Problem(("switchover",), args.switchover.token, "a switchover requires at least one replica")
     if (args.min_replicas_to_write or 0) > args.replicas:
@@ -54,35 +51,13 @@ def _common_problems(args: ReplicationSettings) -> Iterator[Problem]:
         yield from (Problem((key,), value, reason) for key, value in values.items() if value)
 
 
-def _ordinal(value: object) -> int:
-    if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        fail("must be a Pod ordinal, starting at 0")
-    return value
+def _switchover_target(value: Any) -> int | str:
+    is_valid = value == "any" or (type(value) is int and value >= 0)
+    return value if is_valid else fail("must be a Pod ordinal, starting at 0, or any")
 
 
-def _switchover_target(value: object) -> int | str:
-    if value == "any":
-        return "any"
-    if not isinstance(value, int) or isinstance(value, bool) or value < 0:
-        fail("must be a Pod ordinal, starting at 0, or any")
-    return value
-
-
-def _automatic(value: object) -> object:
-    if isinstance(value, bool):
-        return {"enabled": value}
-    return (
-        value if isinstance(value, Mapping | BaseModel) else fail("must be true, false, or {leaseDurationSeconds: N}")
-    )
-
-
-def _switchover(value: object) -> object:
-    if isinstance(value, Mapping | BaseModel | None):
-        return value
-    return fail("must be {to: any, token: …}, with a Pod ordinal or any, and a new token for each switchover")
-
-
-Ordinal = Annotated[int, PlainValidator(_ordinal)]
+_SWITCHOVER = map_or({}, "must be {to: any, token: …}, with a Pod ordinal or any, and a new token for each switchover")
+_AUTOMATIC = map_or(ON_OR_OFF, "must be true, false, or {leaseDurationSeconds: N}")
 
 
 class AutomaticFailover(Model):
@@ -120,7 +95,7 @@ class ReplicationGroupSettings(InstanceSettings):
         "failover can move the role between runs.",
         examples=[1],
     )
-    switchover: Annotated[Switchover | None, BeforeValidator(_switchover)] = Field(
+    switchover: Annotated[Switchover | None, _SWITCHOVER] = Field(
         default=None,
         description="Requests one switchover for each new `token`. Mutually exclusive with `primary`.",
         examples=[{"to": "any", "token": "2026-11-30"}],
@@ -150,7 +125,7 @@ class ReplicaSettings(ReplicationGroupSettings):
     replicas: Plain[Annotated[int, between(0, MAX_REPLICAS, f"must be 0 to {MAX_REPLICAS}")]] = Field(
         default=1, description=f"Number of replicas in addition to the primary, 0 to {MAX_REPLICAS}.", examples=[2]
     )
-    automatic_failover: Annotated[AutomaticFailover, BeforeValidator(_automatic)] = Field(
+    automatic_failover: Annotated[AutomaticFailover, _AUTOMATIC] = Field(
         default=AutomaticFailover(),
         description="Automatic failover through a Kubernetes Lease. The Lease holder is the primary, and stops "
         "accepting writes before the Lease expires. With `false`, the next `pulumi up` promotes the best replica.",
@@ -158,7 +133,8 @@ class ReplicaSettings(ReplicationGroupSettings):
     )
 
     def _problems(self) -> Iterator[Problem]:
-        return _common_problems(self)
+        yield from super()._problems()
+        yield from _common_problems(self)
 
     @property
     def lease_duration_s(self) -> int | None:
@@ -187,6 +163,7 @@ class FailoverSettings(ReplicationGroupSettings):
 
     def _problems(self) -> Iterator[Problem]:
         """Also yield the conflicts between the Sentinels' own `scheduling` keys and those that they inherit."""
+        yield from super()._problems()
         yield from _common_problems(self)
         for problem in scheduling_problems(sentinel_scheduling(self.sentinel.scheduling, self.scheduling)):
             reason = f"{problem.reason}. Sentinels inherit the keys of the instance's scheduling that they do not set"

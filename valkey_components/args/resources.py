@@ -78,8 +78,8 @@ class Resources(Model):
     )
     limits: Amounts = Field(
         default=Amounts(),
-        description="Resource limits of the container. The default `maxmemory` is derived from the memory limit. If "
-        "neither is set, memory use is unbounded and the preview warns.",
+        description="Resource limits of the container. For a server, the default `maxmemory` is derived from the "
+        "memory limit. If neither is set, memory use is unbounded and the preview warns.",
         examples=[{"memory": "1Gi"}],
     )
 

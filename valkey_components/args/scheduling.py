@@ -5,50 +5,28 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Annotated, Any, Literal
 
-from pydantic import AfterValidator, Field, PlainValidator
+from pydantic import AfterValidator, Field
 
 from valkeyctl.kube.labels import HOST_LABEL, ZONE_LABEL
 
-from ..names import label_key_problem, label_value_problem
 from .validation import (
     KubernetesObject,
+    LabelKey,
+    LabelValue,
     Model,
     ObjectName,
     Path,
     Problem,
-    checked,
-    duplicates,
     fail,
-    list_of,
-    raise_problems,
     render_path,
+    unique,
 )
-
-
-def _value_problem(value: object) -> str:
-    if isinstance(value, bool | int | float):
-        # YAML parses unquoted `true` and `1` as a boolean and a number.
-        return f'must be a string; write "{str(value).lower()}" in quotes'
-    return label_value_problem(value) if isinstance(value, str) else "must be a string"
-
-
-def _node_selector(value: object) -> dict[str, str]:
-    if not isinstance(value, Mapping):
-        fail("must be a map from label to value, such as {disk: ssd}")
-    labels: dict[str, str] = {str(key): item for key, item in value.items()}
-    found = ((key, label_key_problem(key) or _value_problem(item)) for key, item in labels.items())
-    raise_problems(Problem((key,), labels[key], reason) for key, reason in found if reason)
-    return labels
-
-
-def _label_value(value: Any) -> str:
-    return fail(problem) if (problem := _value_problem(value)) else value
 
 
 class Toleration(Model):
     """A Kubernetes toleration, which lets Pods run on nodes with a matching taint."""
 
-    key: Annotated[str, checked(label_key_problem)] | None = Field(
+    key: LabelKey | None = Field(
         default=None,
         description="Taint key. If omitted, the toleration matches all taints and requires `operator: Exists`.",
         examples=["dedicated"],
@@ -56,7 +34,7 @@ class Toleration(Model):
     operator: Literal["Equal", "Exists"] = Field(
         default="Equal", description="`Equal` matches taints with the given `value`; `Exists` matches any value."
     )
-    value: Annotated[str, PlainValidator(_label_value)] | None = Field(
+    value: LabelValue | None = Field(
         default=None, description="Taint value, for `operator: Equal`.", examples=["valkey"]
     )
     effect: Literal["NoSchedule", "PreferNoSchedule", "NoExecute"] | None = Field(
@@ -137,19 +115,16 @@ class NodeScheduling(Model):
 
 
 def _zones(zones: Sequence[str]) -> Sequence[str]:
-    if not (zones and all(zones)):
-        fail("must list at least one zone, and no empty name")
-    # The API server also rejects duplicates, but with a less helpful message.
-    raise_problems(duplicates(zones))
-    return zones
+    return zones if zones and all(zones) else fail("must list at least one zone, and no empty name")
 
 
 class ZonePinning(Model):
     """The zones in which the Pods may run."""
 
-    zones: Annotated[
-        Sequence[Annotated[str, PlainValidator(_label_value)]], list_of("[zone-a, zone-b]"), AfterValidator(_zones)
-    ] = Field(description=f"Allowed values of the node label `{ZONE_LABEL}`.", examples=[["eu-west-1a", "eu-west-1b"]])
+    # The API server also rejects duplicates, but with a less helpful message.
+    zones: Annotated[Sequence[LabelValue], AfterValidator(_zones), unique()] = Field(
+        description=f"Allowed values of the node label `{ZONE_LABEL}`.", examples=[["eu-west-1a", "eu-west-1b"]]
+    )
 
 
 class ZoneScheduling(Model):
@@ -165,12 +140,12 @@ class ZoneScheduling(Model):
 class Scheduling(Model):
     """Placement of the server Pods or Sentinel Pods on Kubernetes nodes."""
 
-    node_selector: Annotated[Mapping[str, str], PlainValidator(_node_selector)] | None = Field(
+    node_selector: Mapping[LabelKey, LabelValue] | None = Field(
         default=None,
         description="Labels that a node must have to run the Pods, such as `{disk: ssd}`.",
         examples=[{"disk": "ssd"}],
     )
-    tolerations: Annotated[Sequence[Toleration], list_of("[{key: dedicated, value: valkey}]")] | None = Field(
+    tolerations: Sequence[Toleration] | None = Field(
         default=None,
         description="Tolerations of the Pods. See *tolerations*.",
         examples=[[{"key": "dedicated", "value": "valkey", "effect": "NoSchedule"}]],
@@ -193,13 +168,7 @@ class Scheduling(Model):
             }
         ],
     )
-    topology_spread_constraints: (
-        Annotated[
-            Sequence[Annotated[KubernetesObject, AfterValidator(_with_selector)]],
-            list_of("[{maxSkew: 1, topologyKey: …, whenUnsatisfiable: …, labelSelector: …}]"),
-        ]
-        | None
-    ) = Field(
+    topology_spread_constraints: Sequence[Annotated[KubernetesObject, AfterValidator(_with_selector)]] | None = Field(
         default=None,
         description="Topology spread constraints, copied unchanged into the Pod spec. Each needs a `labelSelector`. "
         "Use them for topology keys that `node` and `zone` do not cover.",
@@ -252,8 +221,6 @@ class Scheduling(Model):
         return ("node", "zone") if (node, zone) == ("Required", "Preferred") else ("zone", "node")
 
 
-#: The keys of `scheduling` that have the same name in a Pod spec.
-SCHEDULING_KEYS = ("nodeSelector", "tolerations", "priorityClassName", "affinity", "topologySpreadConstraints")
 #: Axis → the node label that is its topology key.
 TOPOLOGY_KEYS: Mapping[str, str] = {"node": HOST_LABEL, "zone": ZONE_LABEL}
 

@@ -2,23 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
-from typing import Annotated, Any, ClassVar, cast
+from collections.abc import Iterator
+from typing import Annotated, ClassVar
 
-from pydantic import AfterValidator, Field, model_validator
+from pydantic import AfterValidator, Field
 
 from valkeyctl.dataplane.sentinel.model import Parameters, majority
 
-from ..config.versions import DEFAULT_VERSION, image_of, in_registry
 from ..names import sentinel_name_problem
 from .deferred import Plain
-from .instance import Exporter, Image, Location, Persistence, Registry, Version, image_problems
+from .instance import ComponentSettings, Image, Location, Persistence
 from .monitoring import SentinelMonitoring
-from .networking import Networking, Tls
-from .pod import ObjectMetadata, PodSettings
+from .pod import PodSettings
 from .resources import Amounts, Resources
-from .scheduling import SCHEDULING_KEYS
-from .validation import Model, Problem, ShortString, between, checked, fail, raise_problems, yaml_key
+from .validation import Model, Problem, ShortString, between, checked, fail, yaml_key
 
 MIN_SENTINELS = 3
 #: The fields that configure the Sentinel Pods, by Python name and (below) by stack config key.
@@ -57,10 +54,6 @@ class SentinelResources(Resources):
 
     container: ClassVar[str] = "a Sentinel"
     min_memory: ClassVar[str] = "16Mi"
-
-    limits: Amounts = Field(
-        default=Amounts(), description="Resource limits of the container.", examples=[{"memory": "64Mi"}]
-    )
 
 
 class SentinelSettings(PodSettings):
@@ -144,14 +137,6 @@ class Sentinel(SentinelSettings):
         "Pods.",
     )
 
-    @model_validator(mode="before")
-    @classmethod
-    def _reject_moved_keys(cls, value: object) -> object:
-        entries = cast("Mapping[str, Any]", value if isinstance(value, Mapping) else {})
-        moved = (key for key in SCHEDULING_KEYS if key in entries)
-        raise_problems(Problem((key,), entries[key], f"has moved to sentinel.scheduling.{key}") for key in moved)
-        return value
-
     def _problems(self) -> Iterator[Problem]:
         """Yield the cross-key problems of an instance's `sentinel` settings."""
         if self.reference is not None:
@@ -178,38 +163,17 @@ class Sentinel(SentinelSettings):
         return self.reference.name if self.reference else instance
 
 
-class SentinelArgs(ObjectMetadata, SentinelSettings, Location):
-    """Arguments of `ValkeySentinel`: the spec of a set of Sentinels, its namespace and the connection."""
+class SentinelArgs(SentinelSettings, ComponentSettings, Location):
+    """Arguments of `ValkeySentinel`: the spec of a set of Sentinels, its namespace and the connection.
 
-    version: Version | None = Field(
-        default=None,
-        description="Minor version or release, as an alternative to `image`. If both are omitted, defaults to "
-        f'`"{DEFAULT_VERSION}"`.',
-    )
-    image_registry: Registry | None = Field(default=None, description="Prefix of every image from Docker Hub.")
-    networking: Networking = Field(
-        default=Networking(),
-        description="Network settings. The Sentinels and all instances that they monitor must use the same CA.",
-    )
+    The Sentinels and all instances that they monitor must use the same CA.
+    """
+
     rotate: ShortString | None = Field(
         default=None,
         description="Any string. A new value makes `pulumi up` replace the passwords of the set without a restart, "
         "like `auth.rotate` of an instance.",
     )
-    exporter: Exporter = Field(default=Exporter(), description="Settings of the metrics exporter in each Pod.")
     monitoring: SentinelMonitoring = Field(
         default=SentinelMonitoring(), description="The PodMonitor of the Sentinels. It is off by default."
     )
-
-    def _problems(self) -> Iterator[Problem]:
-        return image_problems(self.image, self.version)
-
-    @property
-    def tls(self) -> Tls | None:
-        """Shorthand for `networking.tls`."""
-        return self.networking.tls
-
-    @property
-    def server_image(self) -> str:
-        """The effective image: `image`, or else the official image of `version` or of the default version."""
-        return in_registry(self.image or image_of(self.version or DEFAULT_VERSION), self.image_registry)

@@ -7,37 +7,20 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Annotated
 
-from pydantic import AfterValidator, Field
+from pydantic import Field
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, DEFAULT_COMMAND_RULES, SENTINEL_CHANNEL_GUARD
 from valkeyctl.dataplane.auth.users import UserSpec, name_problem, rules_problem, word_problem
 from valkeyctl.kube.records.desired_state import ConnectionSecretSpec
 
 from ..names import namespace_problem, user_connection_secret_name
-from .validation import (
-    SECRET_KEY,
-    Model,
-    ObjectName,
-    Problem,
-    SecretKey,
-    SecretKeyName,
-    checked,
-    list_of,
-    raise_problems,
-)
+from .validation import SECRET_KEY, Model, ObjectName, Problem, SecretKey, SecretKeyName, checked, matching, unique
 
 #: A category, or a command with an optional subcommand. The server decides whether it exists.
 COMMAND = r"@[\w-]+|\w[\w.-]*(\|[\w.-]+)?"
-
-
-def _command_problem(value: str) -> str:
-    if re.fullmatch(COMMAND, value, re.ASCII):
-        return ""
-    return 'must be one command, subcommand or category without + or -, such as get, "client|setname" or "@read"'
-
-
-CommandList = Annotated[Sequence[Annotated[str, checked(_command_problem)]], list_of('["@read", set]')]
-PatternList = Annotated[Sequence[Annotated[str, checked(word_problem)]], list_of('["app:*"]')]
+_NOT_A_COMMAND = 'must be one command, subcommand or category without + or -, such as get, "client|setname" or "@read"'
+CommandList = Sequence[Annotated[str, matching(COMMAND, _NOT_A_COMMAND)]]
+PatternList = Sequence[Annotated[str, checked(word_problem)]]
 
 
 class UserPasswords(Model):
@@ -48,7 +31,7 @@ class UserPasswords(Model):
         description="Name of a Secret in the instance's namespace. Defaults to `<instance>-users`.",
         examples=["app-passwords"],
     )
-    keys: Annotated[Sequence[SecretKeyName], list_of("[current, previous]")] = Field(
+    keys: Sequence[SecretKeyName] = Field(
         default=(),
         description="Keys in the Secret, of which at least one must exist. Defaults to the user's name. Each value is "
         "a valid password, or `#` followed by the SHA-256 hash of one in hexadecimal.",
@@ -59,7 +42,7 @@ class UserPasswords(Model):
 class ConnectionSecret(Model):
     """A Secret with the address, the credentials and the CA that an application needs."""
 
-    namespaces: Annotated[Sequence[Annotated[str, checked(namespace_problem)]], list_of("[shop]")] = Field(
+    namespaces: Sequence[Annotated[str, checked(namespace_problem)]] = Field(
         default=(),
         description="Existing namespaces that get a copy of the Secret. Removing one from the list deletes its copy.",
         examples=[["shop"]],
@@ -170,17 +153,7 @@ class User(Model):
         return self.enabled and not (self.nopass or self.resetpass or self.name == DEFAULT)
 
 
-def _unique_names(users: Sequence[User]) -> Sequence[User]:
-    names = [user.name for user in users]
-    raise_problems(
-        Problem((index, "name"), name, f"user {name} is listed twice")
-        for index, name in enumerate(names)
-        if name in names[:index]
-    )
-    return users
-
-
-Users = Annotated[Sequence[User], list_of("[{name: app}]"), AfterValidator(_unique_names)]
+Users = Annotated[Sequence[User], unique("name")]
 
 _INCLUDE_CONFIG_GET = ("config|get", "config", "@admin", "@dangerous", "@slow", "@all")
 _RULE_ALIASES = {"allcommands": "+@all", "nocommands": "-@all"}

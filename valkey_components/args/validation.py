@@ -23,11 +23,12 @@ from pydantic import (
     model_validator,
 )
 from pydantic.alias_generators import to_camel
+from pydantic.fields import FieldInfo
 from pydantic_core import ErrorDetails, InitErrorDetails, PydanticCustomError
 
 from valkeyctl.kube.api.quantity import quantity
 
-from ..names import object_name_problem
+from ..names import label_key_problem, label_value_problem, object_name_problem
 from .deferred import DeferrableModel, UnresolvedError
 
 Path = tuple[str | int, ...]
@@ -38,14 +39,17 @@ _MAX_VALUE_LENGTH = 60
 _DIGITS = re.compile(r"(\d+)")
 #: Words that a user may try for a key whose spelling is too different to be suggested.
 _SYNONYMS = {"handover": "switchover", "commonLabels": "labels", "commonAnnotations": "annotations"}
+#: The keys of `scheduling` that have the same name in a Pod spec.
+_SCHEDULING_KEYS = ("nodeSelector", "tolerations", "priorityClassName", "affinity", "topologySpreadConstraints")
 
+#: The types of pydantic's errors for a value that should be a list or a map.
+_NOT_A_COLLECTION = ("dict_type", "is_instance_of", "sequence_str")
 _REASONS = {
     "int_type": "must be an integer",
     "int_from_float": "must be an integer",
     "float_type": "must be a number",
     "bool_type": "must be true or false",
     "string_type": "must be a string",
-    "dict_type": "must be a map",
     "missing": "is required",
     "too_short": "must not be empty",
 }
@@ -65,18 +69,14 @@ def raise_problems(problems: Iterable[Problem]) -> None:
 
     Inside a validator, pydantic prefixes each path with the validator's own location.
     """
-    found = list(problems)
-    if found:
-        raise ValidationError.from_exception_data(
-            "problems", [InitErrorDetails(type=_rule(p.reason), loc=p.path, input=p.value) for p in found]
-        )
+    if found := list(problems):
+        raise error_with(found)
 
 
-def reraise_with(error: ValidationError, problems: Iterable[Problem]) -> NoReturn:
-    """Raise one ValidationError with the errors of `error` and the additional `problems`."""
-    known = [_to_init_details(detail) for detail in error.errors(include_url=False)]
+def error_with(problems: Iterable[Problem], known: Iterable[ErrorDetails] = ()) -> ValidationError:
+    """Return one ValidationError with the `problems` and the `known` errors of pydantic."""
     found = [InitErrorDetails(type=_rule(p.reason), loc=p.path, input=p.value) for p in problems]
-    raise ValidationError.from_exception_data("problems", [*known, *found])
+    return ValidationError.from_exception_data("problems", [*map(_to_init_details, known), *found])
 
 
 def _to_init_details(detail: ErrorDetails) -> InitErrorDetails:
@@ -103,6 +103,8 @@ def unknown_key(key: str, keys: Collection[str]) -> str:
             "is not supported, because every Pod with that ServiceAccount could read the instance's passwords; see "
             "docs/how-to/customize-pods.md#serviceaccounts"
         )
+    if key in _SCHEDULING_KEYS and "scheduling" in keys:
+        return f"must be nested, as in `scheduling: {{{key}: …}}`"
     if key == "certificates" and "certificate" in keys:  # The spelling of valkey-operator.
         return "unknown key; write certificate.secretName instead of certificates.server.secretName"
     return f"unknown key{did_you_mean(key, keys) or '; valid keys: ' + ', '.join(sorted(keys))}"
@@ -162,14 +164,15 @@ def _rule(reason: str) -> PydanticCustomError:
 
 
 def _reason(detail: ErrorDetails, model: type[BaseModel], *, hide: bool) -> str:
-    kind = detail["type"]
-    if kind == "rule":
-        return detail["msg"]
+    kind, path = detail["type"], detail["loc"]
     if kind == "extra_forbidden":
-        *parents, key = detail["loc"]
-        return unknown_key(str(key), _keys(model, tuple(parents)))
+        return unknown_key(str(path[-1]), _keys(model, path[:-1]))
     if kind in ("model_type", "model_attributes_type"):
-        return _mapping_expected(detail["input"], _keys(model, detail["loc"]), hide=hide)
+        return _mapping_expected(detail["input"], _keys(model, path), hide=hide)
+    if kind in _NOT_A_COLLECTION:
+        fields, key = _keys(model, path[:-1]), str(path[-1])
+        example, *_ = (fields.get(key) or fields[yaml_key(key)]).examples or [{}]
+        return f"must be a {'list' if isinstance(example, list) else 'map'}, such as {json.dumps(example)}"
     if kind == "literal_error":
         allowed = re.findall(r"'([^']+)'", str((detail.get("ctx") or {}).get("expected")))
         value = detail["input"]
@@ -177,24 +180,24 @@ def _reason(detail: ErrorDetails, model: type[BaseModel], *, hide: bool) -> str:
     return _REASONS.get(kind, detail["msg"])
 
 
-def _mapping_expected(value: object, keys: Mapping[str, bool], *, hide: bool) -> str:
+def _mapping_expected(value: object, keys: Mapping[str, FieldInfo], *, hide: bool) -> str:
     """Return the message for a value that should be a map. If only one key can be meant, suggest that key."""
     if isinstance(value, bool) and "enabled" in keys and not hide:
         return f"must be a map; write {{enabled: {json.dumps(value)}}}"
-    needed = [key for key, required in keys.items() if required] or list(keys)
+    needed = [key for key, field in keys.items() if field.is_required()] or list(keys)
     if len(needed) != 1:
         return f"must be a map with the keys {', '.join(keys)}"
     show_value = isinstance(value, str | int) and not isinstance(value, bool) and not hide
     return f"must be a map; write {{{needed[0]}: {value if show_value else '…'}}}"
 
 
-def _keys(model: type[BaseModel], path: Path) -> dict[str, bool]:
-    """Return each key that the model accepts at `path`, and whether it is required. A union gives all its keys."""
+def _keys(model: type[BaseModel], path: Path) -> dict[str, FieldInfo]:
+    """Return each key that the model accepts at `path`, and its field. A union gives all its keys."""
     current: list[Any] = [model]
     for part in path:
         current = _child_types(current, part)
     fields = [item for candidate in current for item in getattr(candidate, "model_fields", {}).items()]
-    return {field.alias or name: field.is_required() for name, field in fields}
+    return {field.alias or name: field for name, field in fields}
 
 
 def _child_types(annotations: Iterable[Any], part: str | int) -> list[Any]:
@@ -324,18 +327,33 @@ class Model(DeferrableModel):
         return self
 
 
-def list_of(example: str) -> BeforeValidator:
-    """Return a validator that rejects anything but a list, with `example` in the message."""
+def unique(*key: str) -> AfterValidator:
+    """Return a validator that rejects the repeated items of a list. With a `key`, it compares only that field."""
 
-    def check(value: object) -> object:
-        return value if isinstance(value, list | tuple) else fail(f"must be a list, such as {example}")
+    def check(items: Sequence[Any]) -> Sequence[Any]:
+        fields = (vars(item) if isinstance(item, BaseModel) else item for item in items)
+        values = [item[key[0]] for item in fields] if key else items
+        repeated = (index for index, value in enumerate(values) if value in values[:index])
+        raise_problems(Problem((index, *key), values[index], "is listed twice") for index in repeated)
+        return items
 
-    return BeforeValidator(check)
+    return AfterValidator(check)
 
 
-def duplicates(values: Sequence[str], *key: str) -> Iterator[Problem]:
-    """Yield a problem for each value that occurs earlier in a list. `key` is its path within an item."""
-    return (Problem((index, *key), one, "is listed twice") for index, one in enumerate(values) if one in values[:index])
+def matching(pattern: str, reason: str) -> AfterValidator:
+    """Return a validator that fails with `reason` unless the whole string matches `pattern`."""
+    return AfterValidator(lambda value: value if re.fullmatch(pattern, value, re.ASCII) else fail(reason))
+
+
+def map_or(shorthands: Mapping[Any, object], reason: str) -> BeforeValidator:
+    """Return a validator that expands the `shorthands` of a map, and fails with `reason` for other scalars."""
+
+    def expand(value: object) -> object:
+        if isinstance(value, bool | str) and value in shorthands:
+            return shorthands[value]
+        return value if isinstance(value, Mapping | BaseModel | None) else fail(reason)
+
+    return BeforeValidator(expand)
 
 
 def checked(problem_of: Callable[[str], str]) -> AfterValidator:
@@ -367,25 +385,42 @@ def _short_string(value: object) -> str:
     return text
 
 
-def _secret_key(value: str) -> str:
-    if not re.fullmatch(SECRET_KEY, value):
-        fail("must be a valid Secret key: at most 253 letters, digits, hyphens, dots and underscores")
-    return value
+def _ordinal(value: object) -> int:
+    return value if type(value) is int and value >= 0 else fail("must be a Pod ordinal, starting at 0")
+
+
+def _quoted(value: object) -> object:
+    # YAML parses unquoted `true` and `1` as a boolean and a number.
+    is_unquoted = isinstance(value, bool | int | float)
+    return fail(f'must be a string; write "{str(value).lower()}" in quotes') if is_unquoted else value
 
 
 SECRET_KEY = r"[-._a-zA-Z0-9]{1,253}"  # noqa: S105 - a pattern
 ObjectName = Annotated[str, checked(object_name_problem)]
 #: An arbitrary non-blank string of at most 253 characters, such as a date.
 ShortString = Annotated[str, PlainValidator(_short_string)]
-SecretKeyName = Annotated[str, AfterValidator(_secret_key)]
+SecretKeyName = Annotated[
+    str, matching(SECRET_KEY, "must be a valid Secret key: at most 253 letters, digits, hyphens, dots and underscores")
+]
+#: A string that users may forget to quote.
+Text = Annotated[str, BeforeValidator(_quoted)]
+LabelKey = Annotated[str, checked(label_key_problem)]
+LabelValue = Annotated[Text, checked(label_value_problem)]
+Ordinal = Annotated[int, PlainValidator(_ordinal)]
+Port = Annotated[int, between(1, 65535, "must be a port, 1 to 65535")]
+#: The shorthands of a map that has the key `enabled`.
+ON_OR_OFF = {True: {"enabled": True}, False: {"enabled": False}}
 
 
-class SecretKey(Model):
+class SecretReference(Model):
+    """A reference to a Kubernetes Secret. A subclass names the keys in it."""
+
+    name: ObjectName = Field(description="Name of a Secret in the instance's namespace.", examples=["sessions-secret"])
+
+
+class SecretKey(SecretReference):
     """A reference to a key in a Kubernetes Secret."""
 
-    name: ObjectName = Field(
-        description="Name of a Secret in the instance's namespace.", examples=["sessions-password"]
-    )
     key: SecretKeyName = Field(default="password", description="Key in the Secret.", examples=["password"])
 
 

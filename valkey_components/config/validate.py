@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator, Mapping
+from typing import Annotated
+
+from pydantic import AfterValidator, PlainValidator
 
 from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits
 
-from ..args.modules import CREDENTIAL, CREDENTIAL_REASON
-from ..args.validation import Problem, did_you_mean, memory_bytes
+from ..args.modules import CREDENTIAL, CREDENTIAL_REASON, config_text
+from ..args.validation import Problem, did_you_mean, fail, memory_bytes, raise_problems
 from .reserved import OBSOLETE_DIRECTIVES, UNLISTED_DIRECTIVES, fixed_values, reserved_reason
 from .versions import RELEASES, SUPPORTED, is_newer_than_catalog, minor_version_of, settings_of
 
@@ -69,35 +72,30 @@ ALIASES = {
 }
 
 
-def to_strings(config: object) -> tuple[dict[str, str], list[Problem]]:
-    """Convert the values of `config` to strings. Return them, and a problem for each value that is invalid.
+def _value_text(value: object) -> str:
+    """Validate a value of `config`, and return it as a string. The items of a list are joined with spaces."""
+    if isinstance(value, str | int):
+        return config_text(value)
+    if not isinstance(value, list | tuple) or not all(type(part) in (str, int) for part in value):
+        fail("must be a string, an integer, a boolean or a list of strings")
+    return " ".join(map(config_text, value))
 
-    `ALIASES` are replaced, booleans become "yes" or "no", and lists are joined with spaces. Control
-    characters are rejected, because a line break would inject another directive into `valkey.conf`.
-    """
-    if not isinstance(config, Mapping):
-        return {}, [Problem((), config, "must be a map of valkey.conf settings")]
-    texts: dict[str, str] = {}
-    problems: list[Problem] = []
-    for name, value in config.items():
-        text = _to_string(value)
-        if text is None:
-            reason = "must be a string, an integer, a boolean or a list of strings"
-            problems.append(Problem((str(name),), value, reason))
-        elif re.search(r"[\x00-\x1f\x7f\u0085\u2028\u2029]", text):
-            problems.append(Problem((str(name),), value, "must not contain a line break or another control character"))
-        elif name in ALIASES and ALIASES[name] in config:
-            problems.append(Problem((str(name),), value, f"is another name for {ALIASES[name]}; delete one"))
-        else:
-            texts[ALIASES.get(name, str(name))] = text
-    return texts, problems
+
+def _without_aliases(config: Mapping[str, str]) -> dict[str, str]:
+    twice = (name for name in config if ALIASES.get(name) in config)
+    raise_problems(Problem((name,), config[name], f"is another name for {ALIASES[name]}; delete one") for name in twice)
+    return {ALIASES.get(name, name): value for name, value in config.items()}
+
+
+#: The key `config`. After validation, it has only strings, and none of the `ALIASES`.
+Config = Annotated[Mapping[str, Annotated[ConfigValue, PlainValidator(_value_text)]], AfterValidator(_without_aliases)]
 
 
 def check(config: Mapping[str, str], image: str, *, cluster: bool = True, tls: bool = False) -> Iterator[Problem]:
     """Yield a problem for each setting that is unknown or has an invalid value, and one for all that are reserved.
 
     Args:
-        config: The settings to check, as returned by `to_strings`.
+        config: The settings to check, as `Config` has validated them.
         image: The server image. If it is newer than the catalog, unknown names and choices are left to the dry run.
         cluster: Whether the server runs in cluster mode.
         tls: Whether the server accepts only TLS.
@@ -154,17 +152,6 @@ def value_problem(name: str, kind: str, value: str) -> str:
         "special": lambda v, _: _SPECIAL_CHECKS[name](v) if name in _SPECIAL_CHECKS else "",
     }
     return checks[word](value, rest) if word in checks else ""
-
-
-def _to_string(value: object) -> str | None:
-    if isinstance(value, bool):
-        return "yes" if value else "no"
-    if isinstance(value, int | str):
-        return str(value)
-    if isinstance(value, list | tuple):
-        parts = [str(part) for part in value if isinstance(part, str | int) and not isinstance(part, bool)]
-        return " ".join(parts) if len(parts) == len(value) else None
-    return None
 
 
 def _unknown_name_problem(name: str, image: str) -> str:

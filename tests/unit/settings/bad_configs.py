@@ -92,6 +92,9 @@ BAD: dict[str, Bad] = {
         ".replicas = -1: a shard has 0 to 5 replicas",
         ".shards = 0: a cluster has 3 to 128 shards",
     ),
+    "invalid backup that a bootstrap needs": _bad(
+        {"backup": {}, "bootstrap": {"backup": {}}}, ".backup.destination: is required"
+    ),
     # Pause.
     "paused without persistence": _bad(
         {"paused": True},
@@ -111,13 +114,13 @@ BAD: dict[str, Bad] = {
     "boolean instead of a map": _bad({"exporter": False}, ".exporter = false: must be a map; write {enabled: false}"),
     # Nodes and registries.
     "nodeSelector as a list": _bad_scheduling(
-        {"nodeSelector": ["ssd"]}, ".nodeSelector = […]: must be a map from label to value, such as {disk: ssd}"
+        {"nodeSelector": ["ssd"]}, '.nodeSelector = […]: must be a map, such as {"disk": "ssd"}'
     ),
     "invalid nodeSelector labels": _bad_scheduling(
         {"nodeSelector": {"my disk": "ssd", "disk": "-", "fast": True}},
         f'.nodeSelector.disk = "-": {VALUE}',
         '.nodeSelector.fast = true: must be a string; write "true" in quotes',
-        f'.nodeSelector["my disk"] = "ssd": {LABEL}',
+        f'.nodeSelector["my disk"] = "my disk": {LABEL}',
     ),
     "invalid toleration fields": _bad_scheduling(
         {"tolerations": [{"key": "a", "effect": "NoShedule"}, {"key": "a b"}, {"key": "a", "operator": "Is"}]},
@@ -148,10 +151,12 @@ BAD: dict[str, Bad] = {
     "duplicate pinned zone": _bad_scheduling(
         {"zone": {"pinning": {"zones": ["a", "a"]}}}, '.zone.pinning.zones[1] = "a": is listed twice'
     ),
-    "scheduling key at the top level": _bad({"affinity": {}}, ".affinity = {}: has moved to scheduling.affinity"),
+    "scheduling key at the top level": _bad(
+        {"affinity": {}}, ".affinity = {}: must be nested, as in `scheduling: {affinity: …}`"
+    ),
     "scheduling key directly under sentinel": _bad(
         {"architecture": "failover", "sentinel": {"nodeSelector": {}}},
-        ".sentinel.nodeSelector = {}: has moved to sentinel.scheduling.nodeSelector",
+        ".sentinel.nodeSelector = {}: must be nested, as in `scheduling: {nodeSelector: …}`",
     ),
     "duplicate image pull Secret": _bad(
         {"imagePullSecrets": [{"name": "registry"}] * 2}, ".imagePullSecrets[1].name = (hidden): is listed twice"
@@ -174,12 +179,9 @@ BAD: dict[str, Bad] = {
     "too many replicas": _bad({"replicas": 6}, ".replicas = 6: a shard has 0 to 5 replicas"),
     "timeout too short": _bad({"timeoutSeconds": 1}, ".timeoutSeconds = 1: must be 10 to 86400 seconds"),
     # Layout.
-    "primaries as a list": _bad(
-        {"primaries": [1]},
-        '.primaries = […]: must be a map from shard to the ordinal of its primary, such as {"0": 1}',
-    ),
+    "primaries as a list": _bad({"primaries": [1]}, '.primaries = […]: must be a map, such as {"0": 1}'),
     "primaries of a named shard": _bad(
-        {"primaries": {"s0": 1}}, ".primaries.s0 = 1: the key must be a shard number, starting at 0"
+        {"primaries": {"s0": 1}}, '.primaries.s0 = "s0": the key must be a shard number, starting at 0'
     ),
     "primaries as Pod names": _bad(
         {"primaries": {"0": "sessions-s0-1"}},
@@ -197,11 +199,10 @@ BAD: dict[str, Bad] = {
     ),
     "slots as a string": _bad(
         {"slots": "0-16383"},
-        '.slots = "0-16383": must be a map from shard to slots, such as '
-        '{"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}',
+        '.slots = "0-16383": must be a map, such as {"0": "0-5460", "1": "5461-10922", "2": "10923-16383"}',
     ),
     "slots of a named shard": _bad(
-        {"slots": {**THIRDS, "s0": "1"}}, '.slots.s0 = "1": the key must be a shard number, starting at 0'
+        {"slots": {**THIRDS, "s0": "1"}}, '.slots.s0 = "s0": the key must be a shard number, starting at 0'
     ),
     "slots as a list": _bad(
         {"slots": {**THIRDS, "0": ["0-5460"]}}, '.slots.0 = […]: must be a string of slot ranges, such as "0-5460,7000"'
@@ -249,7 +250,9 @@ BAD: dict[str, Bad] = {
         f""".image = "valkey/valkey:7.2.5": Valkey before 8.0 is not supported; supported versions: {VERSIONS}""",
     ),
     # Server settings.
-    "config as a string": _bad({"config": "hz 10"}, '.config = "hz 10": must be a map of valkey.conf settings'),
+    "config as a string": _bad(
+        {"config": "hz 10"}, '.config = "hz 10": must be a map, such as {"maxmemory-policy": "allkeys-lru"}'
+    ),
     "reserved setting": _bad(
         {"config": {"cluster-enabled": "no"}},
         '.config.cluster-enabled = "no": is reserved: cluster mode is determined by `architecture`',

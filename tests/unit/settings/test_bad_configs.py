@@ -130,7 +130,9 @@ def test_cross_key_rules_run_despite_other_errors() -> None:
 
 def test_instances_must_be_map() -> None:
     problems, _ = parse({"valkey:instances": "sessions"})
-    assert problems == ['valkey:instances = "sessions": must be a map']
+    assert problems == [
+        'valkey:instances = "sessions": must be a map, such as {"sessions": {"shards": 3, "replicas": 1}}'
+    ]
 
 
 def test_unknown_and_ignored_top_level_keys_are_rejected() -> None:

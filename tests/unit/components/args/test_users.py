@@ -129,7 +129,7 @@ def test_invalid_user_is_refused(user: dict[str, Any], path: str, fact: str) -> 
 
 
 def test_duplicate_name_is_refused() -> None:
-    assert "user app is listed twice" in error_of({"name": "app"}, {"name": "app"})
+    assert error_of({"name": "app"}, {"name": "app"}) == "users[1].name = (hidden): is listed twice"
 
 
 def test_generated_secret_cannot_hold_the_password_of_a_user() -> None:
