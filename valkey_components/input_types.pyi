@@ -348,6 +348,8 @@ class ClusterArgsDict(TypedDict, total=False):
     image: Input[str | None]
     version: Input[str | None]
     image_registry: Input[str | None]
+    networking: networking.Networking | NetworkingDict
+    exporter: instance.Exporter | ExporterDict
     config: Input[Mapping[str, Input[str | int | bool | Sequence[Input[str | int]]]]]
     workload_type: Literal["StatefulSet", "Deployment"]
     modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
@@ -356,9 +358,7 @@ class ClusterArgsDict(TypedDict, total=False):
     auth: instance.Auth | AuthDict
     users: Input[Sequence[Input[users.User | UserDict]]]
     connection_secret: Input[users.ConnectionSecret | ConnectionSecretDict]
-    networking: networking.Networking | NetworkingDict
     agent: instance.Agent | AgentDict
-    exporter: instance.Exporter | ExporterDict
     monitoring: monitoring.Monitoring | MonitoringDict
     backup: backup.Backup | BackupDict | None
     bootstrap: bootstrap.Bootstrap | BootstrapDict | None
@@ -432,6 +432,8 @@ class FailoverArgsDict(TypedDict, total=False):
     image: Input[str | None]
     version: Input[str | None]
     image_registry: Input[str | None]
+    networking: networking.Networking | NetworkingDict
+    exporter: instance.Exporter | ExporterDict
     config: Input[Mapping[str, Input[str | int | bool | Sequence[Input[str | int]]]]]
     workload_type: Literal["StatefulSet", "Deployment"]
     modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
@@ -440,9 +442,7 @@ class FailoverArgsDict(TypedDict, total=False):
     auth: instance.Auth | AuthDict
     users: Input[Sequence[Input[users.User | UserDict]]]
     connection_secret: Input[users.ConnectionSecret | ConnectionSecretDict]
-    networking: networking.Networking | NetworkingDict
     agent: instance.Agent | AgentDict
-    exporter: instance.Exporter | ExporterDict
     monitoring: monitoring.Monitoring | MonitoringDict
     backup: backup.Backup | BackupDict | None
     bootstrap: bootstrap.Bootstrap | BootstrapDict | None
@@ -615,6 +615,8 @@ class ReplicaArgsDict(TypedDict, total=False):
     image: Input[str | None]
     version: Input[str | None]
     image_registry: Input[str | None]
+    networking: networking.Networking | NetworkingDict
+    exporter: instance.Exporter | ExporterDict
     config: Input[Mapping[str, Input[str | int | bool | Sequence[Input[str | int]]]]]
     workload_type: Literal["StatefulSet", "Deployment"]
     modules: Input[Sequence[Input[modules.Module | ModuleDict]] | None]
@@ -623,9 +625,7 @@ class ReplicaArgsDict(TypedDict, total=False):
     auth: instance.Auth | AuthDict
     users: Input[Sequence[Input[users.User | UserDict]]]
     connection_secret: Input[users.ConnectionSecret | ConnectionSecretDict]
-    networking: networking.Networking | NetworkingDict
     agent: instance.Agent | AgentDict
-    exporter: instance.Exporter | ExporterDict
     monitoring: monitoring.Monitoring | MonitoringDict
     backup: backup.Backup | BackupDict | None
     bootstrap: bootstrap.Bootstrap | BootstrapDict | None
@@ -746,18 +746,18 @@ class SentinelArgsDict(TypedDict, total=False):
     scheduling: Input[scheduling.Scheduling | SchedulingDict]
     pod_disruption_budget: pod.PodDisruptionBudget | PodDisruptionBudgetDict | None
     termination_grace_period_s: Input[int | None]
-    replicas: int
-    image: Input[str | None]
-    resources: Input[sentinel.SentinelResources | SentinelResourcesDict]
-    persistence: instance.Persistence | PersistenceDict | None
-    anonymous_discovery: Input[bool]
     labels: Input[Mapping[str, Input[str]]]
     annotations: Input[Mapping[str, Input[str]]]
+    image: Input[str | None]
     version: Input[str | None]
     image_registry: Input[str | None]
     networking: networking.Networking | NetworkingDict
-    rotate: Input[str | None]
     exporter: instance.Exporter | ExporterDict
+    replicas: int
+    resources: Input[sentinel.SentinelResources | SentinelResourcesDict]
+    persistence: instance.Persistence | PersistenceDict | None
+    anonymous_discovery: Input[bool]
+    rotate: Input[str | None]
     monitoring: monitoring.SentinelMonitoring | SentinelMonitoringDict
 
 class SentinelArgs(sentinel.SentinelArgs):
