@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
 import pulumi
 from pulumi import ResourceOptions
 
-from valkeyctl.kube.labels import CLUSTER, config_name, workload_name
+from valkeyctl.kube.labels import CLUSTER, workload_name
 from valkeyctl.providers import ShardGuard, SlotAssignment
 from valkeyctl.providers.preflight import PreflightArgs
 
@@ -21,8 +21,6 @@ from .children.workloads import create_workloads
 from .config.render import node_timeout_ms
 from .input_types import ClusterArgsDict
 from .inputs import Inputs
-from .manifests.rbac import Rule
-from .manifests.rbac import rules as agent_rules
 from .servers import Servers
 
 
@@ -94,16 +92,6 @@ class ClusterServers(Servers[ClusterArgs]):
     """The servers of a cluster."""
 
     architecture = CLUSTER
-
-    def _topology_rules(self) -> Sequence[Rule]:
-        return agent_rules(
-            self.instance,
-            shards=self.args.shards,
-            replicas=self.max_replicas,
-            kind=self.workload_kind,
-            config_map=config_name(self.instance),
-            secret=self.password.name,
-        )
 
     def preflight_args(self) -> PreflightArgs:
         """Add the shards and their slots."""

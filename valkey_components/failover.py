@@ -27,7 +27,7 @@ from .args.deferred import lazy
 from .args.instance import Persistence
 from .args.pod import inherit_pod_settings
 from .args.replication import FailoverArgs
-from .args.sentinel import Sentinel, SentinelArgs, quorum_problems
+from .args.sentinel import MIN_SENTINELS, SentinelArgs, quorum_problems
 from .config.versions import is_supported_release
 from .input_types import FailoverArgsDict
 from .inputs import Inputs
@@ -44,9 +44,6 @@ from .sentinel import InstanceContext, ValkeySentinel, sentinel_certificate_name
 _SENTINEL_VOLUME = "sentinel"
 #: Default size of a Sentinel's volume. Its state takes only a few kilobytes.
 STATE_SIZE = "64Mi"
-#: Minimum size of a set of Sentinels. The Pod template lists only these Sentinels, so that scaling the set replaces no
-#: server Pod. The agents read the full list from the desired state.
-MIN_SENTINELS = 3
 
 
 class ValkeyFailover(ValkeyReplicationGroup):
@@ -78,7 +75,7 @@ class ValkeyFailover(ValkeyReplicationGroup):
         settings = inputs.spec.sentinel
         if settings.reference is None and (problem := sentinel_name_problem(name)):
             raise pulumi.RunError(f"instance {name}: {problem}")
-        inputs.check(partial(_refuse_invalid_quorum, name, settings))
+        inputs.refuse(lambda: quorum_problems(settings, "sentinel"))
         self._failover = FailoverServers(name, inputs)
         super().__init__(self._failover, opts)
 
@@ -212,6 +209,8 @@ class FailoverServers(GroupServers[FailoverArgs]):
         return [*super()._pod_templates(), (pods.set_name, pods.key, pod_template(pods))]
 
     def _with_topology(self, pod: ServerPod) -> ServerPod:
+        # Only the Sentinels of the smallest set, so that scaling it replaces no server Pod. The agents read the full
+        # list from the desired state.
         hosts = (self._address(ordinal, "$(POD_NAMESPACE)") for ordinal in range(MIN_SENTINELS))
         secret = system_secret_name(self.sentinel_set)
         return replace(
@@ -229,11 +228,6 @@ class FailoverServers(GroupServers[FailoverArgs]):
         if own.reference:
             return names  # Referenced Sentinels have their own certificate, which their owner checks.
         return names.extended_with(sentinel_certificate_names(self.sentinel_set, own.replicas))
-
-
-def _refuse_invalid_quorum(name: str, settings: Sentinel) -> None:
-    for violation in quorum_problems(settings):
-        raise pulumi.RunError(f"instance {name}: sentinel.quorum = {violation.value}: {violation.reason}")
 
 
 def _from_namespace(namespace: pulumi.Input[str], function: Callable[[str], str]) -> pulumi.Input[str]:

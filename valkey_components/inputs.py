@@ -22,7 +22,7 @@ from valkeyctl.providers.pulumi_compat import OutputState, output_of, state_of
 
 from .args.deferred import Deferred, UnresolvedError, given_fields, is_output, is_plain, resolver
 from .args.instance import Location
-from .args.validation import format_errors, render_path
+from .args.validation import Problem, format_errors, render_path
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.meta.v1 import ObjectMetaArgsDict
@@ -122,7 +122,16 @@ class Inputs(Generic[ArgsT_co]):
         result = cast("pulumi.Output[T]", pulumi.Output.from_input(self.derive(function)))
         return result if self._resolution is None else output_of(self._ready()).apply(lambda _: result)
 
-    def check(self, function: Callable[[], object]) -> None:
+    def refuse(self, problems: Callable[[], Iterable[Problem]]) -> None:
+        """Raise pulumi.RunError for the first of the `problems`, before any child is changed."""
+
+        def raise_first() -> None:
+            for problem in problems():
+                raise pulumi.RunError(f"{self._subject}: {render_path('', problem.path)}: {problem.reason}")
+
+        self._check(raise_first)
+
+    def _check(self, function: Callable[[], object]) -> None:
         """Run `function`, which may raise pulumi.RunError, before any child is changed. Skipped if it is unknown."""
         if self._resolution is None:
             function()
@@ -137,7 +146,7 @@ class Inputs(Generic[ArgsT_co]):
             for message in filter(None, function()):
                 pulumi.log.warn(masked(message), component)
 
-        self.check(log)
+        self._check(log)
 
     def component_options(self, opts: ResourceOptions | None) -> ResourceOptions | None:
         """Return the component's options, extended so that an unknown namespace replaces none of its children."""
@@ -149,7 +158,7 @@ class Inputs(Generic[ArgsT_co]):
         """Return the options of `Preflight`, on which all other children depend. `opts` are those of the component.
 
         `Preflight` depends on the component's `depends_on` and on the resources behind all Outputs. It is registered
-        only after the arguments have passed validation and every `check`.
+        only after the arguments have passed validation and every `refuse`.
         """
         own = ResourceOptions(parent=component, depends_on=opts.depends_on if opts else None)
         if self._resolution is None:

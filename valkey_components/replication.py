@@ -9,7 +9,7 @@ from typing import Any, TypeVar
 import pulumi
 from pulumi import Alias, ResourceOptions
 
-from valkeyctl.kube.labels import FAILOVER, REPLICA, config_name, primary_service_name, replicas_service_name
+from valkeyctl.kube.labels import FAILOVER, REPLICA, primary_service_name, replicas_service_name
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.providers import PrimaryAssignment
 from valkeyctl.providers.preflight import PreflightArgs
@@ -104,9 +104,7 @@ class GroupServers(Servers[GroupArgsT_co]):
     """The servers of a replication group."""
 
     def _topology_rules(self) -> Sequence[Rule]:
-        return replication_rules(
-            self.instance, replicas=self.max_replicas, config_map=config_name(self.instance), secret=self.password.name
-        )
+        return replication_rules(self.instance)
 
     def preflight_args(self) -> PreflightArgs:
         """Add the architecture, and the source that the instance follows."""

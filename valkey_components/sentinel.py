@@ -8,7 +8,6 @@ from functools import partial
 from typing import Any, cast
 
 import pulumi
-import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.dataplane.sentinel.model import SENTINEL_PORT
@@ -20,6 +19,7 @@ from valkeyctl.providers.sentinels import SentinelMonitorArgs
 from .args.access import Access
 from .args.instance import Location
 from .args.sentinel import SentinelArgs
+from .args.validation import Problem
 from .base import component_type
 from .children.context import Children, labeling
 from .children.monitoring import create_pod_monitor
@@ -35,7 +35,7 @@ from .manifests.network.tls import CertificateNames, preflight_input
 from .manifests.pod import exporter
 from .manifests.pod.scheduling import dry_run_placement, selector_warnings
 from .manifests.sentinel import SentinelPods
-from .names import claim_name, sentinel_name_problem
+from .names import sentinel_name_problem
 from .provider import access_of
 from .servers import owner_of, revision_of
 
@@ -107,7 +107,7 @@ class ValkeySentinel(pulumi.ComponentResource):
             raise pulumi.RunError(f"invalid Sentinel set name {name!r}: {problem}")
         if context is None:
             inputs = Inputs(f"Sentinel set {name}", SentinelArgs, args)
-            inputs.check(partial(_refuse_access, name, inputs.spec))
+            inputs.refuse(partial(_access_problems, inputs.spec))
             self._args, opts = inputs.spec, inputs.component_options(opts)
         else:
             inputs, self._args = context.children.inputs, cast("SentinelArgs", args)
@@ -191,13 +191,8 @@ class ValkeySentinel(pulumi.ComponentResource):
         children = replace(context.children, component=self, identity=identity)
         prerequisites = [*self._create_prerequisites(children), *context.after]
         template = children.preflight.admitted(name, derive(self._template))
-        claim = args.persistence and workloads.claim_spec(args.persistence, derive)
-        pods = 0 if context.paused else args.replicas
-        self.workload = kubernetes.apps.v1.StatefulSet(
-            name,
-            metadata=identity.metadata(name, annotations=workloads.workload_annotations(args.persistence, derive)),
-            spec=workloads.statefulset_spec(name, identity.selector, template, pods=pods, claim=claim),
-            opts=children.object_options(*prerequisites, ignore_changes=workloads.IGNORED_CHANGES),
+        self.workload = children.statefulset(
+            name, template, *prerequisites, size=args.replicas, paused=context.paused, persistence=args.persistence
         )
         desired = SentinelMonitorArgs(
             owner=identity.owner,
@@ -233,17 +228,11 @@ class ValkeySentinel(pulumi.ComponentResource):
             for ordinal in range(args.replicas):
                 spec = derive(partial(sentinel.external_spec, identity, access, ordinal))
                 yield children.service(f"{name}-{ordinal}", spec, access)
-        if args.persistence is not None:
-            for claim in (claim_name(name, ordinal) for ordinal in range(args.replicas)):
-                metadata = identity.metadata(claim, annotations=workloads.claim_annotations(args.persistence, derive))
-                yield children.claim(claim, metadata, args.persistence)
 
 
-def _refuse_access(name: str, args: SentinelArgs) -> None:
+def _access_problems(args: SentinelArgs) -> Iterator[Problem]:
     if args.networking.access.model_dump() != Access().model_dump():
-        raise pulumi.RunError(
-            f"Sentinel set {name}: networking.access is supported only for an instance with its own Sentinels"
-        )
+        yield Problem(("networking", "access"), None, "is supported only for an instance with its own Sentinels")
 
 
 def sentinel_certificate_names(set_name: str, replicas: int) -> CertificateNames:

@@ -33,7 +33,7 @@ from .args.instance import config_warnings, name_problems
 from .args.modules import bundle_warning
 from .args.replication import FailoverArgs, ReplicaArgs
 from .args.users import connection_secret_specs, user_specs, user_warnings
-from .args.validation import SecretKey, render_path
+from .args.validation import SecretKey
 from .config.render import (
     config_data,
     configuration_warnings,
@@ -72,11 +72,6 @@ def revision_of(template: Any) -> str:
     return sha256(json.dumps(template, sort_keys=True).encode()).hexdigest()[:16]
 
 
-def _refuse_invalid_names(name: str, args: Args) -> None:
-    for violation in name_problems(name, args):
-        raise pulumi.RunError(f"instance {name}: {render_path('', violation.path)}: {violation.reason}")
-
-
 class Servers(Generic[ArgsT_co]):
     """The servers of one instance. Each topology has a subclass, next to its component.
 
@@ -90,7 +85,7 @@ class Servers(Generic[ArgsT_co]):
         if problem := instance_name_problem(name):
             raise pulumi.RunError(f"invalid Valkey instance name {name!r}: {problem}")
         self.args = args = inputs.spec
-        inputs.check(lambda: _refuse_invalid_names(name, args))
+        inputs.refuse(lambda: name_problems(name, args))
         self.inputs = inputs
         self.derive = inputs.derive
         self.instance = name
@@ -178,15 +173,17 @@ class Servers(Generic[ArgsT_co]):
 
     def rbac_rules(self) -> list[rbac.Rule]:
         """Return the RBAC rules of the agent."""
+        secret, kind = self.password.name, self.workload_kind
         return [
+            *rbac.rules(self.instance, shards=self.shards, replicas=self.max_replicas, secret=secret, kind=kind),
             *self._topology_rules(),
             *rbac.user_rules(self.users),
             *rbac.connection_rules((spec.name for spec in self.connection_secrets), self.connection_sources()),
         ]
 
     def _topology_rules(self) -> Sequence[rbac.Rule]:
-        """Return the RBAC rules with which the agent observes and repairs the instance."""
-        raise NotImplementedError
+        """Return the RBAC rules that only the agents of this topology need."""
+        return ()
 
     def preflight_args(self) -> PreflightArgs:
         """Return the inputs of `Preflight` that all topologies have. A subclass adds its own."""

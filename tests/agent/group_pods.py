@@ -23,7 +23,7 @@ from tests.dataplane.servers import PORT, new_address
 from tests.desired_states import group_state
 from tests.operation import ProgressLog
 from tests.unit.kube.fake_api import FakeApi
-from valkey_components.manifests.rbac import Rule, replication_rules
+from valkey_components.manifests import rbac
 from valkeyctl.agent.env import HOSTS_VARIABLE
 from valkeyctl.agent.server.client import ServerConnection, connect_authenticated
 from valkeyctl.dataplane.auth.acl import DEFAULT
@@ -267,12 +267,8 @@ class GroupPods(Pods):
 
     def forbidden_requests(self) -> set[tuple[str, str]]:
         """Return the agents' API requests that their RBAC Role does not permit, as (verb, path)."""
-        granted = replication_rules(
-            INSTANCE,
-            replicas=self.desired.replicas,
-            config_map=f"{INSTANCE}-config",
-            secret=f"{INSTANCE}-auth",
-        )
+        common = rbac.rules(INSTANCE, shards=1, replicas=self.desired.replicas, secret=f"{INSTANCE}-auth")
+        granted = (*common, *rbac.replication_rules(INSTANCE))
         requests = zip(self.fake.seen, self.fake.headers, strict=True)
         agent_requests = {item for item, headers in requests if AGENT_TOKEN in headers.get("authorization", "")}
         return {item for item in map(_request, agent_requests) if not _is_granted(item, granted)}
@@ -380,7 +376,7 @@ def _request(request: tuple[str, str]) -> tuple[str, str]:
     return "watch", f"{path}/{parse_qs(query)['fieldSelector'][0].removeprefix('metadata.name=')}"
 
 
-def _is_granted(request: tuple[str, str], granted: Sequence[Rule]) -> bool:
+def _is_granted(request: tuple[str, str], granted: Sequence[rbac.Rule]) -> bool:
     verb, path = request
     resource, _, name = path.partition(f"/namespaces/{NAMESPACE}/")[2].partition("/")
     matching = [rule for rule in granted if resource in rule["resources"] and verb in rule["verbs"]]

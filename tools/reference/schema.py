@@ -332,7 +332,7 @@ def _tolerated_settings(known: Schema) -> Schema:
     """Return the schemas of the settings that are accepted from an existing valkey.conf, but not suggested."""
     variants = [fixed_values(cluster=cluster, tls=tls) for cluster in (True, False) for tls in (True, False)]
     tolerated: Schema = {name: {"deprecated": True} for name in OBSOLETE_DIRECTIVES if name not in known}
-    for name in variants[0]:
+    for name in sorted(variants[0]):
         tolerated[name] = _one_of(sorted({variant[name] for variant in variants if name in variant}))
     for legacy, current in LEGACY_NAMES.items():
         if current in known or current in tolerated:

@@ -24,12 +24,12 @@ from ..config.reserved import OBSOLETE_DIRECTIVES
 from ..config.validate import MIN_AGENT_MEMORY, Config
 from ..config.versions import (
     DEFAULT_VERSION,
+    catalog_of,
     image_of,
     image_problem,
     in_registry,
     reference_problem,
     registry_problem,
-    settings_of,
     version_problem,
 )
 from ..names import cron_job_name_problem, namespace_problem, user_connection_secret_name
@@ -451,7 +451,7 @@ def config_warnings(args: InstanceSettings) -> Iterator[str]:
         )
     if args.standby is not None and args.standby.source.tls is None:
         yield "standby.source has no tls, so its password and all data cross the network unencrypted"
-    known = settings_of(args.server_image)
+    known = catalog_of(args.server_image).kinds
     for name in args.config:
         if name in OBSOLETE_DIRECTIVES and name not in known:
             yield f"config.{name} has no effect, because this version of Valkey ignores it. Delete it"
@@ -492,7 +492,7 @@ def _secret_name_problems(instance: str, args: InstanceSettings) -> Iterator[Pro
 def _config_problems(args: InstanceSettings, replicas: int) -> Iterator[Problem]:
     config = {name: str(value) for name, value in args.config.items()}
     invalid: set[str | int] = set()
-    known = settings_of(args.server_image)
+    known = catalog_of(args.server_image).kinds
     built_in = {name: value for name, value in config.items() if not is_module_setting(name)}
     for problem in (
         *validate.check(built_in, args.server_image, cluster=args.cluster_mode, tls=args.tls is not None),

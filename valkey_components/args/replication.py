@@ -233,8 +233,7 @@ def sentinel_problems(instances: Mapping[str, InstanceSettings]) -> Iterator[Pro
             reason = f"{reference.name} has {owner.sentinel.replicas} Sentinels; omit the key to use that number"
             yield Problem((*path, "replicas"), reference.replicas, reason)
         else:
-            for problem in quorum_problems(_with_resolved_reference(instance, instances).sentinel):
-                yield Problem((name, "sentinel", *problem.path), problem.value, problem.reason)
+            yield from quorum_problems(_with_resolved_reference(instance, instances).sentinel, name, "sentinel")
 
 
 def referenced_sentinel_owner(instance: InstanceSettings) -> str:

@@ -32,18 +32,21 @@ def _sentinel_count(value: int) -> int:
     return value
 
 
-def quorum_problems(args: Sentinel) -> Iterator[Problem]:
-    """Yield a problem if the quorum exceeds the number of Sentinels, or is a minority without `allowSmallQuorum`."""
+def quorum_problems(args: Sentinel, *path: str) -> Iterator[Problem]:
+    """Yield a problem if the quorum exceeds the number of Sentinels, or is a minority without `allowSmallQuorum`.
+
+    `path` leads to the key `sentinel`.
+    """
     if args.quorum is None:
         return
     if args.quorum > args.members:
-        yield Problem(("quorum",), args.quorum, f"must not exceed the number of Sentinels, {args.members}")
+        yield Problem((*path, "quorum"), args.quorum, f"must not exceed the number of Sentinels, {args.members}")
     elif args.quorum < majority(args.members) and not args.allow_small_quorum:
         reason = (
             f"a majority of {args.members} is {majority(args.members)}; set allowSmallQuorum: true to allow a smaller "
             "quorum"
         )
-        yield Problem(("quorum",), args.quorum, reason)
+        yield Problem((*path, "quorum"), args.quorum, reason)
 
 
 _DEFAULTS = Parameters()

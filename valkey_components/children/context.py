@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
 from functools import partial
@@ -12,7 +13,7 @@ import pulumi_kubernetes as kubernetes
 from pulumi import ResourceOptions
 
 from valkeyctl.kube.api.objects import AddedMetadata, with_added
-from valkeyctl.kube.labels import SENTINEL, system_secret_name
+from valkeyctl.kube.labels import RECLAIM_ANNOTATION, SENTINEL, STORAGE_ANNOTATION, system_secret_name
 from valkeyctl.providers import Connection, Password, PodCode, Preflight, SystemPasswords
 from valkeyctl.providers.code import PodCodeArgs
 from valkeyctl.providers.password import SecretLocation
@@ -24,6 +25,7 @@ from ..manifests import workloads
 from ..manifests.metadata import NO_WAIT, Identity
 from ..manifests.network.services import service_annotations
 from ..manifests.pod.code import Code
+from ..names import claim_name, headless_name
 from ..provider import KubernetesAccess
 
 if TYPE_CHECKING:
@@ -146,8 +148,44 @@ class Children:
             ),
         ]
 
-    def claim(self, name: str, metadata: ObjectMetaArgsDict, persistence: Persistence) -> pulumi.Resource:
+    def statefulset(
+        self,
+        name: str,
+        template: pulumi.Input[Any],
+        *after: pulumi.Resource,
+        size: int,
+        paused: bool,
+        persistence: Persistence | None,
+        shard: int | None = None,
+    ) -> pulumi.Resource:
+        """Create the StatefulSet of a shard or a set of Sentinels. It depends on `after`.
+
+        With `persistence`, each of its `size` Pods gets a PVC under the name that the StatefulSet controller expects.
+        """
+        identity, derive = self.identity, self.inputs.derive
+        claims = [self._claim(claim_name(name, ordinal), persistence, shard) for ordinal in range(size) if persistence]
+        service = name if identity.architecture == SENTINEL else headless_name(identity.instance)
+        labels, claim = identity.shard_selector(shard), persistence and workloads.claim_spec(persistence, derive)
+        return kubernetes.apps.v1.StatefulSet(
+            name,
+            metadata=identity.metadata(name, shard=shard, annotations=self._storage_annotations(persistence)),
+            spec=workloads.statefulset_spec(service, labels, template, pods=0 if paused else size, claim=claim),
+            opts=self.object_options(*after, *claims, ignore_changes=workloads.IGNORED_CHANGES),
+        )
+
+    def _storage_annotations(self, persistence: Persistence | None) -> dict[str, Any]:
+        """Return the annotations of a StatefulSet or PVC. The policy pack cannot see changes to ignored fields."""
+        desired = self.inputs.derive(
+            lambda: json.dumps(persistence and {"storageClassName": persistence.storage_class_name})
+        )
+        return {**NO_WAIT, STORAGE_ANNOTATION: desired}
+
+    def _claim(self, name: str, persistence: Persistence, shard: int | None) -> pulumi.Resource:
         """Create a PVC. With the `Retain` policy, a destroy removes it from Pulumi's state but not from Kubernetes."""
+        # The reclaim policy would otherwise exist only as a Pulumi resource option. The policy pack and the preview
+        # messages read it from this annotation.
+        annotations = {**self._storage_annotations(persistence), RECLAIM_ANNOTATION: persistence.reclaim_policy}
+        metadata = self.identity.metadata(name, shard=shard, annotations=annotations)
         opts = self.object_options(ignore_changes=workloads.IGNORED_CLAIM_CHANGES)
         # Otherwise the PVC inherits the option from the component.
         if persistence.reclaim_policy == "Retain":

@@ -29,6 +29,7 @@ from valkeyctl.providers.certificate import IssuedCertificate
 
 from ..args.backup import JobSettings, Pvc
 from ..args.networking import Tls
+from ..args.validation import Problem
 from ..manifests import admission, rbac
 from ..manifests.jobs.backup import job_labels
 from ..manifests.jobs.bootstrap import source_config
@@ -177,15 +178,10 @@ def _create_backup_claim(children: Children, servers: Servers[Args]) -> list[pul
     if (backup := servers.args.backup) is None:
         return []
 
-    def refuse_size() -> None:
-        if backup.destination.pvc is not None and backup.destination.pvc.size is not None:
-            raise pulumi.RunError(
-                f"instance {servers.instance}: backup.destination.pvc.size decides whether a PVC exists, so `pvc` must "
-                "be a plain map without `claimName`. Its values may be Outputs"
-            )
-
     if not backup.creates_claim:
-        children.inputs.check(refuse_size)
+        reason = "decides whether a PVC exists, so `pvc` must be a plain map without claimName; it may contain Outputs"
+        problem = Problem(("backup", "destination", "pvc", "size"), None, reason)
+        children.inputs.refuse(lambda: [problem] if backup.destination.pvc and backup.destination.pvc.size else [])
         return []
     pvc = cast("Pvc", backup.destination.pvc)
     # A StorageClass may bind the PVC only when the first Job mounts it.

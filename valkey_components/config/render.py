@@ -21,23 +21,12 @@ from ..args.modules import is_module_setting
 from ..args.replication import ReplicationSettings
 from ..args.validation import memory_bytes, size_bytes
 from ..manifests.network import tls
-from .reserved import reserved_reason
+from .reserved import CLUSTER_MODE, PROCESS, REPLICATION, SHUTDOWN_TIMEOUT_S, reserved_reason
 from .validate import ALIASES, canonical, is_applied, value_problem
-from .versions import (
-    defaults_of,
-    image_of,
-    is_at_least,
-    is_supported_release,
-    older_minor_versions,
-    settings_of,
-    start_only_of,
-)
+from .versions import Catalog, catalog_of, image_of, is_at_least, is_supported_release, older_minor_versions
 
-DATA_DIR = "/data"
 #: Default `min-replicas-max-lag`, the same as Valkey's.
 MAX_LAG_S = 10
-#: How long a primary that shuts down waits for its replicas to catch up, or for its failover to complete.
-SHUTDOWN_TIMEOUT_S = 10
 #: Seconds of the default termination grace period for flushing the AOF or writing the RDB file.
 FLUSH_S = 60
 #: Seconds that a full sync is assumed to take per GiB of the memory limit, which is about 50 MB of data per second.
@@ -151,12 +140,11 @@ def _settings_by_reload(args: Settings, *, live: bool) -> dict[str, str]:
     Settings that the catalog lacks, those of a module or of a newer version, count as requiring a restart. That needs
     neither their default nor their normal form, and keeps them from the older servers during a rollout.
     """
-    kinds, start_only = settings_of(args.server_image), start_only_of(args.server_image)
-    defaults = defaults_of(args.server_image)
+    catalog = catalog_of(args.server_image)
     return {
-        name: canonical(name, value, kind=kinds[name], defaults=defaults) if name in kinds else value
+        name: canonical(name, value, kind=catalog.kinds.get(name, "text"), defaults=catalog.defaults)
         for name, value in sorted(_effective_settings(args).items())
-        if (name in kinds and name not in start_only) is live
+        if (name in catalog.kinds and name not in catalog.start_only) is live
     }
 
 
@@ -166,7 +154,7 @@ def _server_defaults(args: Settings) -> dict[str, str]:
     For an image of an unknown version, the defaults of all known versions are merged. That is safe because defaults
     rarely differ between versions, and an agent only resets settings that its server has accepted.
     """
-    start_only = start_only_of(args.server_image)
+    catalog = catalog_of(args.server_image)
 
     def is_resettable(name: str) -> bool:
         # Reserved directives are always set, except this one: it is omitted if the image has no version tag.
@@ -174,8 +162,8 @@ def _server_defaults(args: Settings) -> dict[str, str]:
 
     return {
         name: value
-        for name, value in defaults_of(args.server_image).items()
-        if is_resettable(name) and name not in ALIASES and name not in start_only
+        for name, value in catalog.defaults.items()
+        if is_resettable(name) and name not in ALIASES and name not in catalog.start_only
     }
 
 
@@ -193,13 +181,13 @@ def _unsupported_by_older_versions(args: Settings) -> dict[str, str]:
     """
     desired = sorted(settings_input(args)["live"].items())
 
-    def unsupported(older: str) -> Iterator[str]:
-        kinds, start_only = settings_of(older), start_only_of(older)
+    def unsupported(older: Catalog) -> Iterator[str]:
         for name, value in desired:
-            if name not in kinds or name in start_only or value_problem(name, kinds[name], value):
+            if name not in older.kinds or name in older.start_only or value_problem(name, older.kinds[name], value):
                 yield name
 
-    return {minor: " ".join(unsupported(image_of(minor))) for minor in older_minor_versions(args.server_image)}
+    minors = older_minor_versions(args.server_image)
+    return {minor: " ".join(unsupported(catalog_of(image_of(minor)))) for minor in minors}
 
 
 def node_timeout_ms(args: ClusterSettings) -> int:
@@ -265,7 +253,7 @@ def _rounded_up(size: int) -> str:
 
 def _effective_settings(args: Settings) -> dict[str, str]:
     """Return `config` merged over the component's defaults, with boolean and enum values normalized."""
-    kinds = settings_of(args.server_image)
+    kinds = catalog_of(args.server_image).kinds
 
     def normalize(name: str, value: str) -> str:
         kind = kinds.get(name, "")
@@ -319,18 +307,8 @@ SLOT_MIGRATION_DEFAULTS = {
 def _reserved_restart_only(args: Settings) -> dict[str, str]:
     return {
         **(tls.server_directives(CLIENT_PORT, cluster=args.cluster_mode) if args.tls else {"port": str(CLIENT_PORT)}),
-        "bind": "* -::*",
-        "protected-mode": "no",
-        "dir": DATA_DIR,
-        "daemonize": "no",
-        "supervised": "no",
-        "logfile": "",
-        "pidfile": "",
-        **(
-            {"cluster-enabled": "yes", "cluster-config-file": "nodes.conf"}
-            if args.cluster_mode
-            else {"cluster-enabled": "no"}
-        ),
+        **PROCESS,
+        **(CLUSTER_MODE if args.cluster_mode else {"cluster-enabled": "no"}),
     }
 
 
@@ -338,7 +316,7 @@ def _reserved_live(args: Settings) -> dict[str, str]:
     if isinstance(args, ClusterSettings):
         return _reserved_cluster(args)
     reserved = {
-        **_RESERVED_COMMON,
+        **REPLICATION,
         **_min_replicas_settings(args),
         # The agent completes any switchover before the server receives SIGTERM.
         "shutdown-on-sigterm": "default",
@@ -368,24 +346,6 @@ def _min_replicas_settings(args: ReplicationSettings) -> dict[str, str]:
     }
 
 
-_RESERVED_COMMON = {
-    "replica-read-only": "yes",
-    # Start a diskless full sync immediately. Valkey's default delay would add 5 s to each one.
-    "repl-diskless-sync": "yes",
-    "repl-diskless-sync-delay": "0",
-    # Load the RDB directly from the socket if the replica has no data to lose.
-    "repl-diskless-load": "on-empty-db",
-    # Otherwise a full disk would crash a replica repeatedly and lose its in-memory copy. The agent reports the disk.
-    "replica-ignore-disk-write-errors": "yes",
-    # Otherwise a disk-based sync leaves an RDB file, which a server without persistence could load months later.
-    "rdb-del-sync-files": "yes",
-    # An RDB records the replication offset only while a backlog exists. If the backlog were freed after an hour without
-    # replicas, the newest data would appear older than that of a replica that was offline.
-    "repl-backlog-ttl": "0",
-    "shutdown-timeout": str(SHUTDOWN_TIMEOUT_S),
-}
-
-
 def _reserved_cluster(args: ClusterSettings) -> dict[str, str]:
     reserved = {
         # Otherwise a drained primary becomes a replica of the node that received its last slot.
@@ -393,7 +353,7 @@ def _reserved_cluster(args: ClusterSettings) -> dict[str, str]:
         "cluster-replica-no-failover": "no",
         # TLS clients verify host names.
         "cluster-preferred-endpoint-type": "hostname" if args.tls or args.networking.access.hostnames.enabled else "ip",
-        **_RESERVED_COMMON,
+        **REPLICATION,
     }
     if is_at_least(args.server_image, 9, 1):
         # Otherwise a full disk crashes a server at the next write of nodes.conf, such as when a replica is elected.

@@ -6,6 +6,10 @@ from fnmatch import fnmatchcase
 
 from valkeyctl.dataplane.model import CLIENT_PORT
 
+DATA_DIR = "/data"
+#: How long a primary that shuts down waits for its replicas to catch up, or for its failover to complete.
+SHUTDOWN_TIMEOUT_S = 10
+
 #: Directives or glob patterns, separated by spaces, with the reason why they are reserved.
 RESERVED: tuple[tuple[str, str], ...] = (
     # Networking.
@@ -70,41 +74,56 @@ RESERVED: tuple[tuple[str, str], ...] = (
     ),
 )
 
+#: The reserved directives that every server starts with.
+PROCESS = {
+    "bind": "* -::*",
+    "protected-mode": "no",
+    "dir": DATA_DIR,
+    "daemonize": "no",
+    "supervised": "no",
+    "logfile": "",
+    "pidfile": "",
+}
+CLUSTER_MODE = {"cluster-enabled": "yes", "cluster-config-file": "nodes.conf"}
+#: The reserved directives that the agents apply to every server.
+REPLICATION = {
+    "replica-read-only": "yes",
+    # Start a diskless full sync immediately. Valkey's default delay would add 5 s to each one.
+    "repl-diskless-sync": "yes",
+    "repl-diskless-sync-delay": "0",
+    # Load the RDB directly from the socket if the replica has no data to lose.
+    "repl-diskless-load": "on-empty-db",
+    # Otherwise a full disk would crash a replica repeatedly and lose its in-memory copy. The agent reports the disk.
+    "replica-ignore-disk-write-errors": "yes",
+    # Otherwise a disk-based sync leaves an RDB file, which a server without persistence could load months later.
+    "rdb-del-sync-files": "yes",
+    # An RDB records the replication offset only while a backlog exists. If the backlog were freed after an hour without
+    # replicas, the newest data would appear older than that of a replica that was offline.
+    "repl-backlog-ttl": "0",
+    "shutdown-timeout": str(SHUTDOWN_TIMEOUT_S),
+}
+
 #: The values that reserved directives have on every server. `config` may repeat them, so that an existing valkey.conf
 #: needs few edits.
 _FIXED_VALUES = {
+    **PROCESS,
+    **REPLICATION,
     "appenddirname": "appendonlydir",
     "appendfilename": "appendonly.aof",
-    "bind": "* -::*",
-    "daemonize": "no",
     "dbfilename": "dump.rdb",
-    "dir": "/data",
     "enable-debug-command": "no",
     "enable-module-command": "no",
     "enable-protected-configs": "no",
     "import-mode": "no",
-    "logfile": "",
     "oom-score-adj": "no",
     "oom-score-adj-values": "0 200 800",
-    "pidfile": "",
-    "protected-mode": "no",
-    "rdb-del-sync-files": "yes",
-    "repl-backlog-ttl": "0",
-    "repl-diskless-load": "on-empty-db",
-    "repl-diskless-sync": "yes",
-    "repl-diskless-sync-delay": "0",
-    "replica-ignore-disk-write-errors": "yes",
-    "replica-read-only": "yes",
     "shutdown-on-sigint": "default",
-    "shutdown-timeout": "10",
-    "supervised": "no",
     "syslog-enabled": "no",
 }
 _FIXED_IN_CLUSTER = {
+    **CLUSTER_MODE,
     "cluster-allow-replica-migration": "no",
     "cluster-blacklist-ttl": "60",
-    "cluster-config-file": "nodes.conf",
-    "cluster-enabled": "yes",
     "cluster-migration-barrier": "1",
     "cluster-replica-no-failover": "no",
 }

@@ -13,7 +13,7 @@ from valkeyctl.dataplane.memory_budget import OUTPUT_BUFFER_LIMIT, buffer_limits
 from ..args.modules import CREDENTIAL, CREDENTIAL_REASON, config_text
 from ..args.validation import Problem, did_you_mean, fail, memory_bytes, raise_problems
 from .reserved import OBSOLETE_DIRECTIVES, UNLISTED_DIRECTIVES, fixed_values, reserved_reason
-from .versions import RELEASES, SUPPORTED, is_newer_than_catalog, minor_version_of, settings_of
+from .versions import RELEASES, SUPPORTED, catalog_of, is_newer_than_catalog, minor_version_of
 
 #: Minimum memory limit of a server. It covers the backlog and a few clients, without any keys.
 MIN_SERVER_MEMORY = "32Mi"
@@ -100,7 +100,11 @@ def check(config: Mapping[str, str], image: str, *, cluster: bool = True, tls: b
         cluster: Whether the server runs in cluster mode.
         tls: Whether the server accepts only TLS.
     """
-    fixed, settings, newer = fixed_values(cluster=cluster, tls=tls), settings_of(image), is_newer_than_catalog(image)
+    fixed, settings, newer = (
+        fixed_values(cluster=cluster, tls=tls),
+        catalog_of(image).kinds,
+        is_newer_than_catalog(image),
+    )
     reserved: dict[str, str] = {}
     for name, value in config.items():
         if name == "rename-command" and (commands := _disabled_commands(value)):
@@ -162,7 +166,7 @@ def _unknown_name_problem(name: str, image: str) -> str:
     minor = minor_version_of(image)
     server = f"Valkey {minor} has" if minor in RELEASES else f"{SUPPORTED} have"
     # Reserved directives are suggested too, so that a user who misspelled one then learns why it cannot be set.
-    candidates = [name for name in (*settings_of(image), *UNLISTED_DIRECTIVES) if name not in LEGACY_NAMES]
+    candidates = [name for name in (*catalog_of(image).kinds, *UNLISTED_DIRECTIVES) if name not in LEGACY_NAMES]
     return f"{server} no such setting{did_you_mean(name, candidates)}"
 
 

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
+from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 
 from valkeyctl.operations.advisories import advisory_warnings
@@ -136,27 +138,30 @@ def aof_checks_acl(image: str) -> bool:
     return _numbers(version_label(image) or "0") < (9, 1, 2)
 
 
-def settings_of(image: str) -> dict[str, str]:
-    """Return the directives that the image's server supports, as a map from name to kind.
+@dataclass(frozen=True)
+class Catalog:
+    """The directives of one server: its entries in `SETTINGS`, `START_ONLY` and `DEFAULTS`."""
+
+    kinds: dict[str, str]
+    start_only: frozenset[str]
+    defaults: dict[str, str]
+
+
+@cache
+def catalog_of(image: str) -> Catalog:
+    """Return the directives that the image's server supports.
 
     For a newer version, return those of `NEWEST`. For any other that is not in the catalog, return the union of all
-    known versions: rejecting a valid directive would be worse than detecting an invalid one when the server starts.
+    known versions: rejecting a valid directive would be worse than detecting an invalid one when the server starts,
+    and an unnecessary Pod replacement is better than a setting without effect.
     """
-    return _table_for(SETTINGS, image)
-
-
-def start_only_of(image: str) -> frozenset[str]:
-    """Return the directives that the image's server rejects in `CONFIG SET`.
-
-    Unknown versions are as in `settings_of`: an unnecessary Pod replacement is better than a setting without effect.
-    """
-    minor = _catalog_version(image)
-    return START_ONLY[minor] if minor in START_ONLY else frozenset[str]().union(*START_ONLY.values())
-
-
-def defaults_of(image: str) -> dict[str, str]:
-    """Return the default of each directive that `CONFIG SET` accepts. Unknown versions are as in `settings_of`."""
-    return _table_for(DEFAULTS, image)
+    minor = f"{NEWEST[0]}.{NEWEST[1]}" if is_newer_than_catalog(image) else minor_version_of(image)
+    minors = [minor] if minor in SETTINGS else sorted(SETTINGS, key=_numbers)
+    return Catalog(
+        kinds={name: kind for minor in minors for name, kind in SETTINGS[minor].items()},
+        start_only=frozenset(name for minor in minors for name in START_ONLY[minor]),
+        defaults={name: value for minor in minors for name, value in DEFAULTS[minor].items()},
+    )
 
 
 def older_minor_versions(image: str) -> tuple[str, ...]:
@@ -185,17 +190,6 @@ def image_warnings(*images: str) -> Iterator[str]:
 def minor_version_of(image: str) -> str:
     """Return the minor version in the image tag, such as "9.1", or "" if the tag has no version."""
     return ".".join(map(str, version_of(image) or ()))
-
-
-def _catalog_version(image: str) -> str:
-    return f"{NEWEST[0]}.{NEWEST[1]}" if is_newer_than_catalog(image) else minor_version_of(image)
-
-
-def _table_for(tables: dict[str, dict[str, str]], image: str) -> dict[str, str]:
-    minor = _catalog_version(image)
-    if minor in tables:
-        return tables[minor]
-    return {name: value for known in sorted(tables, key=_numbers) for name, value in tables[known].items()}
 
 
 def _numbers(minor: str) -> tuple[int, ...]:

@@ -75,9 +75,13 @@ class Identity:
         """The labels that select either the server Pods or the Sentinel Pods. They must never change."""
         return selector(self.instance) | ({NAME_LABEL: SENTINEL_NAME} if self.architecture == SENTINEL else {})
 
+    def shard_selector(self, shard: int | None) -> dict[str, str]:
+        """Return the labels that select the Pods of a shard. None stands for a set of Sentinels, which has one."""
+        return selector(self.instance, shard) | self.selector
+
     def labels(self, shard: int | None = None) -> dict[str, str]:
         """Return the standard labels, including the shard label if `shard` is given."""
-        return instance_labels(self.instance, self.architecture) | selector(self.instance, shard) | self.selector
+        return instance_labels(self.instance, self.architecture) | self.shard_selector(shard)
 
     def pod_labels(self, image: str, shard: int | None = None) -> dict[str, str]:
         """Return the labels of a Pod. Only Pods have the version label, so that an upgrade changes no other labels."""

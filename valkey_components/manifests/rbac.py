@@ -8,6 +8,7 @@ from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.dataplane.model import Member, pod_name
 from valkeyctl.kube.labels import (
     WorkloadKind,
+    config_name,
     desired_state_name,
     job_status_name,
     primary_lease_name,
@@ -22,17 +23,11 @@ Rule = Mapping[str, Sequence[str]]
 
 
 def rules(
-    instance: str,
-    *,
-    shards: int,
-    replicas: int,
-    config_map: str,
-    secret: str,
-    kind: WorkloadKind = WorkloadKind.STATEFULSET,
+    instance: str, *, shards: int, replicas: int, secret: str, kind: WorkloadKind = WorkloadKind.STATEFULSET
 ) -> tuple[Rule, ...]:
     """Return the agent's RBAC rules as Kubernetes PolicyRule maps, in a stable order.
 
-    `config_map` names the ConfigMap with the server settings, and `secret` the Secret with the `default` password.
+    `secret` names the Secret with the `default` password.
 
     `resourceNames` also works for `watch`, because the agent watches with a field selector on the name, and for
     `create`, because it creates objects by PUT or server-side apply (ADR 0004). Only Events are not restricted by name.
@@ -42,8 +37,9 @@ def rules(
     members = [Member(shard, ordinal) for shard in range(shards) for ordinal in range(replicas + 1)]
     workloads = dict.fromkeys(kind.workload_name(instance, member) for member in members)
     pods = [pod_name(instance, member) for member in members]
+    watched = (desired_state_name(instance), config_name(instance), job_status_name(instance))
     return (
-        _rule("", "configmaps", "get watch", desired_state_name(instance), config_map, job_status_name(instance)),
+        _rule("", "configmaps", "get watch", *watched),
         _rule("", "configmaps", "get patch watch", status_name(instance)),
         _rule("", "secrets", "get watch", secret, system_secret_name(instance)),
         _rule("", "pods", "get list") if kind is WorkloadKind.DEPLOYMENT else _rule("", "pods", "get patch", *pods),
@@ -53,14 +49,13 @@ def rules(
     )
 
 
-def replication_rules(instance: str, *, replicas: int, config_map: str, secret: str) -> tuple[Rule, ...]:
-    """Return the RBAC rules for a replication group: `rules`, plus its EndpointSlices and the primary Lease.
+def replication_rules(instance: str) -> tuple[Rule, ...]:
+    """Return the rules that a replication group adds to `rules`: for its EndpointSlices and the primary Lease.
 
     The Lease is included even if Lease failover is disabled. The Role is updated before the Pods are replaced, and an
     agent that suddenly lost access to its Lease would fence a primary that no replica is going to replace.
     """
     return (
-        *rules(instance, shards=1, replicas=replicas, config_map=config_map, secret=secret),
         _rule("discovery.k8s.io", "endpointslices", "get create patch update delete", *slice_names(instance)),
         # The slices of the headless Services have random names. They contain only what DNS publishes to every Pod.
         _rule("discovery.k8s.io", "endpointslices", "list watch"),

@@ -26,7 +26,7 @@ from valkeyctl.kube.labels import (
 from ..args.access import Access
 from ..args.networking import Tls
 from ..args.sentinel import SentinelArgs
-from ..config.render import DATA_DIR
+from ..config.reserved import DATA_DIR
 from .metadata import Identity
 from .network.services import pod_service_spec
 from .network.tls import MOUNT, client_auth_directive, listener_directives, volume
@@ -41,7 +41,7 @@ from .pod.code import (
 )
 from .pod.customize import customize
 from .pod.exporter import sentinel_exporter
-from .pod.scheduling import PodGroups, scheduling_fields
+from .pod.scheduling import scheduling_fields
 from .pod.template import base_container, base_pod_spec, from_field, network_variables, probe
 
 if TYPE_CHECKING:
@@ -165,7 +165,7 @@ def pod_template(pods: SentinelPods, revision: str = "") -> PodTemplateSpecArgsD
     spec: PodSpecArgsDict = {
         **base_pod_spec([_container(pods), *sidecars], grace_s=args.termination_grace_period_s or GRACE_S),
         "init_containers": [_hosts_sidecar(pods)],
-        **scheduling_fields(args.scheduling, PodGroups(identity.selector, identity.selector)),
+        **scheduling_fields(args.scheduling, identity),
         "volumes": _volumes(pods),
     }
     template: PodTemplateSpecArgsDict = {

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, cast
@@ -10,7 +9,7 @@ from typing import TYPE_CHECKING, Any, cast
 from pulumi import Input
 
 from valkeyctl.dataplane.model import Member
-from valkeyctl.kube.labels import DATA_VOLUME, RECLAIM_ANNOTATION, STORAGE_ANNOTATION
+from valkeyctl.kube.labels import DATA_VOLUME
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.kube.records.storage import storage_from
 
@@ -18,7 +17,7 @@ from ..args.backup import Pvc
 from ..args.deferred import Derive
 from ..args.instance import Persistence
 from ..names import headless_name
-from .metadata import NO_WAIT, member_selector
+from .metadata import member_selector
 from .pod.template import ServerPod, pod_template
 
 if TYPE_CHECKING:
@@ -32,21 +31,6 @@ IGNORED_CLAIM_CHANGES = [
     # `Preflight` resizes the PVCs, because Pulumi would try to shrink one that an autoscaler has expanded.
     "spec.resources.requests.storage",
 ]
-
-
-def claim_annotations(persistence: Persistence, derive: Derive) -> dict[str, Any]:
-    """Return the additional annotations of a PVC.
-
-    The reclaim policy would otherwise exist only as a Pulumi resource option. The policy pack and the preview messages
-    read it from this annotation.
-    """
-    return {**workload_annotations(persistence, derive), RECLAIM_ANNOTATION: persistence.reclaim_policy}
-
-
-def workload_annotations(persistence: Persistence | None, derive: Derive) -> dict[str, Any]:
-    """Return the additional annotations of a StatefulSet. The policy pack cannot see changes to ignored fields."""
-    desired = derive(lambda: json.dumps(persistence and {"storageClassName": persistence.storage_class_name}))
-    return {**NO_WAIT, STORAGE_ANNOTATION: desired}
 
 
 def claim_spec(persistence: Persistence | Pvc, derive: Derive) -> PersistentVolumeClaimSpecArgsDict:

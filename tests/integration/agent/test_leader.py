@@ -280,7 +280,7 @@ def test_deleted_lease_and_failed_status_write_do_not_block_healing(formed: Lead
 
 def rbac_enforcer(*, shards: int) -> tuple[list[tuple[str, str]], Callable[[str, str], int | None]]:
     """Return a list of denied requests, and a fault hook that enforces the agents' Role for this many shards."""
-    granted = rules("sessions", shards=shards, replicas=1, config_map="sessions-config", secret="sessions-auth")  # noqa: S106
+    granted = rules("sessions", shards=shards, replicas=1, secret="sessions-auth")  # noqa: S106
     verbs = {"GET": "get", "PUT": "update", "PATCH": "patch", "POST": "create", "DELETE": "delete"}
     denied = list[tuple[str, str]]()
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from valkey_components.manifests.rbac import replication_rules
+from valkey_components.manifests.rbac import replication_rules, rules
 from valkeyctl.cli import doctor, logs
 from valkeyctl.cli.collect import Overview
 from valkeyctl.cli.connect import select_pod
@@ -116,7 +116,7 @@ def test_doctor_names_what_is_missing(api: Api, fake: FakeApi, monkeypatch: pyte
 
 def test_doctor_checks_every_permission_that_the_deployer_grants_to_the_agents() -> None:
     """Kubernetes rejects a Role with a permission that its creator lacks."""
-    for rule in replication_rules("sessions", replicas=1, config_map="config", secret="auth"):  # noqa: S106
+    for rule in (*rules("a", shards=1, replicas=1, secret="auth"), *replication_rules("a")):  # noqa: S106
         resource = ".".join(filter(None, (*rule["resources"], *rule["apiGroups"])))
         assert set(rule["verbs"]) <= set(doctor.DEPLOYER_PERMISSIONS[resource]), resource
 

@@ -34,11 +34,7 @@ def test_deployer_permissions_cover_all_agent_rules() -> None:
     """Kubernetes RBAC lets a user grant only permissions that the user has."""
     page = (REFERENCE.parent / "how-to" / "grant-permissions.md").read_text()
     section = " ".join(page.partition("## Permissions of the deployer")[2].partition("\n## ")[0].split())
-    named = {"config_map": "c", "secret": "s"}
-    granted = [
-        *rules("t", shards=1, replicas=1, **named),
-        *replication_rules("t", replicas=1, **named),
-    ]
+    granted = [*rules("t", shards=1, replicas=1, secret="s"), *replication_rules("t")]  # noqa: S106
     for rule in granted:
         (group,), (resource,) = rule["apiGroups"], rule["resources"]
         assert f"`{resource}{f'.{group}' if group else ''}`" in section, rule

@@ -139,7 +139,7 @@ def test_certificate_need_not_cover_referenced_sentinels() -> None:
 
 def test_quorum_above_sentinel_count_is_refused() -> None:
     shared = SentinelReference(name="shared")
-    with pytest.raises(pulumi.RunError, match=r"sessions: sentinel\.quorum = 4: .* Sentinels, 3"):
+    with pytest.raises(pulumi.RunError, match=r"sessions: sentinel\.quorum: must not exceed .* Sentinels, 3"):
         ValkeyFailover("sessions", FailoverArgs(sentinel=Sentinel(reference=shared, quorum=4)))
 
 

@@ -138,7 +138,7 @@ def _merge(base: Object, patch: Object) -> dict[str, Any]:
         if value is None:
             merged.pop(field, None)
         elif isinstance(value, Mapping):
-            merged[field] = _merge(_map(base.get(field)), cast("Object", value))
+            merged[field] = _merge(as_map(base.get(field)), cast("Object", value))
         elif field in _MERGE_KEYS and field in base and _is_list_of_maps(value):
             merged[field] = _merge_by_key(base[field], value, _MERGE_KEYS[field])
         else:
@@ -162,9 +162,9 @@ def _containers(spec: Object) -> dict[str, Object]:
     return {item["name"]: item for item in (*spec["containers"], *spec.get("initContainers", ()))}
 
 
-def _map(value: object) -> Object:
-    """Return `value` if it is a map, and otherwise an empty one. The API server reports values of the wrong type."""
-    return cast("Object", value) if isinstance(value, Mapping) else {}
+def as_map(value: object) -> dict[str, Any]:
+    """Return a copy of a map, and otherwise an empty one. The API server reports values of the wrong type."""
+    return dict(cast("Object", value)) if isinstance(value, Mapping) else {}
 
 
 def _is_list_of_maps(value: object) -> bool:
@@ -255,7 +255,7 @@ def _mismatches(path: Path, value: object, hint: Any) -> Iterator[Problem]:
 
 
 def _added_problems(container: Object, built_in: Mapping[str, Object]) -> Iterator[Problem]:
-    name, context = container["name"], _map(container.get("securityContext"))
+    name, context = container["name"], as_map(container.get("securityContext"))
     if name in CONTAINER_KEYS:
         yield _problem(("name",), f"{name} is reserved, and these Pods have only {', '.join(built_in)}")
     elif not container.get("image"):
@@ -294,7 +294,7 @@ def _core_problems(patch: Object, base: Object) -> Iterator[Problem]:
             yield _problem((field,), "cannot be removed")
         elif field in base and field in _MERGE_KEYS and not _is_list_of_maps(value):
             yield _problem((field,), "must be a list of maps")
-    yield from _under(("securityContext",), root_problems(_map(patch.get("securityContext"))))
+    yield from _under(("securityContext",), root_problems(as_map(patch.get("securityContext"))))
     yield from _resource_problems(patch, base)
     yield from _hook_problems(patch, base)
     yield from _list_problems(patch, base)
@@ -302,10 +302,10 @@ def _core_problems(patch: Object, base: Object) -> Iterator[Problem]:
 
 def _resource_problems(patch: Object, base: Object) -> Iterator[Problem]:
     """Yield a problem for CPU and memory, which have their own keys. `maxmemory` is derived from the memory limit."""
-    for kind, amounts in _map(patch.get("resources")).items():
+    for kind, amounts in as_map(patch.get("resources")).items():
         if amounts is None:
             yield _problem(("resources", kind), "cannot be removed")
-        for name in sorted({"cpu", "memory"} & set(_map(amounts))):
+        for name in sorted({"cpu", "memory"} & set(as_map(amounts))):
             key = f"{CONTAINER_KEYS.get(base['name'], '')}resources.{kind}.{name}"
             yield _problem(("resources", kind, name), f"cannot be changed here; set `{key}`")
 
@@ -313,9 +313,9 @@ def _resource_problems(patch: Object, base: Object) -> Iterator[Problem]:
 def _hook_problems(patch: Object, base: Object) -> Iterator[Problem]:
     for probe in _PROBES:
         for handler in _PROBE_HANDLERS:
-            if probe in base and handler in _map(patch.get(probe)):
+            if probe in base and handler in as_map(patch.get(probe)):
                 yield _problem((probe, handler), "cannot be changed; only the probe's timing and thresholds can")
-    for hook in _map(patch.get("lifecycle")):
+    for hook in as_map(patch.get("lifecycle")):
         if hook != "postStart" or hook in base.get("lifecycle", {}):
             yield _problem(("lifecycle", hook), "cannot be changed, because a safe start and shutdown depend on it")
 

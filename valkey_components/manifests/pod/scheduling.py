@@ -6,12 +6,13 @@ Nested values are in the format of the Kubernetes API, because parts of them are
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, cast
 
-from valkeyctl.kube.labels import HOST_LABEL, ORDINAL_LABEL, ROLE_LABEL, ZONE_LABEL
+from valkeyctl.kube.labels import CLUSTER, HOST_LABEL, ORDINAL_LABEL, ROLE_LABEL, ZONE_LABEL
 
 from ...args.scheduling import TOPOLOGY_KEYS, WHEN_UNSATISFIABLE, Mode, Scheduling
+from ..metadata import Identity
+from .customize import as_map
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import PodSpecArgsDict
@@ -26,33 +27,18 @@ _REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 _PREFERRED = "preferredDuringSchedulingIgnoredDuringExecution"
 
 
-@dataclass(frozen=True)
-class PodGroups:
-    """The labels that select the groups of Pods to spread.
-
-    Attributes:
-        pods: All server Pods of an instance, or all Sentinels of a set.
-        shard: The Pods of one shard. A set of Sentinels is one shard.
-        cluster: Whether the Pods are the nodes of a Valkey cluster, which has several primaries.
-    """
-
-    pods: Labels
-    shard: Labels
-    cluster: bool = False
-
-
-def scheduling_fields(args: Scheduling, groups: PodGroups) -> PodSpecArgsDict:
-    """Return the scheduling fields of a Pod spec.
+def scheduling_fields(args: Scheduling, identity: Identity, shard: int | None = None) -> PodSpecArgsDict:
+    """Return the scheduling fields of a Pod spec, for the servers of a shard or for a set of Sentinels.
 
     Empty fields are omitted, because even an empty list would change the template and replace all Pods.
     """
-    explicit = args.replaces_default_spread
+    explicit, peers = args.replaces_default_spread, identity.shard_selector(shard)
     fields = {
         "node_selector": dict(args.node_selector or {}),
         "tolerations": _tolerations(args),
         "priority_class_name": args.priority_class_name,
-        "affinity": _affinity(args, groups) if explicit else _default_affinity(groups),
-        "topology_spread_constraints": _constraints(args, groups) if explicit else _default_constraints(groups),
+        "affinity": _affinity(args, peers) if explicit else _default_affinity(peers),
+        "topology_spread_constraints": _constraints(args, identity, peers) if explicit else _default_spread(identity),
     }
     return cast("PodSpecArgsDict", {name: value for name, value in fields.items() if value})
 
@@ -84,29 +70,31 @@ def _tolerations(args: Scheduling) -> list[Object]:
     return [{key: value for key, value in item.items() if value not in (None, "")} for item in dumped]
 
 
-def _default_affinity(groups: PodGroups) -> Object:
+def _default_affinity(shard: Labels) -> Object:
     """Return a preferred anti-affinity among the members of a shard: by Kubernetes node first, then by zone."""
     weights = ((HOST_LABEL, 100), (ZONE_LABEL, 50))
-    terms = [{"weight": weight, "podAffinityTerm": _term(key, groups.shard)} for key, weight in weights]
+    terms = [{"weight": weight, "podAffinityTerm": _term(key, shard)} for key, weight in weights]
     return {"podAntiAffinity": {_PREFERRED: terms}}
 
 
-def _default_constraints(groups: PodGroups) -> list[Object]:
+def _default_spread(identity: Identity) -> list[Object]:
     """Return soft constraints that spread all Pods across Kubernetes nodes and zones.
 
     In a cluster, only Pods of the same ordinal are counted together. The initial primaries, which are the voters, all
     have ordinal 0. An even spread of all Pods could still put most of them on one Kubernetes node.
     """
-    by_ordinal = {"maxSkew": SKEW_BY_ORDINAL, "matchLabelKeys": [ORDINAL_LABEL]} if groups.cluster else {}
-    return [_constraint(key, "Preferred", groups.pods) | by_ordinal for key in TOPOLOGY_KEYS.values()]
+    by_ordinal = (
+        {"maxSkew": SKEW_BY_ORDINAL, "matchLabelKeys": [ORDINAL_LABEL]} if identity.architecture == CLUSTER else {}
+    )
+    return [_constraint(key, "Preferred", identity.selector) | by_ordinal for key in TOPOLOGY_KEYS.values()]
 
 
-def _affinity(args: Scheduling, groups: PodGroups) -> Object:
+def _affinity(args: Scheduling, shard: Labels) -> Object:
     """Return the user's affinity, extended by `zone.pinning` and `node.spread.shard`."""
     affinity = dict(args.affinity or {})
     if node_affinity := _node_affinity(args):
         affinity["nodeAffinity"] = node_affinity
-    mode, term = args.modes.get(("node", "shard")), _term(HOST_LABEL, groups.shard)
+    mode, term = args.modes.get(("node", "shard")), _term(HOST_LABEL, shard)
     if mode in WHEN_UNSATISFIABLE:
         key, entry = (_REQUIRED, term) if mode == "Required" else (_PREFERRED, {"weight": 100, "podAffinityTerm": term})
         affinity["podAntiAffinity"] = _appended(affinity.get("podAntiAffinity"), key, entry)
@@ -115,24 +103,24 @@ def _affinity(args: Scheduling, groups: PodGroups) -> Object:
 
 def _node_affinity(args: Scheduling) -> Object:
     """Return the user's node affinity, restricted to the pinned zones. Terms are alternatives, so each is extended."""
-    affinity = _map((args.affinity or {}).get("nodeAffinity"))
+    affinity = as_map((args.affinity or {}).get("nodeAffinity"))
     if not args.pinned_zones:
         return affinity
     in_zones = {"key": ZONE_LABEL, "operator": "In", "values": list(args.pinned_zones)}
-    required = _map(affinity.get(_REQUIRED))
+    required = as_map(affinity.get(_REQUIRED))
     terms = [_appended(term, "matchExpressions", in_zones) for term in _list(required.get("nodeSelectorTerms")) or [{}]]
     return affinity | {_REQUIRED: required | {"nodeSelectorTerms": terms}}
 
 
-def _constraints(args: Scheduling, groups: PodGroups) -> list[Object]:
+def _constraints(args: Scheduling, identity: Identity, shard: Labels) -> list[Object]:
     """Return the user's constraints, followed by those of `node.spread` and `zone.spread`.
 
     All Pods of a shard share a template, so the replicas also carry the constraint for `primaries`. It does not count
     them, and is satisfied on every node as long as the Pods with ordinal 0 are balanced.
     """
-    selectors = {"shard": groups.shard, "pods": groups.pods}
-    if groups.cluster:
-        selectors["primaries"] = {**groups.pods, ORDINAL_LABEL: "0"}
+    selectors = {"shard": shard, "pods": identity.selector}
+    if identity.architecture == CLUSTER:
+        selectors["primaries"] = {**identity.selector, ORDINAL_LABEL: "0"}
     generated = [
         _constraint(TOPOLOGY_KEYS[axis], mode, selectors[group])
         for (axis, group), mode in args.constraint_modes.items()
@@ -154,17 +142,13 @@ def _term(topology_key: str, labels: Labels) -> Object:
 # Passed-through values can have any type here, because the API server validates them later.
 
 
-def _map(value: object) -> Object:
-    return dict(cast("Mapping[str, Any]", value)) if isinstance(value, Mapping) else {}
-
-
 def _list(value: object) -> list[Any]:
     return list(cast("Sequence[Any]", value)) if isinstance(value, list | tuple) else []
 
 
 def _appended(parent: Any, key: str, item: Object) -> Any:
     """Return a copy of the map `parent` with `item` appended to its list `key`. A malformed value is left unchanged."""
-    fields = _map(parent)
+    fields = as_map(parent)
     if not isinstance(parent, Mapping | None) or not isinstance(fields.get(key), list | tuple | None):
         return parent
     return fields | {key: [*_list(fields.get(key)), item]}
@@ -209,20 +193,23 @@ def _passed_through_terms(args: Scheduling) -> Iterator[tuple[str, Object]]:
     for index, constraint in enumerate(args.topology_spread_constraints or ()):
         yield f"topologySpreadConstraints[{index}]", dict(constraint)
     for kind in ("podAffinity", "podAntiAffinity"):
-        terms = _map((args.affinity or {}).get(kind))
+        terms = as_map((args.affinity or {}).get(kind))
         for index, term in enumerate(_list(terms.get(_REQUIRED))):
-            yield f"affinity.{kind}.{_REQUIRED}[{index}]", _map(term)
+            yield f"affinity.{kind}.{_REQUIRED}[{index}]", as_map(term)
         for index, weighted in enumerate(_list(terms.get(_PREFERRED))):
-            yield f"affinity.{kind}.{_PREFERRED}[{index}].podAffinityTerm", _map(_map(weighted).get("podAffinityTerm"))
+            yield (
+                f"affinity.{kind}.{_PREFERRED}[{index}].podAffinityTerm",
+                as_map(as_map(weighted).get("podAffinityTerm")),
+            )
 
 
 def _matches(selector: object, labels: Labels) -> bool:
     """Return whether a Kubernetes label selector can match a Pod with these template labels. None matches nothing."""
-    fields = _map(selector)
-    equalities = _map(fields.get("matchLabels")).items()
+    fields = as_map(selector)
+    equalities = as_map(fields.get("matchLabels")).items()
     expressions = [
         *({"key": key, "operator": "In", "values": [value]} for key, value in equalities),
-        *map(_map, _list(fields.get("matchExpressions"))),
+        *map(as_map, _list(fields.get("matchExpressions"))),
     ]
     return selector is not None and all(_satisfies(expression, labels) for expression in expressions)
 

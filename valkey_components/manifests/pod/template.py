@@ -37,9 +37,10 @@ from valkeyctl.kube.labels import (
 from ...args.networking import Networking
 from ...args.resources import Resources
 from ...args.validation import SecretKey
-from ...config.render import DATA_DIR, Settings, grace_period_s, memory_limit
+from ...config.render import Settings, grace_period_s, memory_limit
+from ...config.reserved import DATA_DIR
 from ...config.versions import aof_checks_acl
-from ..metadata import CONFIG_ANNOTATION, RESTART_ANNOTATION, Identity, selector
+from ..metadata import CONFIG_ANNOTATION, RESTART_ANNOTATION, Identity
 from ..network import tls
 from .code import (
     HOSTS_FILE,
@@ -52,7 +53,7 @@ from .code import (
     command_after_install,
 )
 from .customize import customize, restricted_security_context
-from .scheduling import PodGroups, scheduling_fields
+from .scheduling import scheduling_fields
 
 if TYPE_CHECKING:
     from pulumi_kubernetes.core.v1 import (
@@ -235,12 +236,11 @@ def pod_template(pod: ServerPod) -> PodTemplateSpecArgsDict:
     It must be deterministic, because any change marks the Pods as outdated.
     """
     instance, args = pod.identity.instance, pod.spec
-    groups = PodGroups(selector(instance), selector(instance, pod.shard), cluster=args.cluster_mode)
     agent = _agent_container(pod)
     spec: PodSpecArgsDict = {
         "service_account_name": agent_name(instance),
         **base_pod_spec([_server_container(pod), *pod.sidecars], grace_s=grace_period_s(args)),
-        **scheduling_fields(args.scheduling, groups),
+        **scheduling_fields(args.scheduling, pod.identity, pod.shard),
         "init_containers": [agent if args.cluster_mode else _with_hosts_file(agent)],
         "volumes": _volumes(pod),
     }

@@ -9,9 +9,9 @@ from valkey_components.config.versions import (
     OLDEST,
     RELEASES,
     SETTINGS,
+    catalog_of,
     image_of,
     image_problem,
-    settings_of,
     version_label,
     version_of,
     version_problem,
@@ -27,7 +27,7 @@ def test_bounds_are_those_of_the_releases() -> None:
 def test_known_version_is_accepted(version: str) -> None:
     assert version_problem(version) == ""
     assert image_problem(image_of(version)) == ""
-    assert settings_of(image_of(version)) == SETTINGS[".".join(version.split(".")[:2])]
+    assert catalog_of(image_of(version)).kinds == SETTINGS[".".join(version.split(".")[:2])]
 
 
 @pytest.mark.parametrize("version", ["9", "7.2", "8.2.0", "9.1.03", "9.02", "latest", "", "v9.1"])
@@ -90,4 +90,4 @@ def test_any_image_but_a_supported_release_gets_a_dry_run(image: str, *, is_test
 
 @pytest.mark.parametrize("image", ["valkey/valkey:unstable", "valkey/valkey:8.2.1"])
 def test_unknown_version_accepts_all_known_settings(image: str) -> None:
-    assert set(settings_of(image)) == set[str]().union(*SETTINGS.values())
+    assert set(catalog_of(image).kinds) == set[str]().union(*SETTINGS.values())
