@@ -80,8 +80,11 @@ def error_with(problems: Iterable[Problem], known: Iterable[ErrorDetails] = ()) 
 
 
 def _to_init_details(detail: ErrorDetails) -> InitErrorDetails:
-    kind: str | PydanticCustomError = _rule(detail["msg"]) if detail["type"] == "rule" else detail["type"]
-    return InitErrorDetails(type=kind, loc=detail["loc"], input=detail["input"], ctx=detail.get("ctx") or {})
+    # As a custom error, because pydantic cannot recreate all of its own errors from their type.
+    kind = PydanticCustomError(
+        cast("Any", detail["type"]), "{reason}", {**detail.get("ctx", {}), "reason": detail["msg"]}
+    )
+    return InitErrorDetails(type=kind, loc=detail["loc"], input=detail["input"])
 
 
 def fail(reason: str) -> NoReturn:

@@ -100,7 +100,7 @@ def test_conflict_with_default_is_reported_at_instance_path() -> None:
 @pytest.mark.parametrize(
     ("defaults", "line"),
     [
-        ("few", 'valkey:defaults = "few": must be a map'),
+        ("few", 'valkey:defaults = "few": must be a map, such as {"version": "9.1", "replicas": 2}'),
         *(
             ({key: 1}, f"valkey:defaults.{key} = 1: cannot be a default; set it on each instance")
             for key in ("primary", "switchover", "primaries", "slots")
