@@ -31,5 +31,5 @@ class ProgressLog(Operation):
 
     @property
     def done(self) -> tuple[str, ...]:
-        """Return the descriptions of all completed steps."""
-        return tuple(step.message for line in self.lines for step in line.new)
+        """Return the descriptions of the completed steps from the last report."""
+        return self.lines[-1].done if self.lines else ()

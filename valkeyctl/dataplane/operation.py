@@ -14,11 +14,13 @@ class Progress:
     Attributes:
         text: A one-line summary of the current state.
         new: The steps applied since the previous report.
+        done: The descriptions of all steps applied so far, in order.
         ready: True in the last report of a reconcile that reached the desired state.
     """
 
     text: str
     new: tuple[CompletedStep, ...] = ()
+    done: tuple[str, ...] = ()
     ready: bool = False
 
 

@@ -8,12 +8,12 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 from typing import Any, Generic
 
-from valkeyctl.dataplane.cluster.slots.capacity import SlotSizes
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Spec
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanLine
+from valkeyctl.dataplane.reconcile.progress import SlotSizes
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.view import Condition, Phase

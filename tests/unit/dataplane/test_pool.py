@@ -1,4 +1,4 @@
-"""Tests for `fan_out`, error translation and step summaries."""
+"""Tests for `fan_out`, error translation, step summaries and progress events."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import time
 import pytest
 from valkey import exceptions as valkey_errors
 
+from tests.operation import ProgressLog
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.dataplane.cluster.views import S00, S01, S10, endpoint
 from valkeyctl.dataplane import errors
@@ -17,6 +18,8 @@ from valkeyctl.dataplane.connection.client import Credentials, DirectDialer, tra
 from valkeyctl.dataplane.connection.pool import fan_out
 from valkeyctl.dataplane.connection.tls import Certificates
 from valkeyctl.dataplane.model import Member
+from valkeyctl.dataplane.reconcile.progress import ProgressEmitter
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
 
 
 def test_fan_out_limits_concurrency() -> None:
@@ -113,3 +116,13 @@ def test_many_steps_of_one_type_are_summarized_in_one_line() -> None:
     assert tuple(step.message for step in steps.summarize_steps(many)) == (
         f"{many[0].describe()}; the first of 12 such steps on {members} and 4 more",
     )
+
+
+def test_progress_is_emitted_only_on_change() -> None:
+    log = ProgressLog()
+    emitter, events = ProgressEmitter(log), log.lines
+    first, second = (CompletedStep("s0-0: meet s0-1"),), (CompletedStep("s0-0: meet s1-0"),)
+    for text, new in (("forming", first), ("forming", ()), ("waiting", ()), ("waiting", second)):
+        emitter.emit(text, new=new)
+    assert [(line.text, line.new) for line in events] == [("forming", first), ("waiting", ()), ("waiting", second)]
+    assert events[-1].done == ("s0-0: meet s0-1", "s0-0: meet s1-0")

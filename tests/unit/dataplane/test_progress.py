@@ -1,22 +1,35 @@
-"""Tests for slot migration progress: slots and the estimated time left."""
+"""Tests for slot migration progress: slots, bytes and the estimated time left."""
 
 from __future__ import annotations
 
 import pytest
 
+from valkeyctl.dataplane.cluster import parse
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
 from valkeyctl.dataplane.reconcile import progress
-from valkeyctl.dataplane.reconcile.progress import MB, MigrationProgress, format_bytes, format_migration
+from valkeyctl.dataplane.reconcile.progress import MB, MigrationProgress, SlotSizes, format_bytes, format_migration
 
 ALL = SlotSet.span(0, 99)
 
 
 @pytest.mark.parametrize(
-    ("migrated", "elapsed_s", "details"),
-    [(0, 0.0, ""), (25, 5.0, ", about 15s left"), (50, 7200.0, ", about 2h0m left"), (100, 5.0, "")],
+    ("migrated", "sizes", "elapsed_s", "details"),
+    [
+        (0, None, 0.0, ""),
+        (25, None, 5.0, ", about 15 s left"),
+        (1, dict.fromkeys(ALL, 1.0), 1.0, ", about 2 min left"),
+        (50, dict.fromkeys(ALL, 200 * MB), 7200.0, ", about 10.0 of 20.0 GB, about 2.0 h left"),
+        # Measured after a quarter had migrated, so the size of that quarter is extrapolated.
+        (50, dict.fromkeys(range(25, 100), MB), 60.0, ", about 50 of 100 MB, about 60 s left"),
+        # Keys that share a hash tag are in one slot, so the estimate uses bytes instead of slots.
+        (99, {**dict.fromkeys(ALL, 0.0), 0: 10 * MB, 99: 90 * MB}, 2.0, ", about 10 of 100 MB, about 18 s left"),
+        (100, None, 5.0, ""),
+    ],
 )
-def test_migration_line_shows_slots_and_time_left(migrated: int, elapsed_s: float, details: str) -> None:
-    line = format_migration(ALL, SlotSet.span(migrated, 99), elapsed_s)
+def test_migration_line_shows_slots_bytes_and_time_left(
+    migrated: int, sizes: dict[int, float] | None, elapsed_s: float, details: str
+) -> None:
+    line = format_migration(ALL, SlotSet.span(migrated, 99), sizes and SlotSizes({}, sizes), elapsed_s)
     assert line == f"{migrated} of 100 slots migrated{details}"
 
 
@@ -53,11 +66,23 @@ def test_wait_before_migration_is_excluded_from_estimate(clock: list[float]) -> 
     migration.update(ALL, moving=False)
     assert migration.line() == "", "no progress line before the migration starts"
     clock[0] += 60
+    assert not migration.should_measure
     migration.begin()
     assert migration.line() == "0 of 100 slots migrated"
     clock[0] += 1
     migration.update(SlotSet.span(50, 99), moving=True)
-    assert migration.line() == "50 of 100 slots migrated, about 1s left"
+    assert migration.line() == "50 of 100 slots migrated, about 1 s left"
+
+
+def test_slot_sizes_are_measured_once_and_only_for_slow_migration(clock: list[float]) -> None:
+    migration = MigrationProgress()
+    migration.update(ALL, moving=True)
+    assert not migration.should_measure
+    clock[0] += progress.MEASURE_AFTER_S
+    assert migration.should_measure
+    migration.sizes = SlotSizes(unknown=ALL)
+    assert not migration.should_measure, "a failed measurement is not retried"
+    assert migration.line() == "0 of 100 slots migrated"
 
 
 def test_repeated_slots_count_once_and_new_slots_restart_progress(clock: list[float]) -> None:
@@ -70,3 +95,19 @@ def test_repeated_slots_count_once_and_new_slots_restart_progress(clock: list[fl
     migration.update(EMPTY, moving=False)
     migration.update(SlotSet.span(200, 209), moving=True)
     assert migration.line() == "0 of 10 slots migrated"
+
+
+def test_bytes_per_key_is_parsed() -> None:
+    memory = "# Memory\r\nused_memory:3000000\r\nused_memory_dataset:1250000\r\n# Keyspace\r\n"
+    keyspace = "db0:keys=400,expires=0,avg_ttl=0\r\ndb3:keys=100,expires=0,avg_ttl=0\r\n"
+    assert parse.bytes_per_key(f"{memory}{keyspace}".encode()) == 2000
+    assert parse.bytes_per_key(memory.encode()) == 0, "no keys"
+    assert parse.bytes_per_key(f"used_memory_dataset:200000\r\n{keyspace}".encode()) == 0, (
+        "the baseline of an empty server is excluded"
+    )
+    for malformed in (b"", b"used_memory_dataset:many\r\ndb0:keys=1", 7, None):
+        with pytest.raises((ValueError, LookupError)):
+            parse.bytes_per_key(malformed)
+    assert parse.numbers([1, 0]) == [1, 0]
+    with pytest.raises(ValueError, match="unexpected reply type"):
+        parse.numbers([1, b"x"])

@@ -93,14 +93,9 @@ def test_loop_applies_steps_until_done_and_returns_last_view() -> None:
     number, events = reconcile(counter)
     assert number == 3
     assert counter.observations == 4
-    assert ProgressLog(lines=events).done == ("add one",) * 3
+    assert events[-1].done == ("add one",) * 3
     assert events[0].text == "it is 0; applying 1 step"
     assert [one.ready for one in events] == [False, False, False, True]
-
-
-def test_progress_without_steps_is_reported_only_on_change() -> None:
-    counter = Counter(lambda _: Done() if counter.observations > 3 else Steps((), (Wait(M, "it responds"),)))
-    assert [one.text for one in reconcile(counter)[1]] == ["it is 0; s0-0: wait until it responds", loop.READY]
 
 
 def test_timeout_carries_pending_waits_as_fields() -> None:

@@ -9,10 +9,9 @@ from pulumi.runtime import rpc
 from tests.unit.operations.changes import change
 from valkey_components import ClusterArgs
 from valkey_components.args.users import user_specs
-from valkeyctl.dataplane.cluster.slots.capacity import SlotSizes
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, describe_layout, planned_layout
 from valkeyctl.dataplane.memory_budget import MIB, MemoryBudget
-from valkeyctl.dataplane.reconcile.progress import MB
+from valkeyctl.dataplane.reconcile.progress import MB, SlotSizes
 from valkeyctl.kube.records.serialization import encode
 from valkeyctl.operations.output.preview import (
     describe_config_changes,

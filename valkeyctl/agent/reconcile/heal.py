@@ -99,7 +99,7 @@ class ReconcileReporter(Operation):
 
     def report(self, progress: Progress) -> None:
         """Log the newly completed steps and record them as Events."""
-        self.completed += tuple(step.message for step in progress.new)
+        self.completed = progress.done
         log = self.context.local.log
         for step in progress.new:
             self.completed_types.add(step.step_type)

@@ -13,10 +13,12 @@ from typing import TYPE_CHECKING, cast
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
 from valkeyctl.dataplane.info import (
+    EMPTY_DATASET_BYTES,
     StillLoadingError,
     disk_problem,
     is_loading,
     is_rewriting_aof,
+    key_count,
     keys_by_database,
     parse_info,
     parse_memory,
@@ -43,6 +45,7 @@ FULL_OBSERVATION: tuple[Command, ...] = (*OBSERVATION[:-1], (*OBSERVATION[-1], "
 #: The key counts by database. Only Valkey 9.0 and later support `JOBS`, below.
 DATABASES: Command = ("INFO", "keyspace")
 JOBS: Command = ("CLUSTER", "GETSLOTMIGRATIONS")
+DATASET: Command = ("INFO", "memory", "keyspace")
 #: Makes a replica send its offset to its primary at once. The client gets no reply.
 REQUEST_ACK: Command = ("REPLCONF", "GETACK", "*")
 SERVER_STATE: Command = ("INFO", "server", "persistence")
@@ -134,6 +137,24 @@ def jobs(reply: object) -> tuple[Job, ...]:
             )
         )
     return tuple(result)
+
+
+def numbers(replies: Sequence[object]) -> list[int]:
+    """Return integer replies, such as those to `count_keys`. Raises ValueError for any other reply."""
+    result = [reply for reply in replies if isinstance(reply, int)]
+    if len(result) != len(replies):
+        raise ValueError("unexpected reply type")
+    return result
+
+
+def bytes_per_key(reply: object) -> float:
+    """Return the average size of a key and its value from the reply to `DATASET`, or 0 if there are no keys.
+
+    Raises ValueError or LookupError for a malformed reply.
+    """
+    info = parse_info(reply)
+    dataset, keys = int(info["used_memory_dataset"]), key_count(info)
+    return max(0, dataset - EMPTY_DATASET_BYTES) / keys if keys else 0.0
 
 
 def is_replica(reply: bytes) -> bool:

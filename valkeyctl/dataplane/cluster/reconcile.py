@@ -13,6 +13,7 @@ from valkeyctl.dataplane.cluster.scale_in import CLIENT_DRAIN_TIMEOUT_S, ClientT
 from valkeyctl.dataplane.cluster.shards import NewNodeTracker, ping_cycle_s
 from valkeyctl.dataplane.cluster.slots.large_keys import LargeKeyCheck
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
+from valkeyctl.dataplane.cluster.slots.migrate import measure_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import (
     Action,
@@ -141,12 +142,15 @@ class _ClusterReconciler(Reconciler[View, Action]):
                     yield step, _migration_error(node, job, view)
 
     def after_plan(self, next_plan: ClusterPlan, view: View) -> str:
-        """Update the migration progress, and return its last line if it has just finished."""
+        """Update the migration progress, and measure the remaining slots once if the migration is slow."""
         migration = self._migration
         left = next_plan.slots_to_migrate if isinstance(next_plan, Steps) else EMPTY
         finished = not left and migration.line() and self._are_on_target(migration.all, view)
-        message = format_migration(migration.all, EMPTY, 0.0) if finished else ""
+        message = format_migration(migration.all, EMPTY, migration.sizes, 0.0) if finished else ""
         migration.update(left, moving=any(node.is_migrating_slots for node in view.nodes.values()))
+        if migration.should_measure:
+            outgoing = {member: node.slots & left for member, node in view.nodes.items() if node.slots.bits & left.bits}
+            migration.sizes = measure_slots(self.pool, outgoing, self.members.endpoints)
         return message
 
     def records(self, applied: Sequence[Action], view: View) -> tuple[CompletedStep, ...]:
@@ -165,11 +169,14 @@ class _ClusterReconciler(Reconciler[View, Action]):
 
     def status(self, view: View) -> str:
         """Return the migration progress, or the wait for a node whose ID may still be banned."""
-        migrated = self._migration.line()
+        if migrated := self._migration.line():
+            return f"{migrated}; {self.summarize(view)}"
         recently_unknown = [member for member, node in view.nodes.items() if node.recently_unknown]
-        if recently_unknown and not migrated:
-            return f"{self.summarize(view)}; {Wait(min(recently_unknown), WAIT_FOR_BAN_EXPIRY).describe()}"
-        return migrated and f"{migrated}; {self.summarize(view)}"
+        return (
+            f"{self.summarize(view)}; {Wait(min(recently_unknown), WAIT_FOR_BAN_EXPIRY).describe()}"
+            if recently_unknown
+            else ""
+        )
 
     def _are_on_target(self, slots: SlotSet, view: View) -> bool:
         """Return whether the slots are on their target shards. A plan may lack migrations for other reasons."""

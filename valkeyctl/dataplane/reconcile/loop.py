@@ -14,8 +14,9 @@ from typing import Generic, Protocol, TypeVar
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.deadline import Deadline
 from valkeyctl.dataplane.model import pluralize
-from valkeyctl.dataplane.operation import SILENT, Operation, Progress
+from valkeyctl.dataplane.operation import SILENT, Operation
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, Steps, StepT
+from valkeyctl.dataplane.reconcile.progress import ProgressEmitter
 from valkeyctl.dataplane.reconcile.steps import CompletedStep
 
 READY = "Ready: Valkey is in the desired state"
@@ -152,7 +153,7 @@ class _Loop(Generic[ViewT, StepT]):
 
     def __post_init__(self) -> None:
         self._started_at = time.monotonic()
-        self._last_text = ""
+        self._emitter = ProgressEmitter(self.operation)
         self._attempts = _Attempts[StepT]()
         self._blocked_since: float | None = None
 
@@ -173,9 +174,9 @@ class _Loop(Generic[ViewT, StepT]):
             self._report_failures(self.work.background_failures(view))
             plan = self.work.plan(view)
             if message := self.work.after_plan(plan, view):
-                self._report(message)
+                self._emitter.emit(message)
             if isinstance(plan, Done):
-                self._report(READY, ready=True)
+                self._emitter.emit(READY, ready=True)
                 return view
             if isinstance(plan, Blocked):
                 self._wait_blocked(plan, view)
@@ -196,18 +197,12 @@ class _Loop(Generic[ViewT, StepT]):
             failed = self.work.apply(due)
             self._attempts.record_applied(due)
         records = self.work.records([step for step in due if step not in failed], view)
-        self._report(self.work.status(view) or self._summary(plan, view), new=records)
+        self._emitter.emit(self.work.status(view) or self._summary(plan, view), new=records)
         self._report_failures(failed.items())
-
-    def _report(self, text: str, *, new: tuple[CompletedStep, ...] = (), ready: bool = False) -> None:
-        """Report the current state to the operation, unless nothing has changed."""
-        if new or text != self._last_text:
-            self._last_text = text
-            self.operation.report(Progress(text, new, ready))
 
     def _report_failures(self, failed: Iterable[tuple[StepT, errors.ValkeyctlError]]) -> None:
         for step, error in failed:
-            self._report(f"{step.describe()}: {error}")
+            self._emitter.emit(f"{step.describe()}: {error}")
             self._attempts.record_failure(step, error)
 
     def _check_retries_exhausted(self, plan: Steps[StepT], view: ViewT) -> None:
@@ -228,7 +223,7 @@ class _Loop(Generic[ViewT, StepT]):
     def _wait_blocked(self, plan: Blocked, view: ViewT) -> None:
         now = time.monotonic()
         self._blocked_since = self._blocked_since or now
-        self._report(f"Blocked: {plan.reason}")
+        self._emitter.emit(f"Blocked: {plan.reason}")
         if now - self._blocked_since >= max(SETTLE_S, plan.grace_s):
             raise errors.BlockedError(plan.reason, remedy=plan.remedy, view=view)
 

@@ -1,15 +1,32 @@
-"""The progress line of a slot migration, and the formats of sizes and durations."""
+"""Progress reports of a reconcile, including the keys and bytes of a slot migration."""
 
 from __future__ import annotations
 
 import time
-from dataclasses import dataclass
+from collections.abc import Mapping
+from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet
+from valkeyctl.dataplane.operation import Operation, Progress
+from valkeyctl.dataplane.reconcile.steps import CompletedStep
 
 MB = 1_000_000
 GB_FROM_MB = 10_000
 """Sizes of at least this many MB are shown in GB."""
+
+
+@dataclass(frozen=True)
+class SlotSizes:
+    """The key count (`keys`) and estimated bytes (`sizes`) by slot. `unknown` holds the slots without a measurement."""
+
+    keys: Mapping[int, int] = field(default_factory=dict[int, int])
+    sizes: Mapping[int, float] = field(default_factory=dict[int, float])
+    unknown: SlotSet = EMPTY
+
+    def size_of(self, slots: SlotSet) -> float:
+        """Return the estimated bytes in `slots`, counting an unknown slot as the mean of the known ones."""
+        mean = sum(self.sizes.values()) / len(self.sizes) if self.sizes else 0.0
+        return sum(self.sizes.get(slot, mean) for slot in slots)
 
 
 def format_bytes(size: float, *, of: float | None = None) -> str:
@@ -25,6 +42,8 @@ def format_bytes(size: float, *, of: float | None = None) -> str:
 
 REPORT_INTERVAL_S = 0.5
 """The minimum interval between updates of the migration progress line."""
+MEASURE_AFTER_S = 0.5
+"""A migration that takes longer than this also reports its progress in bytes."""
 
 
 @dataclass
@@ -32,6 +51,7 @@ class MigrationProgress:
     """The progress of slot migration across all passes of a reconcile."""
 
     all: SlotSet = EMPTY
+    sizes: SlotSizes | None = None
     _left: SlotSet = EMPTY
     _began: float | None = None
     _line: str = ""
@@ -40,7 +60,7 @@ class MigrationProgress:
     def update(self, left: SlotSet, *, moving: bool) -> None:
         """Record the slots that are `left` to migrate. `moving` is true if a migration is running."""
         if not left.issubset(self.all) and not self._left:
-            self.all, self._began = EMPTY, None
+            self.all, self.sizes, self._began = EMPTY, None, None
         self.all |= left
         if not left or not self._left:
             self._reported_at = float("-inf")
@@ -53,21 +73,34 @@ class MigrationProgress:
         if self._began is None:
             self._began = time.monotonic()
 
+    @property
+    def should_measure(self) -> bool:
+        """Return whether to measure the remaining slots now. Short migrations skip the measurement and its delay."""
+        elapsed_s = time.monotonic() - self._began if self._began is not None else 0.0
+        return self.sizes is None and bool(self._left) and elapsed_s >= MEASURE_AFTER_S
+
     def line(self) -> str:
         """Return the progress line, or "" if nothing is migrating. It changes once per `REPORT_INTERVAL_S`."""
         if not self._left or self._began is None:
             return ""
         now = time.monotonic()
         if now - self._reported_at >= REPORT_INTERVAL_S:
-            self._line, self._reported_at = format_migration(self.all, self._left, now - self._began), now
+            self._line, self._reported_at = format_migration(self.all, self._left, self.sizes, now - self._began), now
         return self._line
 
 
-def format_migration(all_slots: SlotSet, left: SlotSet, elapsed_s: float) -> str:
-    """Format migration progress: migrated and total slots, and the estimated time left."""
+def format_migration(all_slots: SlotSet, left: SlotSet, weight: SlotSizes | None, elapsed_s: float) -> str:
+    """Format migration progress: migrated and total slots, bytes if known, and the estimated time left."""
     done = len(all_slots) - len(left)
-    text = f"{done} of {len(all_slots)} slots migrated"
-    return f"{text}, about {format_age(max(1, elapsed_s * len(left) / done))} left" if left and done else text
+    parts = [f"{done} of {len(all_slots)} slots migrated"]
+    total, remaining = (weight.size_of(all_slots), weight.size_of(left)) if weight is not None else (0.0, 0.0)
+    is_large = total >= MB
+    if is_large:
+        parts.append(format_bytes(total - remaining, of=total))
+    share = (total - remaining) / total if is_large else done / len(all_slots)
+    if left and share > 0:
+        parts.append(f"about {_format_duration(elapsed_s * (1 - share) / share)} left")
+    return ", ".join(parts)
 
 
 def format_age(seconds: float) -> str:
@@ -80,3 +113,26 @@ def format_age(seconds: float) -> str:
     if hours:
         return f"{hours}h{minutes}m"
     return f"{minutes}m" if minutes else f"{seconds}s"
+
+
+def _format_duration(seconds: float) -> str:
+    if seconds < 90:
+        return f"{max(1, round(seconds))} s"
+    return f"{round(seconds / 60)} min" if seconds < 5400 else f"{seconds / 3600:.1f} h"
+
+
+@dataclass
+class ProgressEmitter:
+    """A sender of progress reports that suppresses consecutive duplicates."""
+
+    operation: Operation
+    done: tuple[str, ...] = ()
+    _last: str = ""
+
+    def emit(self, text: str, *, new: tuple[CompletedStep, ...] = (), ready: bool = False) -> None:
+        """Report the current state to the operation, unless nothing has changed."""
+        if not new and text == self._last:
+            return
+        self._last = text
+        self.done += tuple(step.message for step in new)
+        self.operation.report(Progress(text, new, self.done, ready))

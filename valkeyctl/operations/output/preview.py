@@ -5,11 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
 
-from valkeyctl.dataplane.cluster.slots.capacity import SlotSizes
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, moved
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY, MAXMEMORY_CLIENTS, MIB, MemoryBudget
 from valkeyctl.dataplane.model import Member, join_names, pluralize
-from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 from valkeyctl.kube.records.desired_state import layout_of
 from valkeyctl.operations.props import Props, is_unknown
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -17,10 +17,10 @@ from valkeyctl.dataplane.cluster.slots.capacity import (
     ShardSettings,
     capacity_blocked,
     capacity_warning,
-    measure_slots,
     overfull_shards,
 )
-from valkeyctl.dataplane.cluster.slots.layout import SlotSet, describe_layout, union
+from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, describe_layout, union
+from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import MISSING_MEMBER_TIMEOUT_S, ClusterState
 from valkeyctl.dataplane.cluster.steps import (
     AssignSlots,
@@ -30,11 +30,13 @@ from valkeyctl.dataplane.cluster.steps import (
     MigrateSlots,
     TakeOver,
 )
+from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import minor_version_tuple
-from valkeyctl.dataplane.model import Spec, join_names, pluralize
+from valkeyctl.dataplane.model import MAX_SHARDS, Endpoint, Member, Spec, join_names, pluralize
 from valkeyctl.dataplane.operation import Progress
 from valkeyctl.dataplane.reconcile.plan import Done, PlanLine, Steps
+from valkeyctl.dataplane.reconcile.progress import SlotSizes
 from valkeyctl.dataplane.view import View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.objects import Object
@@ -53,7 +55,7 @@ from valkeyctl.operations.rollout.execute import ClusterPlanner, ClusterRollout,
 from valkeyctl.operations.rollout.model import ObservedCluster, RolloutOptions, default_parallel_shards, rollout_pods
 from valkeyctl.operations.rollout.plan import migration_waits_for_rollout, preview_rollout, restart_warning
 from valkeyctl.operations.rollout.volumes import VolumeReplacer
-from valkeyctl.operations.session import ClusterSession, kube_client, open_session
+from valkeyctl.operations.session import REPLY_TIMEOUT_S, ClusterSession, kube_client, open_session
 from valkeyctl.operations.updater import (
     DriftQuery,
     MigrationEstimate,
@@ -106,7 +108,8 @@ class ClusterTopology(Topology):
     def compare(self, status: InstanceStatus | None, query: DriftQuery) -> Observation:  # noqa: ARG002
         """Compare the cluster with the desired state, and estimate the slot migration."""
         session = self.connect(kube_client(self.desired.ref), formed=query.formed)
-        view = observe(session.spec, session.discovery(), session.dialer, timeout_s=query.timeout_s)
+        endpoints = session.discovery()
+        view = observe(session.spec, endpoints, session.dialer, timeout_s=query.timeout_s)
         volumes = VolumeReplacer(session.discovery, self.desired.volumes, temporary=self.desired.temporary_members)
         pod_states = volumes.read_pods(session.spec.members)
         pods = rollout_pods(pod_states, revision=query.revision)
@@ -121,7 +124,7 @@ class ClusterTopology(Topology):
             *(f"scale {kind_of(item)} {name_of(item)} to 0: its shard has been removed" for item in drained),
             *volumes.preview(pod_states),
         ]
-        migration, lacks_memory_now = _estimate_migration(session, view, query.moving)
+        migration, lacks_memory_now = _estimate_migration(session, view, endpoints, query.moving)
         # As in the update itself: memory that the running servers lack arrives with their new Pods.
         awaits_memory = outdated and self.desired.maxmemory_raised and lacks_memory_now
         # A misplaced primary is pending work, but does not make the cluster unhealthy.
@@ -192,27 +195,38 @@ def _plan_lines(planned: ClusterPlan, migration: MigrationEstimate) -> tuple[Pla
     return (PlanLine(f"{planned.reason}. {planned.remedy}", blocked=planned),)
 
 
-def _estimate_migration(session: ClusterSession, view: View, moving: SlotSet | None) -> tuple[MigrationEstimate, bool]:
+def _estimate_migration(
+    session: ClusterSession, view: View, endpoints: Mapping[Member, Endpoint], moving: SlotSet | None
+) -> tuple[MigrationEstimate, bool]:
     """Return the pending migration, and whether a target shard lacks memory under its current settings."""
-    if moving is None:
-        return MigrationEstimate(), False
     state = ClusterState(session.spec, view)
-    size, owned = measure_slots(session.dialer, state), union(state.owned.values())
-    remaining = SlotSet.of(size.sizes) | size.unknown
-    # After drift, the slots that migrate differ from the planned ones, so only their count measures progress.
-    migrated = ((moving & owned) - remaining).lowest(max(0, len(moving & owned) - len(remaining)))
-    size = replace(size, unknown=size.unknown | (moving - owned))
+    size, migrated = (None, EMPTY) if moving is None else _measure_slots(session, state, endpoints, moving)
+    keys = size.keys if size else {}
+    over_capacity_now = overfull_shards(state, keys, {})
     # The desired settings are applied before slots migrate, so check the capacity with them too.
-    over_capacity = overfull_shards(state, size.keys, _shard_settings(session))
+    over_capacity = overfull_shards(state, keys, _shard_settings(session)) if size else ()
     problem = capacity_warning(over_capacity)
     if (blocked := capacity_blocked(over_capacity)) is not None:
         problem = f"`pulumi up` will not migrate any slots: {blocked.reason}. {blocked.remedy}"
-    return MigrationEstimate(size, migrated, problem), bool(overfull_shards(state, size.keys, {}))
+    return MigrationEstimate(size, migrated, problem), bool(over_capacity_now)
 
 
 def _shard_settings(session: ClusterSession) -> ShardSettings:
     desired = session.desired
     return settings_by_shard(session.discovery, desired.live_settings, desired.shards, desired.workload_revision)
+
+
+def _measure_slots(
+    session: ClusterSession, state: ClusterState, endpoints: Mapping[Member, Endpoint], moving: SlotSet
+) -> tuple[SlotSizes, SlotSet]:
+    """Return the size of the slots that remain to migrate, and the part of `moving` that has already migrated."""
+    outgoing, owned = outgoing_slots(state), union(state.owned.values())
+    with ConnectionPool(session.dialer, timeout_s=REPLY_TIMEOUT_S, max_parallel=MAX_SHARDS) as pool:
+        size = measure_slots(pool, outgoing, endpoints)
+    remaining = union(outgoing.values())
+    # After drift, the slots that migrate differ from the planned ones, so only their count measures progress.
+    migrated = ((moving & owned) - remaining).lowest(max(0, len(moving & owned) - len(remaining)))
+    return replace(size, unknown=size.unknown | (moving - owned)), migrated
 
 
 class ClusterUpdater(Updater[Spec]):

@@ -14,6 +14,7 @@ from valkeyctl.dataplane.cluster.slots.capacity import (
     OverfullShard,
     capacity_blocked,
     capacity_warning,
+    fits_without_counting,
     overfull_shards,
 )
 from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
@@ -80,9 +81,10 @@ def test_no_shard_is_overfull_when_data_fits_or_usage_is_unknown(observed: View,
     ("usage", "settings", "fits"),
     [(0.49, {}, True), (0.51, {}, False), (0.49, {"maxmemory": str(90 * MB)}, False), (0.9, {"maxmemory": "0"}, True)],
 )
-def test_entire_source_may_have_to_fit(usage: float, settings: Mapping[str, str], *, fits: bool) -> None:
+def test_key_count_is_skipped_when_entire_source_fits(usage: float, settings: Mapping[str, str], *, fits: bool) -> None:
     """The worst case is that all keys of the leaving shard are in one slot."""
     observed = view_with_usage(usage)
+    assert fits_without_counting(ClusterState(THREE, observed), dict.fromkeys(range(3), settings)) is fits
     in_one_slot = {next(iter(FOUR.layout[3])): len(FOUR.layout[3])}
     assert (overfull(THREE, observed, in_one_slot, settings) == ()) is fits
 

@@ -203,6 +203,7 @@ class SlowCluster:
         self.world, self.clock, self.stuck = world, clock, False
         monkeypatch.setattr(cluster_reconcile, "observe_over", lambda *_: world.view())
         monkeypatch.setattr(cluster_reconcile, "apply_all", self.apply)
+        monkeypatch.setattr(cluster_reconcile, "measure_slots", lambda *_: None)
 
     def endpoints(self) -> dict[Member, Endpoint]:
         return dict(self.world.view().endpoints)

@@ -11,74 +11,36 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
-from itertools import product
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from valkeyctl.dataplane import errors
-from valkeyctl.dataplane.cluster.parse import count_keys
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.shards import decide_shards
-from valkeyctl.dataplane.cluster.slots.layout import EMPTY, SlotSet, union
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
-from valkeyctl.dataplane.connection.client import Client, Dialer, raise_errors
+from valkeyctl.dataplane.connection.client import Dialer
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.info import Memory
-from valkeyctl.dataplane.memory_budget import MAXMEMORY
-from valkeyctl.dataplane.model import MAX_SHARDS, Spec, join_names
+from valkeyctl.dataplane.model import MAX_SHARDS, Member, Spec
 from valkeyctl.dataplane.operation import Operation
 from valkeyctl.dataplane.reconcile.plan import Blocked, Steps, merge_blocked
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 from valkeyctl.dataplane.reconcile.steps import Wait
 from valkeyctl.dataplane.view import View
 
-MAXMEMORY_POLICY = "maxmemory-policy"
+MAXMEMORY, MAXMEMORY_POLICY = "maxmemory", "maxmemory-policy"
 OVERFULL_RATIO = 1.03
 """The multiple of `maxmemory` above which an estimate certainly does not fit."""
 DEFAULT_POLICY = "noeviction"
 """Valkey's default `maxmemory-policy`."""
-COUNT_TIMEOUT_S = 4.0
-"""The timeout for counting keys. The slots of a server that does not reply count as empty."""
+_MAX_SHOWN = 4
 _UNKNOWN = Memory(0, "")
 
 ShardSettings = Mapping[int, Mapping[str, str]]
 """Directives by shard. They differ if the Pods of a shard have less memory than the spec requests."""
-
-
-@dataclass(frozen=True)
-class SlotSizes:
-    """The key count (`keys`) and estimated bytes (`sizes`) by slot. `unknown` holds the slots without a measurement."""
-
-    keys: Mapping[int, int] = field(default_factory=dict[int, int])
-    sizes: Mapping[int, float] = field(default_factory=dict[int, float])
-    unknown: SlotSet = EMPTY
-
-
-def measure_slots(dialer: Dialer, state: ClusterState) -> SlotSizes:
-    """Measure the slots that the reachable primaries must still migrate, with one pipeline each. Read-only.
-
-    Does not raise: the slots of a member that times out or rejects the commands are reported as unknown.
-
-    A server counts keys per slot but reports memory only in total, so the estimate uses its average key size.
-    """
-    outgoing = {member: owned - state.target[member.shard] for member, owned in state.owned.items()}
-
-    def query(session: Client) -> dict[int, int]:
-        slots = outgoing[session.endpoint.member]
-        counts = raise_errors(session.execute([count_keys(slot) for slot in slots]))
-        return {slot: count for slot, count in zip(slots, counts, strict=True) if isinstance(count, int)}
-
-    with ConnectionPool(dialer, timeout_s=COUNT_TIMEOUT_S, max_parallel=MAX_SHARDS) as pool:
-        results = pool.each({member: state.view.endpoints[member] for member in outgoing if outgoing[member]}, query)
-    keys: dict[int, int] = {}
-    sizes: dict[int, float] = {}
-    for member, counts in results.items():
-        if not isinstance(counts, errors.ValkeyctlError):
-            memory = state.view.nodes[member].memory or _UNKNOWN
-            keys |= counts
-            sizes |= {slot: memory.data * _fraction(count, memory.keys) for slot, count in counts.items()}
-    return SlotSizes(keys, sizes, union(outgoing.values()) - SlotSet.of(sizes))
 
 
 @dataclass(frozen=True)
@@ -117,7 +79,26 @@ def overfull_shards(state: ClusterState, keys: Mapping[int, int], settings: Shar
         settings: The `maxmemory` and `maxmemory-policy` that each shard is about to get. Missing settings default to
             its primary's live value.
     """
-    incoming, incoming_expiring = _net_bytes(state, keys)
+    return _over_limit(state, *_net_bytes(state, keys), settings)
+
+
+def fits_without_counting(state: ClusterState, settings: ShardSettings) -> bool:
+    """Return whether every target could hold all the data of its sources, so that keys need not be counted.
+
+    See `overfull_shards` for `settings`.
+    """
+    incoming = defaultdict[int, float](float)
+    for member, shard, _ in _transfers(state):
+        incoming[shard] += (state.view.nodes[member].memory or _UNKNOWN).data
+    return not _over_limit(state, incoming, defaultdict(float), settings)
+
+
+def _over_limit(
+    state: ClusterState,
+    incoming: Mapping[int, float],
+    incoming_expiring: Mapping[int, float],
+    settings: ShardSettings,
+) -> tuple[OverfullShard, ...]:
     primaries = {shard.index: shard.primary for shard in decide_shards(state)}
     result: list[OverfullShard] = []
     for shard in range(state.spec.shards):
@@ -133,12 +114,18 @@ def overfull_shards(state: ClusterState, keys: Mapping[int, int], settings: Shar
     return tuple(result)
 
 
+def _transfers(state: ClusterState) -> Iterator[tuple[Member, int, SlotSet]]:
+    """Yield the source member, the target shard and the slots of each pending migration."""
+    for member, owned in state.owned.items():
+        for shard, wanted in enumerate(state.target):
+            if shard != member.shard and (slots := owned & wanted):
+                yield member, shard, slots
+
+
 def _net_bytes(state: ClusterState, keys: Mapping[int, int]) -> tuple[Mapping[int, float], Mapping[int, float]]:
     """Return the net bytes that each shard gains: in total, and in keys with a TTL."""
     total, expiring = defaultdict[int, float](float), defaultdict[int, float](float)
-    for (member, owned), (shard, wanted) in product(state.owned.items(), enumerate(state.target)):
-        if shard == member.shard or not (slots := owned & wanted):
-            continue
+    for member, shard, slots in _transfers(state):
         memory = state.view.nodes[member].memory or _UNKNOWN
         size = memory.data * _fraction(sum(keys.get(slot, 0) for slot in slots), memory.keys)
         for index, delta in ((shard, size), (member.shard, -size)):
@@ -178,13 +165,15 @@ def describe_overfull(shards: Sequence[OverfullShard]) -> str:
     """Return the usage and the `maxmemory` of the first few shards."""
     lines = [
         f"shard {entry.shard} would need {format_bytes(entry.needed)} (`maxmemory` is {format_bytes(entry.limit)})"
-        for entry in shards
+        for entry in shards[:_MAX_SHOWN]
     ]
-    return join_names(lines, 4)
+    return ", ".join(lines) + (f", and {len(shards) - _MAX_SHOWN} more" if len(shards) > _MAX_SHOWN else "")
 
 
 SETTINGS_TIMEOUT_S = 20.0
 """How long to wait for the servers to get the desired `maxmemory`. Agents apply it within a second or two."""
+COUNT_TIMEOUT_S = 4.0
+"""The timeout for counting keys. The slots of a server that does not reply count as empty."""
 
 
 @dataclass
@@ -197,12 +186,13 @@ class CapacityCheck:
     Attributes:
         settings: The desired settings that are applied to running servers.
         operation: Receives a warning if keys will be evicted or shards will be full.
+        keys: The key count of each slot to migrate, or None until it has been queried.
     """
 
     dialer: Dialer
     settings: ShardSettings
     operation: Operation
-    _sizes: SlotSizes | None = None
+    keys: Mapping[int, int] | None = None
     _until: float | None = None
     _passed: bool = False
 
@@ -213,7 +203,9 @@ class CapacityCheck:
         changed.
         """
         state = ClusterState(spec, view)
-        keys = measure_slots(self.dialer, state).keys
+        if fits_without_counting(state, self.settings) and fits_without_counting(state, {}):
+            return False
+        keys = self._count_keys(state, view)
         blocked = capacity_blocked(overfull_shards(state, keys, self.settings))
         if blocked is not None:
             raise errors.BlockedError(blocked.reason, remedy=blocked.remedy, view=view)
@@ -232,8 +224,7 @@ class CapacityCheck:
             return next_plan
         state, now = ClusterState(spec, view), time.monotonic()
         self._until = self._until or now + SETTINGS_TIMEOUT_S
-        self._sizes = self._sizes or measure_slots(self.dialer, state)
-        keys = self._sizes.keys
+        keys = self._count_keys(state, view)
         crowded_shards, pending = overfull_shards(state, keys, {}), self._pending_setting(state)
         # If the slots fit with both the live and the desired settings, do not wait: those may need new Pods.
         if (
@@ -249,6 +240,13 @@ class CapacityCheck:
             self.operation.warn(capacity_warning(crowded_shards))
         self._passed = True
         return next_plan
+
+    def _count_keys(self, state: ClusterState, view: View) -> Mapping[int, int]:
+        """Return the key count of each slot to migrate. The servers are queried only once."""
+        if self.keys is None:
+            with ConnectionPool(self.dialer, timeout_s=COUNT_TIMEOUT_S, max_parallel=MAX_SHARDS) as pool:
+                self.keys = measure_slots(pool, outgoing_slots(state), view.endpoints).keys
+        return self.keys
 
     def _pending_setting(self, state: ClusterState) -> Wait | None:
         """Return a wait for the first primary whose memory settings differ from the desired ones, or None."""

@@ -1,4 +1,4 @@
-"""Slot migration by `CLUSTER MIGRATESLOTS` or `MIGRATE`, and the search for large keys.
+"""Slot migration by `CLUSTER MIGRATESLOTS` or `MIGRATE`, and estimates of its size.
 
 A key-by-key migration has three phases. Each runs on all members in parallel and may be interrupted at any point:
 
@@ -22,12 +22,13 @@ from typing import TypeVar, cast
 
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse
-from valkeyctl.dataplane.cluster.slots.layout import SlotSet
+from valkeyctl.dataplane.cluster.slots.layout import SlotSet, union
+from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.cluster.steps import MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.connection.client import Client, Command, Reply, raise_errors
-from valkeyctl.dataplane.connection.pool import ConnectionPool, fan_out
+from valkeyctl.dataplane.connection.pool import ConnectionPool, fan_out, parsing_replies
 from valkeyctl.dataplane.model import Endpoint, Member, describe_endpoint, pluralize
-from valkeyctl.dataplane.reconcile.progress import format_bytes
+from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 
 Move = MigrateSlots | MigrateKeys
 AnyMove = TypeVar("AnyMove", bound="MigrateSlots | MigrateKeys")
@@ -339,6 +340,40 @@ class _Sender:
         # The fastest pipeline approximates the network latency; the first one migrates no keys.
         self._round_trip_s = min(self._round_trip_s, time.monotonic() - start)
         return raise_errors(replies)
+
+
+def outgoing_slots(state: ClusterState) -> Mapping[Member, SlotSet]:
+    """Return the slots that each reachable primary must still migrate to other shards."""
+    outgoing = {member: owned - state.target[member.shard] for member, owned in state.owned.items()}
+    return {member: slots for member, slots in outgoing.items() if slots}
+
+
+def measure_slots(
+    pool: ConnectionPool, outgoing: Mapping[Member, SlotSet], endpoints: Mapping[Member, Endpoint]
+) -> SlotSizes:
+    """Measure the slots in `outgoing`, with one pipeline per member, in parallel. Read-only.
+
+    Does not raise: the slots of a member that times out or rejects the commands are reported as unknown.
+
+    A server counts keys per slot but reports memory only in total, so the estimate uses its average key size.
+    """
+    keys: dict[int, int] = {}
+    sizes: dict[int, float] = {}
+
+    def query(session: Client) -> tuple[list[int], float]:
+        slots = list(outgoing[session.endpoint.member])
+        result, *counts = raise_errors(session.execute([parse.DATASET, *(parse.count_keys(slot) for slot in slots)]))
+        with parsing_replies(session, "cannot parse the key counts"):
+            return parse.numbers(counts), parse.bytes_per_key(result)
+
+    sources = {member: endpoints[member] for member in outgoing if member in endpoints}
+    for member, result in pool.each(sources, query).items():
+        if isinstance(result, errors.ValkeyctlError):
+            continue
+        counts, per_key = result
+        keys.update(zip(outgoing[member], counts, strict=True))
+        sizes.update((slot, count * per_key) for slot, count in zip(outgoing[member], counts, strict=True))
+    return SlotSizes(keys, sizes, union(outgoing.values()) - SlotSet.of(sizes))
 
 
 _SCANS_PER_PIPELINE = 16
