@@ -80,7 +80,7 @@ class JobPod:
         assert SECRET_ACCESS_KEY not in done.stdout
         last = parse_record(Path(self.variables["TERMINATION_LOG"]).read_text())
         assert last is not None
-        assert last == records[-1]
+        assert repr(last) == repr(records[-1])  # Errors are equal only if they are identical.
         return done.returncode, last
 
     def create(self, *arguments: str) -> str:
