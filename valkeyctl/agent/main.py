@@ -51,8 +51,8 @@ LEASE_RELEASE_S = 2.0
 DRAINED_S = 30.0
 """Seconds for which a member is not ready after its shard has given up its last slot.
 
-In a scale-in, it must leave the Service before `pulumi up` resets it. A shard that stays without slots becomes ready
-again, or it would block evictions.
+In a scale-in, it must leave the Service before `pulumi up` resets it, which may precede the update of the mounted
+desired state. Afterward, a member that remains in that state becomes ready again, or it would block evictions.
 """
 
 Part = TypeVar("Part")
@@ -64,7 +64,7 @@ class Readiness:
     def __init__(self, local: LocalMember, gate: StartupGate) -> None:
         self._local, self._gate = local, gate
         self._disk_error = ""
-        self._had_slots_at = float("-inf")
+        self._had_slots_at: float | None = None
 
     def started(self) -> tuple[bool, str]:
         """Return whether the server responds, even if it is still loading, and the reason."""
@@ -88,11 +88,15 @@ class Readiness:
         return not reason, reason or "ready"
 
     def _drained(self, state: ServerState) -> str:
-        """Return a reason if the shard gave up its last slot within `DRAINED_S`, or ""."""
+        """Return a reason if the shard has given up its last slot, and may be leaving the cluster; otherwise ""."""
         if state.shard_has_slots:
             self._had_slots_at = state.at
-            return ""
-        return "is in a shard that has given up its slots" if state.at - self._had_slots_at < DRAINED_S else ""
+        elif self._had_slots_at is not None:
+            desired = read_mounted_state(self._local.environment)
+            is_leaving = desired is not None and self._local.environment.member.shard >= desired.shards
+            if is_leaving or state.at - self._had_slots_at < DRAINED_S:
+                return "is in a shard that has given up its slots"
+        return ""
 
     def _is_copy_of_source(self, state: ServerState) -> bool:
         """Return whether the server has data of a source that it cannot reach, and that may be lost for good."""

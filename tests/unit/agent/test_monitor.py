@@ -154,8 +154,10 @@ def test_only_recently_disconnected_replica_may_be_promoted(info: bytes, *, expe
     ],
     ids=["primary", "replica"],
 )
-def test_member_leaves_the_service_for_a_while_when_its_shard_is_drained(info: bytes, nodes: bytes) -> None:
-    local = Mock(**{"disk_error.return_value": "", "environment.member_name": "sessions-s2-0"})
+def test_member_of_a_drained_shard_is_not_ready(info: bytes, nodes: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
+    environment, desired = Mock(member=Mock(shard=2), member_name="sessions-s2-0"), Mock(shards=2)
+    local = Mock(environment=environment, disk_error=Mock(return_value=""))
+    monkeypatch.setattr("valkeyctl.agent.main.read_mounted_state", Mock(return_value=desired))
     readiness = Readiness(local, Mock())
 
     def is_ready(at: float, slots: bytes) -> bool:
@@ -165,7 +167,9 @@ def test_member_leaves_the_service_for_a_while_when_its_shard_is_drained(info: b
 
     assert is_ready(0, b""), "a new shard must not block the evictions that precede its first migration"
     assert is_ready(1, b" 0")
-    assert not is_ready(2, b"")
+    assert not is_ready(1 + DRAINED_S, b"")
+    desired.shards = 3
+    assert not is_ready(2, b""), "the mounted desired state may be outdated"
     assert is_ready(1 + DRAINED_S, b"")
 
 
