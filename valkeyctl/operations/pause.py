@@ -82,7 +82,7 @@ _API_RETRY_S = 20.0
 """Seconds for which requests are retried while the API server is unavailable."""
 _SHUTDOWN_DIRECTIVES = ("cluster-replica-no-failover", "shutdown-on-sigterm")
 """Directives applied before the Pods stop, so that no shutdown causes a failover. See `paused_directives`."""
-_SYNC_POLL_S = 0.1
+_SYNC_POLL_S, _MAX_SYNC_POLL_S = 0.05, 1.0
 _PREPARING = "preparing to pause: "
 _CANNOT_PAUSE = "cannot pause without risking data loss"
 
@@ -206,10 +206,12 @@ def _observe_until_synced(
     exactly: bool,
 ) -> SyncState:
     """Return the first observation in which nothing is `pending` for `members`, or the last one before the timeout."""
-    observed = None
-    for _ in Poll("the replicas to catch up", timeout_s, _SYNC_POLL_S, operation):
-        if not (observed := instance.observe()).pending(members, exactly=exactly):
+    observed, poll = None, Poll("the replicas to catch up", timeout_s, _SYNC_POLL_S, operation)
+    for _ in poll:
+        if not (pending := (observed := instance.observe()).pending(members, exactly=exactly)):
             break
+        poll.description = f"the members to be in sync; {pending[0]}"
+        poll.interval_s = min(2 * poll.interval_s, _MAX_SYNC_POLL_S)  # Each observation connects to every member.
     return observed or instance.observe()
 
 
