@@ -183,7 +183,7 @@ def rebalance(
     """Propose a `slots` map that evens out a cluster's load. Nothing changes until `pulumi up` applies it."""
     from valkeyctl.cli.load.rebalance import measure, print_proposal, propose
     from valkeyctl.cli.load.sample import connections
-    from valkeyctl.cli.load.stack_config import set_slots
+    from valkeyctl.cli.load.stack_config import configured_slots, set_slots
     from valkeyctl.cli.tables import camel_case
     from valkeyctl.kube.labels import CLUSTER
 
@@ -195,6 +195,8 @@ def rebalance(
                 where=instance,
                 remedy=f"Run `valkeyctl top {instance}` to see its load.",
             )
+        if set_config:
+            configured_slots(found.stack, instance)  # A wrong folder should fail before the sample.
         with connections(found, transport) as pool:
             if sys.stderr.isatty():
                 typer.echo(f"Sampling {instance}{f' for {duration} s' if by == 'cpu' else ''}...", err=True)

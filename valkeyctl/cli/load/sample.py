@@ -20,7 +20,7 @@ from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.dataplane.settings import parse_config_get
 
 SLOT_STATS_SETTING = "`cluster-slot-stats-enabled: true` under `config`"
-_SAMPLE_TIMEOUT_S = 10.0
+_SAMPLE_TIMEOUT_S = 20.0
 """The time for the sample of one server, which takes 17 round trips for the primary of a cluster."""
 _SLOTS_PER_REQUEST, _SLOW_COMMANDS = 1024, 32
 _KEYS_PER_SERVER, _KEYS_PER_REQUEST, _MIN_KEYS_PER_SLOT = 50_000, 500, 4

@@ -12,19 +12,25 @@ from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import one_line
 
 
+def configured_slots(stack: str, instance: str) -> set[str]:
+    """Return the keys of an instance's `slots`. Raises ValkeyctlError if its config cannot be read from here."""
+    if not stack:
+        raise ValkeyctlError("no stack owns the instance", where=instance, remedy="Omit `--set-config`.")
+    reply = _pulumi(stack, "get", f"valkey:instances.{instance}", "--json")
+    spec: dict[str, Any] = json.loads(reply).get("objectValue") or {}
+    return set(spec.get("slots") or ())
+
+
 def set_slots(stack: str, instance: str, slots: Mapping[str, str]) -> None:
     """Replace an instance's `slots`, and set `shards` to match. Idempotent. Raises ValkeyctlError.
 
     `stack` is `<organization>/<project>/<stack>`. Old entries are removed last. An interruption then leaves a map that
     the preview rejects, whereas a missing map would make `pulumi up` migrate to an even layout.
     """
-    if not stack:
-        raise ValkeyctlError("no stack owns the instance", where=instance, remedy="Omit `--set-config`.")
-    path = f"valkey:instances.{instance}"
-    spec: dict[str, Any] = json.loads(_pulumi(stack, "get", path, "--json")).get("objectValue") or {}
+    path, stale = f"valkey:instances.{instance}", sorted(configured_slots(stack, instance) - set(slots))
     values = {"shards": len(slots), **{f'slots["{shard}"]': owned for shard, owned in slots.items()}}
     _pulumi(stack, "set-all", *(f"--plaintext={path}.{key}={value}" for key, value in values.items()))
-    if stale := sorted(set[str](spec.get("slots") or ()) - set(slots)):
+    if stale:
         _pulumi(stack, "rm-all", *(f'{path}.slots["{shard}"]' for shard in stale))
 
 
