@@ -86,7 +86,7 @@ def test_wrong_auth_pass_is_corrected(group: ReplicationGroup) -> None:
     reports = ProgressLog()
     group.run(spec, progress=reports)
     group.assert_matches_spec(spec, FIRST)
-    assert reports.done == ("sentinel-1: set its credentials for the servers (user watcher)",)
+    assert reports.done == ("sentinel-1: set its credentials for the servers",)
 
 
 def test_sentinel_reauthenticates_after_replica_rejected_auth(group: ReplicationGroup) -> None:
@@ -105,7 +105,7 @@ def test_sentinel_reauthenticates_after_replica_rejected_auth(group: Replication
     group.run(spec, progress=reports)
     assert all(_replica(group, ordinal)["flags"] == "slave" for ordinal in range(3))
     group.assert_matches_spec(spec, FIRST)
-    assert all(line.endswith(": set its credentials for the servers (user watcher)") for line in reports.done)
+    assert all(line.endswith(": set its credentials for the servers") for line in reports.done)
 
 
 def test_sentinel_is_reset_after_peer_rejected_auth() -> None:

@@ -102,7 +102,7 @@ class SourceServer(Model):
         description="DNS name or IP address of the primary, or of any node of a cluster.", examples=["redis.legacy.svc"]
     )
     port: Port = Field(default=CLIENT_PORT, description="Client port of the source.", examples=[6380])
-    username: Annotated[str, matching(r"\S+", "must be the name of an ACL user, without spaces")] | None = Field(
+    username: Annotated[str, matching(r"(?u:\S+)", "must be the name of an ACL user, without spaces")] | None = Field(
         default=None,
         description="ACL user on the source. Defaults to `default`. Requires `passwordSecret`.",
         examples=["migration"],

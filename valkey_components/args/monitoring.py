@@ -60,7 +60,7 @@ class Monitoring(SentinelMonitoring):
     disabled_alerts: Sequence[Annotated[str, AfterValidator(_alert_name)]] = Field(
         default=(), description="Names of the alerts to omit.", examples=[["ValkeyEvictingKeys"]]
     )
-    runbook_url: Annotated[str, matching(r"[^\s#{}]+", "must be a URL without a fragment")] = Field(
+    runbook_url: Annotated[str, matching(r"(?u:[^\s#{}]+)", "must be a URL without a fragment")] = Field(
         default="docs/runbook.md",
         description="URL at which you publish `docs/runbook.md`. Each alert's `runbook_url` is this value and the "
         "anchor of its section.",

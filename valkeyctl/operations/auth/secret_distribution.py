@@ -7,7 +7,7 @@ writes them once the servers are ready. Their data never reaches Pulumi's engine
 from __future__ import annotations
 
 from collections.abc import Generator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field
 
 from valkeyctl.dataplane.auth.acl import DEFAULT, listed_hashes
@@ -288,7 +288,7 @@ def write_before_rollout(desired: AssignmentInputs, previous: DesiredState | Non
 
 def _write_target(writer: CredentialWriter, desired: AssignmentInputs, target: Target) -> bool:
     """Create or update one object, and return whether it is up to date."""
-    with suppress(ApiConflictError), _explaining(target):
+    with suppress(ApiConflictError) if target.spec else nullcontext(), _explaining(target):
         if (found := _find_and_label(writer.api, desired, target)) is None:
             secret_type = {"type": f"servicebinding.io/{BINDING_TYPE}"} if target.spec else {}
             _create(writer.api, desired, target, secret_type | _fields_of(writer, desired, target))

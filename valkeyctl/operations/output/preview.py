@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import zip_longest
-from typing import TYPE_CHECKING
 
 from valkeyctl.dataplane.cluster.slots.layout import EMPTY, Layout, SlotSet, moved
 from valkeyctl.dataplane.memory_budget import DIRECTIVES, MAXMEMORY, MAXMEMORY_CLIENTS, MIB, MemoryBudget
@@ -12,9 +11,6 @@ from valkeyctl.dataplane.model import Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import SlotSizes, format_bytes
 from valkeyctl.kube.records.desired_state import layout_of
 from valkeyctl.operations.props import Props, is_unknown
-
-if TYPE_CHECKING:
-    from valkeyctl.dataplane.cluster.slots.capacity import SlotSizes
 
 _VERSION_DEPENDENT_DIRECTIVE = "shutdown-on-sigterm"
 """A directive that the component sets according to the Valkey version. Its changes are not the user's, and are hidden.
