@@ -86,11 +86,12 @@ class Instances:
         self._scale(2)
 
     def crash(self) -> None:
-        names = [primary["metadata"]["name"] for primary, *_ in self.primaries().values()]
-        servers = pod_processes.find(self.namespace, pod_processes.SERVER)
-        for name in names:
-            servers[name].kill()
-        eventually("the primaries are dead", lambda: not any(servers[name].alive for name in names), timeout_s=30)
+        """Kill a primary of one instance at a time. All clients reconnecting at once would starve the agents."""
+        for name in SPECS:
+            pod = self.primaries()[name][0]["metadata"]["name"]
+            server = pod_processes.one(self.namespace, pod, pod_processes.SERVER)
+            server.kill()
+            eventually("the primary is dead", lambda killed=server: not killed.alive, timeout_s=30)
 
     def primaries(self) -> dict[str, list[Object]]:
         """Wait until all instances are Ready, and return the Pods of their primaries by instance."""
@@ -254,7 +255,10 @@ def results(module_sandbox: Sandbox, instances: Instances) -> list[Result]:
 
 
 def test_every_loop_and_worker_still_runs(results: Sequence[Result]) -> None:
-    stalled = {(result.library, result.target, loop) for result in results for loop in result.stalled}
+    # By default, a BullMQ worker stops if it reconnects while the cluster is down, which only a crash can cause.
+    exempt = [("BullMQ", target, "crash") for target in CLUSTERS]
+    checked = (one for one in results if (one.library, one.target, one.event) not in exempt)
+    stalled = {(result.library, result.target, loop) for result in checked for loop in result.stalled}
     # By default, a client of ioredis that only subscribes never refreshes the addresses. `hostnames` avoids that.
     assert stalled <= {("ioredis", CLUSTER, "subscribe")}
 
