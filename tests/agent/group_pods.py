@@ -271,7 +271,8 @@ class GroupPods(Pods):
         granted = (*common, *rbac.replication_rules(INSTANCE))
         requests = zip(self.fake.seen, self.fake.headers, strict=True)
         agent_requests = {item for item, headers in requests if AGENT_TOKEN in headers.get("authorization", "")}
-        return {item for item in map(_request, agent_requests) if not _is_granted(item, granted)}
+        basic_user = {("create", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")}  # Granted to everyone.
+        return {item for item in map(_request, agent_requests) if not _is_granted(item, granted)} - basic_user
 
     def clear_endpointslices(self) -> None:
         """Remove all endpoints from the EndpointSlices, as a manual edit would."""
