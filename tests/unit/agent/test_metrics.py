@@ -74,6 +74,7 @@ def gauges(*args: object, **options: object) -> Scrape:
     return Scrape(generate_latest(collector(*args, **options)).decode())
 
 
+ALONE = "me 10.0.0.1:6379@1,s-s0-0.x myself,master - 0 0 0 connected"
 UNATTACHED = node_table().replace("myself,slave p", "myself,master -")
 
 
@@ -82,7 +83,7 @@ UNATTACHED = node_table().replace("myself,slave p", "myself,master -")
     [
         pytest.param(DOWN, (0, 0, 0, 0), id="down"),
         pytest.param(primary(), (1, 1, 0, 0), id="primary"),
-        pytest.param(primary(cluster_size=0), (1, 0, 0, 0), id="restarted empty"),
+        pytest.param(primary(nodes=ALONE, cluster_size=0), (1, 0, 0, 0), id="restarted empty"),
         pytest.param(primary(nodes=UNATTACHED), (1, 0, 0, 0), id="not yet a replica"),
         pytest.param(replica(nodes=node_table()), (1, 0, 1, 1), id="replica"),
         pytest.param(replica(link="down"), (1, 0, 1, 0), id="link down"),
@@ -156,7 +157,7 @@ def promotions(silence_s: Silence, *polls: ServerState) -> tuple[float, ...]:
         pytest.param([replica(1), replica(2, "down"), replica(3), primary(4)], (0, 1, 0), id="recovered link"),
         pytest.param([replica(1, "down"), primary(2)], (0, 0, 0), id="first primary"),
         pytest.param([replica(1), DOWN, primary(2, run_id="b")], (0, 0, 0), id="restart"),
-        pytest.param([replica(1), primary(2, cluster_size=0), primary(3)], (0, 0, 0), id="CLUSTER RESET"),
+        pytest.param([replica(1), primary(2, nodes=ALONE, cluster_size=0), primary(3)], (0, 0, 0), id="CLUSTER RESET"),
     ],
 )
 def test_promotions_are_classified(polls: list[ServerState], expected: tuple[float, ...]) -> None:
