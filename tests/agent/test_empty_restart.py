@@ -1,7 +1,8 @@
-"""The report of a shard that restarts without the data of its last backup, with real agents and servers."""
+"""The report of a shard that restarts without its earlier data, with real agents and servers."""
 
 from __future__ import annotations
 
+import json
 import time
 from pathlib import Path
 
@@ -18,6 +19,8 @@ from valkeyctl.agent.recovery.empty_restart import CHECK_S
 from valkeyctl.backup.report import timestamp
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.api.client import Api, connect
+from valkeyctl.kube.api.objects import path_of
+from valkeyctl.kube.labels import status_name
 from valkeyctl.kube.records.status import LastBackup, ensure_status, read_status, write_last_backup
 
 BACKUP = "20261130-030000-4f9c"
@@ -31,8 +34,8 @@ def warning(api: Api, instance: str) -> str:
 
 def test_group_reports_only_the_loss_of_every_copy() -> None:
     with formed_group("9.1", SENTINEL, replicas=1, appendonly="yes") as (pods, keys):
-        ensure_job_status(pods.api, NAMESPACE, INSTANCE)
-        write_last_backup(pods.api, NAMESPACE, INSTANCE, LastBackup(BACKUP, timestamp(), len(keys)))
+        history = json.dumps({"since": {"s0": "2026-01-01T00:00:00Z"}})
+        pods.api.merge(path_of("v1", "configmaps", NAMESPACE, status_name(INSTANCE)), {"data": {"history": history}})
         for member in pods.spec.members:
             pods.kill_pod(member)
             pods.start_pod(member, empty=True)
@@ -41,7 +44,7 @@ def test_group_reports_only_the_loss_of_every_copy() -> None:
         assert (pods.has_keys(FIRST, keys), warning(pods.api, INSTANCE)) == (True, "")
 
         pods.restart_all(empty=pods.spec.members)
-        eventually(lambda: BACKUP in warning(pods.api, INSTANCE), pods)
+        eventually(lambda: "earlier keys are gone" in warning(pods.api, INSTANCE), pods)
         eventually(lambda: any(one.get("reason") == "RestartedEmpty" for one in [*pods.fake.objects.values()]), pods)
 
 

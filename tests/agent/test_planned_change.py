@@ -195,6 +195,7 @@ def test_blocked_cluster_clients_are_redirected(version: str) -> None:
             stack.enter_context(client)
         eventually(lambda: all(client.acknowledged for client in clients), pods)
         assert "switchover complete" in run_prestop_hook(pods.pods[FIRST], timeout_s=30)
+        eventually(lambda: all(client.errors for client in clients), pods)  # The hook can end before the pause.
         stack.close()
         assert [{error.split()[0] for error in client.errors} for client in clients] == [{"MOVED"}, {"MOVED"}]
         assert all(len(client.addresses) <= 2 for client in clients)

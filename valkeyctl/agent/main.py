@@ -24,7 +24,7 @@ from valkeyctl.agent.log import Log
 from valkeyctl.agent.metrics.exporter import ExporterPasswordSync
 from valkeyctl.agent.peers.desired_state import has_source, read_mounted_state
 from valkeyctl.agent.recovery.empty_restart import EmptyRestartReporter
-from valkeyctl.agent.server.state import ServerPhase, ServerState, is_unattached_primary
+from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.agent.threads import API_HEARTBEAT_S, ShutdownSignal, Threads, Worker
 from valkeyctl.agent.topology.base import AgentTopology
@@ -79,11 +79,7 @@ class Readiness:
         # A drain may evict Pods that are not ready, so a replica stays ready while a failover may need its data.
         is_needed = state.may_be_promoted or self._is_copy_of_source(state)
         reason = ("" if is_needed else state.not_ready_reason or self._drained(state)) or self._write_refusal(state)
-        if (
-            not reason
-            and not state.is_replica
-            and is_unattached_primary(state.nodes, self._local.environment.member_name)
-        ):
+        if not reason and not state.is_replica and state.is_unattached_primary(self._local.environment.member_name):
             reason = "is not yet a replica of its shard's primary"
         return not reason, reason or "ready"
 

@@ -194,8 +194,8 @@ class ClusterStatusReporter(StatusReporter):
         return self._from_disk()
 
     def _record_upstream(self, state: ServerState) -> None:
-        if state.primary_id != self._primary_id:
-            self._primary_id, self._synced = state.primary_id, None
+        if state.own_line.primary_id != self._primary_id:
+            self._primary_id, self._synced = state.own_line.primary_id, None
 
 
 class PrimarySource(Protocol):
@@ -282,6 +282,6 @@ def _is_in_node_table(state: ServerState, node_id: str, requested_at: float) -> 
     """
     if not state.serving or not node_id:
         return None
-    if any(line.startswith(f"{node_id} ".encode()) for line in state.nodes.splitlines()):
+    if node_id in state.node_lines:
         return True
     return False if state.at >= requested_at else None

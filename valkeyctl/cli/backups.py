@@ -43,7 +43,6 @@ class BackupOverview:
         held: The backups that preceded a drop in size. `shrunk_from` are those far larger than the last backup.
         verified: The backup that was last proven restorable, and when.
         verify_problem: Why a later verification failed or cannot start, with the fix, or "".
-        empty_restart: The warning that a shard has restarted empty since the last backup, or "".
     """
 
     name: str = ""
@@ -57,7 +56,6 @@ class BackupOverview:
     shrunk_from: tuple[str, ...] = ()
     verified: BackupEvent | None = None
     verify_problem: str = ""
-    empty_restart: str = ""
 
     def describe(self) -> str:
         """Return the lines for the last good backup and the last verification."""
@@ -73,7 +71,7 @@ class BackupOverview:
 
     def warnings(self, namespace: str, instance: str) -> Iterator[str]:
         """Yield a line for each finding that needs a person."""
-        yield from filter(None, (self.empty_restart, _with_remedy(self.problem, self.remedy), self.verify_problem))
+        yield from filter(None, (_with_remedy(self.problem, self.remedy), self.verify_problem))
         for name in self.held:
             yield (
                 f"backup {name} is held, because the next one was far smaller. "
@@ -90,10 +88,7 @@ def backup_overview(api: Api, namespace: str, instance: str, status: InstanceSta
     """Return the state of the backups, or None if none was taken and none is configured. Never raises KubeError."""
     last, is_configured = status.last_backup, False
     overview = BackupOverview(
-        held=status.held_backups,
-        verified=status.last_verification,
-        shrunk_from=status.shrunk_from,
-        empty_restart=status.empty_restart_warning,
+        held=status.held_backups, verified=status.last_verification, shrunk_from=status.shrunk_from
     )
     with suppress(KubeError):  # RBAC may not allow reading CronJobs and Jobs.
         is_configured = read_template(api, namespace, backup_name(instance)) is not None

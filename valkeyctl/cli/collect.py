@@ -229,6 +229,7 @@ class Overview:
         last_failover: The last failover or switchover that an agent or `pulumi up` recorded.
         source: The server outside the instance that it replicates, or None.
         backup: The last good backup, or None if the instance has no backups.
+        empty_restart: The warning that a shard has restarted without its data, or "".
         advisories: A warning for each vulnerable release that a server or Sentinel reports.
     """
 
@@ -253,6 +254,7 @@ class Overview:
     last_failover: PrimaryChange | None = None
     source: SourceOverview | None = None
     backup: BackupOverview | None = None
+    empty_restart: str = ""
     advisories: Sequence[str] = ()
 
 
@@ -325,6 +327,7 @@ def _recorded(found: FoundInstance) -> Overview:
         failure_by_agent=status.failure_details.by_agent,
         last_failover=status.history.last_change,
         backup=backup_overview(found.api, found.namespace, found.instance, status),
+        empty_restart=status.empty_restart_warning,
     )
 
 

@@ -130,6 +130,7 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
                 engine.info(f"replaced the rejected tokens of {pluralize(replaced, 'agent')}")
             _pass_through_interim_spec(topology, context, discovery)
             outputs = _reconcile(topology, context)
+            _warn_of_empty_restart(previous, read_status(api, ref.namespace, ref.instance), engine)
         write_finished(api, ref.namespace, ref.instance)
         # Only now have the members stopped redirecting clients to these ports.
         release_node_ports(desired, api)
@@ -156,6 +157,12 @@ def _record_new_warnings(recorder: EventRecorder, previous: DesiredState | None,
     for reason, message in spec.warnings.items():
         if previous is None or reason not in previous.warnings:
             recorder.warning(reason, message)
+
+
+def _warn_of_empty_restart(before: InstanceStatus | None, after: InstanceStatus | None, engine: Engine) -> None:
+    """Warn if a shard lost its data during the update. The instance is Ready all the same."""
+    if before and after and after.empty_restart != before.empty_restart and after.empty_restart_warning:
+        engine.warn(after.empty_restart_warning)
 
 
 def _has_finished(status: InstanceStatus | None) -> bool:

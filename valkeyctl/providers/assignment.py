@@ -186,11 +186,11 @@ def _preview_agents(olds: Props, news: Props) -> bool:
 
 
 def _warn_of_lost_data(olds: Props, news: Props) -> None:
-    """Name the backup that has data which the instance has lost. This is part of `check`, which every run calls."""
-    status = _read_status(news) if olds and news.get("backup_location") else None
+    """Warn of an empty restart or a backup that shrank. This is part of `check`, which every run calls."""
+    status = _read_status(news) if olds else None
     if status and status.empty_restart_warning:
         engine().warn(status.empty_restart_warning)
-    if status and status.shrunk_from:
+    if status and status.shrunk_from and news.get("backup_location"):
         engine().warn(
             f"the last backup is flagged SHRUNK, so a restore of `latest` is refused. Backup {status.shrunk_from[-1]} "
             "has the data before the drop. To restore or release it, see docs/how-to/back-up.md#when-a-backup-shrinks."

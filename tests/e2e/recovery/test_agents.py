@@ -111,3 +111,5 @@ def test_cluster_forms_again_after_losing_every_copy(cluster: Cluster) -> None:
         cluster.kube.delete("pods", cluster.stack.namespace, pod, grace_s=0)
     assert probe.layout(cluster.healed()) == layout
     assert cluster.client.lost(INSTANCE, cluster.client.write(INSTANCE, 300)) == []
+    warning = "DATA LOSS: a primary restarted empty"
+    eventually(warning, lambda: warning in cluster.stack.run("preview").output, timeout_s=60)

@@ -97,6 +97,11 @@ def test_lost_majority_needs_takeover(
         for shard in (0, 1)
         for program in (pod_processes.AGENT, pod_processes.SERVER)
     ]
+    successors = [probe.replica_of(nodes, shard).pod for shard in (0, 1)]
+
+    def is_primary(pod: str) -> bool:
+        return "role:master" in probe.command(cluster.kube, stack.namespace, pod, "INFO replication")
+
     deployment.change(timeoutSeconds=10)
     # Only writes that a replica has confirmed survive a takeover.
     with deployment.writing(wait=1, max_gap_ms=None):
@@ -105,13 +110,13 @@ def test_lost_majority_needs_takeover(
         assert_refused(stack.up(expect=None), "takeover")
         deployment.change(timeoutSeconds=None, takeover={"afterSeconds": 10})
         running = stack.start("up", "--yes", "--skip-preview")
-        running.until(lambda mark: "CLUSTER FAILOVER TAKEOVER" in mark)
+        eventually("both replicas took over", lambda: all(map(is_primary, successors)), timeout_s=TIMEOUT_S)
         for process in frozen_processes:
             process.thaw()
-        stack.finish(running)
+        assert "CLUSTER FAILOVER TAKEOVER" in stack.finish(running).output
     deployment.change(takeover=None)
     after = cluster.ready()
-    assert all(probe.primary_of(after, shard).pod == probe.replica_of(nodes, shard).pod for shard in (0, 1))
+    assert [probe.primary_of(after, shard).pod for shard in (0, 1)] == successors
     assert probe.layout(after) == probe.layout(nodes)
     deployment.assert_nothing_lost()
 

@@ -15,7 +15,7 @@ from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.main import DRAINED_S, Readiness
 from valkeyctl.agent.server.monitor import ServerPoller
-from valkeyctl.agent.server.state import FAILOVER_S, ServerPhase, ServerState, is_unattached_primary
+from valkeyctl.agent.server.state import FAILOVER_S, ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 
 NODES = b"a 127.0.0.1:1@2,h myself,master - 0 0 1 connected 0-16383\n"
@@ -180,7 +180,7 @@ def test_slotless_primary_in_shard_with_slots_is_unattached() -> None:
     own = "a 10.0.0.1:1@2,sessions-s0-0.h.svc myself,master - 0 0 0 connected"
 
     def unattached(*lines: str) -> bool:
-        return is_unattached_primary("".join(lines).encode(), "sessions-s0-0")
+        return ServerState(1, ServerPhase.SERVING, 0, 0, "".join(lines).encode()).is_unattached_primary("sessions-s0-0")
 
     assert unattached(f"{own}\n", other_shard, other)
     assert not unattached(f"{own}\n", other_shard), "a new shard has no slots yet"

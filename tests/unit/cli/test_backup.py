@@ -79,6 +79,12 @@ def test_status_names_the_backup_before_an_empty_restart(run: Run, fake: FakeApi
     assert "DATA LOSS" not in run("status").stdout
 
 
+@pytest.mark.parametrize(("hours", "is_shown"), [(23, True), (25, False)])
+def test_empty_restart_without_a_backup_is_shown_for_a_day(run: Run, api: Api, hours: int, *, is_shown: bool) -> None:
+    write_empty_restart(api, NAMESPACE, INSTANCE, BackupEvent("", hours_ago(hours)))
+    assert ("DATA LOSS" in run("status").stdout) is is_shown
+
+
 def test_list_prints_a_table_or_only_json(run: Run, fake: FakeApi, jobs: FakeJobs) -> None:
     cron_job(fake)
     listed = {"location": LOCATION, "backups": [summary() | {"held": True, "shrunkFrom": ["other"]}]}

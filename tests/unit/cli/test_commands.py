@@ -22,6 +22,7 @@ from valkeyctl.kube.api.objects import Object
 from valkeyctl.kube.records.status import (
     InstanceStatus,
     PrimaryChange,
+    PrimaryHistory,
     read_status,
     write_observed_status,
     write_status,
@@ -173,3 +174,9 @@ def test_last_failover_is_recorded_across_a_time_without_primary(api: Api, monke
     assert observe("3", s0="b", s1="c") == PrimaryChange("3", "a", "b")
     assert observe("4", s0="b", s1="c") == PrimaryChange("3", "a", "b")
     assert observe("5", s0="a", s1="d") == PrimaryChange("5", "b", "a", count=2), "their order is unknown"
+
+
+def test_history_keeps_the_age_of_a_shard_until_it_is_removed() -> None:
+    both = PrimaryHistory().after({"s0": "a"}, "1", is_ready=True).after({"s0": "b", "s1": "c"}, "2", is_ready=True)
+    assert both.after({"s1": "c"}, "3", is_ready=False).since == {"s0": "1", "s1": "2"}
+    assert both.after({"s0": "a"}, "3", is_ready=True).since == {"s0": "1"}

@@ -19,7 +19,7 @@ from valkeyctl.agent.counters import counters
 from valkeyctl.agent.http import Request, Response
 from valkeyctl.agent.local_member import LocalMember
 from valkeyctl.agent.metrics.selfcheck import SelfCheck
-from valkeyctl.agent.server.state import ServerState, is_unattached_primary
+from valkeyctl.agent.server.state import ServerState
 from valkeyctl.agent.startup.gate import StartupGate
 from valkeyctl.dataplane.connection.tls import CA_FILE, CERT_FILE, validity_periods
 from valkeyctl.dataplane.view import Phase, Role, Status
@@ -168,7 +168,7 @@ def _role_of(state: ServerState, member_name: str) -> Role | None:
     """Return the server's role. A cluster node that restarted empty reports itself as a primary, but is none."""
     if state.is_replica:
         return Role.REPLICA
-    return None if state.not_ready_reason or is_unattached_primary(state.nodes, member_name) else Role.PRIMARY
+    return None if state.not_ready_reason or state.is_unattached_primary(member_name) else Role.PRIMARY
 
 
 def _status_gauges(status: InstanceStatus) -> Iterator[GaugeMetricFamily]:

@@ -31,8 +31,7 @@ PONG_OVERDUE_S = 1.0
 
 def bus_silence_s(state: ServerState) -> float:
     """Return the age of an overdue PING to the primary, from `ping-sent` in `CLUSTER NODES`. See `Silence`."""
-    lines = (line.split(" ", 5) for line in state.nodes.decode(errors="replace").splitlines())
-    sent_ms = next((int(words[4]) for words in lines if words[0] == state.primary_id and len(words) == 6), 0)
+    sent_ms = state.primary_line.ping_sent_ms
     age_s = time.time() - sent_ms / 1000
     return age_s if sent_ms and age_s > PONG_OVERDUE_S else 0.0
 

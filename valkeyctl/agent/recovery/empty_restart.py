@@ -1,4 +1,4 @@
-"""The report of a shard that serves clients again without the data of its last backup (ADR 8).
+"""The report of a shard that serves clients again without its earlier data (ADR 8).
 
 Whichever mechanism chose it, the first primary of such a shard started without data and has never been synchronized.
 Its key count proves nothing, because clients write at once.
@@ -15,13 +15,15 @@ from valkeyctl.agent.server.state import ServerPhase, ServerState
 from valkeyctl.agent.threads import Worker
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.ranking import DataKind
-from valkeyctl.kube.api.objects import timestamp
-from valkeyctl.kube.records.status import BackupEvent, read_status, write_empty_restart
+from valkeyctl.kube.api.objects import age_s, timestamp
+from valkeyctl.kube.records.status import BackupEvent, InstanceStatus, read_status, write_empty_restart
 
 SOURCE = "recovery"
 CHECK_S = 2.0
 """Seconds between checks. A server must be a primary in two of them, because a stale role can end at once."""
 RETRY_S = 30.0
+MAX_CLOCK_SKEW_S = 60.0
+"""Seconds by which the clock of `pulumi up` may be behind, without a new shard counting as an old one."""
 
 
 class EmptyRestartReporter:
@@ -54,25 +56,31 @@ class EmptyRestartReporter:
                     self._report(since)
                     self._empty_since = None
                 except ValkeyctlError as error:
-                    self._local.log.info(SOURCE, f"cannot check for a backup of earlier data: {error.problem}")
+                    self._local.log.info(SOURCE, f"cannot check for earlier data: {error.problem}")
                     worker.keep_running(RETRY_S)
             previous = since
 
     def _report(self, empty_since: float) -> None:
         local, env = self._local.with_own_api(), self._local.environment
         status = read_status(local.api(), env.namespace, env.instance)
-        if status is None or (last := status.last_backup) is None or status.empty:
-            return
-        is_new_shard = env.member.shard >= min(last.shards, status.shards or last.shards)
-        if last.keys and last.timestamp < empty_since and not is_new_shard:
-            restart = BackupEvent(last.name, timestamp())
+        if status is not None and _may_have_had_data(status, env.member.shard, empty_since):
+            restart = BackupEvent(status.last_backup.name if status.last_backup else "", timestamp())
             write_empty_restart(local.api(), env.namespace, env.instance, restart)
             PodEvents(local, SOURCE).warn(
                 "RestartedEmpty", replace(status, empty_restart=restart).empty_restart_warning
             )
 
 
+def _may_have_had_data(status: InstanceStatus, shard: int, before: float) -> bool:
+    """Return whether the shard existed before the Unix time `before`, and is not known to have been empty."""
+    if status.empty or (status.shards and shard >= status.shards):
+        return False
+    if (last := status.last_backup) and last.keys and last.timestamp < before and shard < last.shards:
+        return True
+    formed_at = time.time() - age_s(status.history.since.get(f"s{shard}"))
+    return formed_at < before - MAX_CLOCK_SKEW_S and status.source is None  # A standby copies its source again.
+
+
 def _is_primary(state: ServerState) -> bool:
     """Return whether the server is a primary, and in a cluster also owns slots."""
-    own_lines = (line for line in state.nodes.splitlines() if b" myself," in line)
-    return state.serving and not state.is_replica and all(len(line.split()) > 8 for line in own_lines)
+    return state.serving and not state.is_replica and (state.own_line.has_slots or not state.nodes)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 from functools import cached_property
@@ -27,6 +27,17 @@ class ServerPhase(StrEnum):
     REJECTING = "rejecting commands"  # The server rejects the agent's password or commands.
     LOADING = "loading"  # The server is loading its dataset from disk or from its primary.
     SERVING = "serving"  # The server responds to all commands.
+
+
+@dataclass(frozen=True)
+class NodeLine:
+    """The columns of a line of `CLUSTER NODES` that every poll needs. `parse.node_table` also parses the slots."""
+
+    address: str = ""
+    flags: Sequence[str] = ()
+    primary_id: str = ""
+    ping_sent_ms: int = 0
+    has_slots: bool = False
 
 
 @dataclass(frozen=True)
@@ -79,19 +90,40 @@ class ServerState(ServerInfo):
         return tuple(replica for replica in listed_replicas(self.fields) if replica.online and replica.at.host)
 
     @cached_property
-    def primary_id(self) -> str:
-        """Return the node ID of the server's primary, or "" for a primary."""
-        for line in self.nodes.decode(errors="replace").splitlines():
-            words = line.split(" ", 4)
-            if len(words) == 5 and "myself" in words[2]:
-                return words[3].strip("-")
-        return ""
+    def node_lines(self) -> Mapping[str, NodeLine]:
+        """Return the lines of `CLUSTER NODES` by node ID. Empty outside cluster mode."""
+        rows = (line.split(" ", 8) for line in self.nodes.decode(errors="replace").splitlines())
+        return {
+            row[0]: NodeLine(row[1], row[2].split(","), row[3].strip("-"), int(row[4]), len(row) > 8)
+            for row in rows
+            if len(row) > 7 and row[4].isdecimal()
+        }
 
     @cached_property
+    def own_line(self) -> NodeLine:
+        """Return the line of this cluster node, or an empty one."""
+        return next((line for line in self.node_lines.values() if "myself" in line.flags), NodeLine())
+
+    @property
+    def primary_line(self) -> NodeLine:
+        """Return the line of the primary that this cluster node replicates, or an empty one."""
+        return self.node_lines.get(self.own_line.primary_id, NodeLine())
+
+    @property
     def shard_has_slots(self) -> bool:
         """Return whether this cluster node, or the primary that it replicates, owns a slot."""
-        lines = (line.split(" ", 8) for line in self.nodes.decode(errors="replace").splitlines())
-        return any(words[0] == self.primary_id or "myself" in words[2] for words in lines if len(words) > 8)
+        return self.own_line.has_slots or self.primary_line.has_slots
+
+    def is_unattached_primary(self, member_name: str) -> bool:
+        """Return whether this node has yet to become a replica: it has no slots, and another one of its shard does.
+
+        `member_name` is the server's host name.
+        """
+        if "master" not in self.own_line.flags or self.own_line.has_slots:
+            return False
+        shard = f"{member_name.rpartition('-')[0]}-"
+        owners = (line for line in self.node_lines.values() if line.has_slots and "master" in line.flags)
+        return any(line.address.partition(",")[2].startswith(shard) for line in owners)
 
     @property
     def may_be_promoted(self) -> bool:
@@ -106,9 +138,7 @@ class ServerState(ServerInfo):
         """
         if not self.is_replica or not self.link_up:
             return self.is_replica
-        lines = (line.split(" ", 3) for line in self.nodes.decode(errors="replace").splitlines())
-        flags = next((words[2] for words in lines if words[0] == self.primary_id and len(words) == 4), "")
-        return not {"fail?", "fail", "noaddr"}.isdisjoint(flags.split(","))
+        return not {"fail?", "fail", "noaddr"}.isdisjoint(self.primary_line.flags)
 
     @cached_property
     def not_ready_reason(self) -> str:
@@ -148,20 +178,6 @@ def in_sync_replicas(
     """
     responsive = () if state.is_replica else (one for one in state.online_replicas if (one.lag_s or 0) < max_lag_s)
     return {member: one for one in responsive if (member := member_at(one.at.host)) is not None}
-
-
-def is_unattached_primary(nodes: bytes, member_name: str) -> bool:
-    """Return whether the server has yet to become a replica: it is a slotless primary, and its shard has a slot owner.
-
-    `nodes` is the server's reply to `CLUSTER NODES` (empty outside cluster mode), and `member_name` its host name.
-    """
-    lines = [line.split(" ", 8) for line in nodes.decode(errors="replace").splitlines()]
-    myself = next((words for words in lines if len(words) > 7 and "myself" in words[2]), None)
-    if myself is None or "master" not in myself[2] or len(myself) > 8:
-        return False
-    shard = f"{member_name.rpartition('-')[0]}-"
-    owners = (words for words in lines if len(words) > 8 and "master" in words[2])
-    return any(words[1].partition(",")[2].startswith(shard) for words in owners)
 
 
 MAX_ACK_AGE_S = 1.5

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import datetime
 import json
+import time
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
@@ -16,7 +17,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from valkeyctl.dataplane.model import member_of_host
 from valkeyctl.dataplane.replication.model import ReplicationSpec
-from valkeyctl.dataplane.view import Condition
+from valkeyctl.dataplane.view import Condition, Phase
 from valkeyctl.kube.api.errors import ApiForbiddenError, ApiNotFoundError
 from valkeyctl.kube.api.objects import Object, owner_of, path_of, timestamp
 from valkeyctl.kube.labels import (
@@ -44,6 +45,7 @@ if TYPE_CHECKING:
     from valkeyctl.kube.api.client import Api
 
 _MAX_STEPS_KEPT = 100
+_EMPTY_RESTART_WARNING_S = 24 * 3600
 #: The initial data of a status that is created while the instance has neither Pods nor volumes.
 ORIGINAL_STATUS: Mapping[str, str] = {"original": "true"}
 #: Release 0.2 wrote these to the status, where they count until a Job writes them again.
@@ -80,13 +82,17 @@ class PrimaryChange:
 
 @dataclass(frozen=True)
 class PrimaryHistory:
-    """The last known primary Pod of each shard, also of one that has none now, and the last change of a primary."""
+    """The last known primary Pod of each shard, also of one that has none now, and the last change of a primary.
+
+    `since` is when each shard first had a primary, in RFC 3339 format. A shard cannot have had data before that.
+    """
 
     primaries: Mapping[str, str] = field(default_factory=dict[str, str])
     last_change: PrimaryChange | None = None
+    since: Mapping[str, str] = field(default_factory=dict[str, str])
 
-    def after(self, primaries: Mapping[str, str], observed_at: str) -> PrimaryHistory:
-        """Return the history after an observation of `primaries`."""
+    def after(self, primaries: Mapping[str, str], observed_at: str, *, is_ready: bool) -> PrimaryHistory:
+        """Return the history after an observation of `primaries`. A Ready instance has no other shards."""
         observed = {shard: pod for shard, pod in primaries.items() if pod}
         changes = [
             PrimaryChange(observed_at, self.primaries[shard], pod)
@@ -94,7 +100,10 @@ class PrimaryHistory:
             if self.primaries.get(shard, pod) != pod
         ]
         last_change = replace(changes[0], count=len(changes)) if changes else self.last_change
-        return PrimaryHistory({**self.primaries, **observed}, last_change)
+        since = {shard: self.since.get(shard, observed_at) for shard in observed}
+        return PrimaryHistory(
+            {**self.primaries, **observed}, last_change, since if is_ready else {**self.since, **since}
+        )
 
 
 @dataclass(frozen=True)
@@ -153,7 +162,7 @@ class InstanceStatus:
         kubernetes_cluster: The ID from `record_kubernetes_cluster`, or else the UID of the status ConfigMap. No other
             Kubernetes cluster has the same value.
         held_backups: The backups that preceded a drop in size. Only `write_held_backups` writes them.
-        empty_restart: When a shard last restarted without data, and the last backup before that. Only
+        empty_restart: When a shard last restarted without data, and the last backup before that or "". Only
             `write_empty_restart` writes it.
         last_verification: The last proof that the newest backup loads. Only `write_last_verification` writes it.
         source: The position of the data in the stream of the source. Only `write_source` writes it.
@@ -206,14 +215,21 @@ class InstanceStatus:
 
     @property
     def empty_restart_warning(self) -> str:
-        """The warning about `empty_restart`, or "". It ends with the next backup, which detects a drop in size."""
+        """The warning about `empty_restart`, or "".
+
+        It ends with the next backup, which detects a drop in size, or after a day if there is no backup to restore.
+        """
         restart, last = self.empty_restart, self.last_backup
-        if restart is None or last is None or restart.name != last.name:
+        if restart is None or restart.name != (last.name if last else ""):
             return ""
+        problem = f"DATA LOSS: a primary restarted empty at {restart.time}."
+        if last is None:
+            advice = "Its shard's earlier keys are gone; see docs/troubleshooting.md#all-members-restart."
+            return f"{problem} {advice}" if time.time() - restart.timestamp < _EMPTY_RESTART_WARNING_S else ""
         return (
-            f"DATA LOSS: a primary restarted empty at {restart.time}. Backup {last.name} is the last one before that, "
-            "and `valkeyctl backup list` shows all. To restore one, set `bootstrap.backup.name` and "
-            "`bootstrap.inPlace`; see docs/how-to/restore.md#restore-in-place."
+            f"{problem} Backup {last.name} is the last one before that, and `valkeyctl backup list` shows all. To "
+            "restore one, set `bootstrap.backup.name` and `bootstrap.inPlace`; see "
+            "docs/how-to/restore.md#restore-in-place."
         )
 
 
@@ -290,7 +306,7 @@ def _history(api: Api, namespace: str, instance: str, status: InstanceStatus) ->
     stored = api.find(_path(namespace, instance))
     history = PrimaryHistory() if stored is None else parse_status(stored).history
     # Not `observed_at`: during an update, that is still the time of the previous conditions.
-    return {"history": _json(history.after(status.primaries, timestamp()))}
+    return {"history": _json(history.after(status.primaries, timestamp(), is_ready=status.phase == Phase.READY))}
 
 
 def write_empty(api: Api, namespace: str, instance: str, *, empty: bool) -> None:

@@ -69,7 +69,7 @@ class UpstreamVerifier:
         """Return whether the upstream is the expected node. True for a primary, which may be demoted at any time."""
         fields = state.fields
         return not state.is_replica or self._is_node(
-            fields.get("master_host", ""), int(fields.get("master_port") or 0), state.primary_id
+            fields.get("master_host", ""), int(fields.get("master_port") or 0), state.own_line.primary_id
         )
 
     def _is_node(self, address: str, port: int, node_id: str) -> bool:
