@@ -43,9 +43,9 @@ def test_upgrade_resumes_while_a_temporary_replica_is_the_primary(deployment: De
 
 def test_resize_needs_quota_for_two_new_pods(deployment: Deployment[Any], kube: Kube) -> None:
     stack, pods, resources = deployment.stack, deployment.pod_uids(), SPECS["cache"]["resources"]
-    # The other Pods request far less than 500m together.
-    allow_cpu_requests(kube, stack.namespace, "1500m")
-    stack.merge("cache", resources={**resources, "requests": {**resources["requests"], "cpu": "750m"}})
+    # The Pods request about 700m, mostly for the clients. The next steps add 250m for each instance's dry run.
+    allow_cpu_requests(kube, stack.namespace, "2500m")
+    stack.merge("cache", resources={**resources, "requests": {**resources["requests"], "cpu": "1200m"}})
     steps.assert_refused(stack.up(expect=None), "has no room for the rollout", "requests.cpu")
     assert deployment.pod_uids() == pods
     # The next step rolls out a size that fits.

@@ -62,7 +62,9 @@ def test_class_that_does_not_provision_changes_nothing(deployment: Deployment[An
 
 
 def test_smaller_volumes_of_another_class(deployment: Deployment[Any], kube: Kube, other_class: str) -> None:
-    old = [item["spec"]["volumeName"] for item in kube.items("persistentvolumeclaims", deployment.stack.namespace)]
+    # The unbound PVC of the previous step's trial Pod may still exist.
+    claims = kube.items("persistentvolumeclaims", deployment.stack.namespace)
+    old = [item["spec"]["volumeName"] for item in claims if item["metadata"]["name"].startswith("data-")]
     with lossless(deployment):
         deployment.apply(persistence={"size": "192Mi", "storageClassName": other_class})
     assert volumes(deployment) == {(other_class, "192Mi")}

@@ -58,18 +58,26 @@ def test_forks_that_are_slow_or_blocked(sandbox: Sandbox) -> None:
             rewrite(pod)
         return base(pod) != old_base
 
+    # The full sync may already have delayed writes and ended a child.
+    throttled_s = cache.metric(primary, "write_throttle_seconds_total")
+    ended = cache.metric(primary, "children_ended_total")
     with cache.under_load() as flood:
         cache.command(primary, "CONFIG SET rdb-key-save-delay 1000000")
         rewrite(primary)
-        eventually("the child is ended", lambda: primary in cache.events("ChildProcessEnded"), timeout_s=TIMEOUT_S)
+        eventually(
+            "the child is ended",
+            lambda: cache.metric(primary, "children_ended_total") > ended,
+            timeout_s=TIMEOUT_S,
+            pause_s=2,
+        )
         cache.command(primary, "CONFIG SET rdb-key-save-delay 0")
         for pod in (primary, replica):
             eventually(f"{pod} has rewritten its AOF", partial(rewritten, pod, base(pod)), timeout_s=TIMEOUT_S)
     assert (cache.roles()[0], flood.errors) == (primary, {})
     assert replica in cache.events("WritesThrottled")
     assert primary in cache.events("WritesThrottled")
-    assert cache.metric(primary, "write_throttle_seconds_total") > 0
-    assert cache.metric(primary, "children_ended_total") > 0
+    assert cache.metric(primary, "write_throttle_seconds_total") > throttled_s
+    assert primary in cache.events("ChildProcessEnded")
     assert 0.7 * 256 * MIB < cache.metric(primary, "memory_usage_bytes") < 256 * MIB
     assert cache.metric(primary, "memory_limit_bytes") == 256 * MIB
     assert "username\n_" not in cache.command(primary, "ACL LOG")

@@ -16,8 +16,10 @@ from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.leaks import encodings, secret_of
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox, tiny
+from valkeyctl.dataplane.model import DNS_CACHE_S
 
 FOLLOW_TIMEOUT_S = 90
+UNRESOLVED = "Name or service not known"
 RBAC = "rbac.authorization.k8s.io"
 BY_HAND = "p@ss/wörd: %41#?"
 COPIED = ("orders-connection", "orders-connection-checkout", "sessions-connection")
@@ -41,8 +43,13 @@ class Shop:
     def reply(self, uri: str, *command: str) -> str:
         """Send a command to a URI. The Pod has the CA, and any Pod could reach the address."""
         cli = ["valkey-cli", "--no-auth-warning", "--cacert", f"{direct.CERTIFICATES}/ca.crt", "-u", uri, *command]
-        result = self.kube.execute_with_retry(self.home, "orders-s0-0", cli)
-        return (result.out + result.err).strip()
+
+        def attempt() -> str | None:
+            result = self.kube.execute_with_retry(self.home, "orders-s0-0", cli)
+            return None if UNRESOLVED in result.err else (result.out + result.err).strip()
+
+        # The members look up a Sentinel before it exists, and CoreDNS caches that answer too.
+        return eventually("the host name resolves", attempt, timeout_s=DNS_CACHE_S + 5)
 
     def assert_usable(self, *names: str) -> None:
         for secret in map(self.secret, names):

@@ -1,7 +1,8 @@
 """Enabling and disabling TLS on running instances of all three topologies, each time with one `pulumi up`."""
 
-from collections.abc import Generator, Mapping
-from contextlib import ExitStack, contextmanager
+from collections.abc import Callable, Generator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +14,8 @@ from tests.e2e.harness.client import Client, sentinels, service
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.sandbox import Sandbox, tiny
+from valkeyctl.dataplane.model import DNS_CACHE_S
+from valkeyctl.dataplane.wait import Poll
 
 pytestmark = pytest.mark.timeout(900)
 PAUSE_TIMEOUT_S = 300
@@ -27,6 +30,14 @@ SPECS = {
     ),
     "orders": replication.small(replication.FAILOVER, replicas=1, **VOLUMES),
 }
+
+
+def retry_until_dns_expires(request: Callable[[], list[int]]) -> list[int]:
+    """Retry a failing client, because DNS caches the absence or the former address of a Pod that has just started."""
+    for _ in Poll("DNS caches", DNS_CACHE_S, 2):
+        with suppress(AssertionError):
+            return request()
+    return request()
 
 
 class Instances:
@@ -45,7 +56,10 @@ class Instances:
         )
         via_sentinels = sentinels("orders-sentinel", f"{self.namespace}.orders")
         self._hosts = {"sessions": "sessions", "cache": service("cache-rw"), "orders": via_sentinels}
-        self._written = {name: self.plain[name].write(host, 500) for name, host in self._hosts.items()}
+        self._written = {
+            name: retry_until_dns_expires(partial(self.plain[name].write, host, 500))
+            for name, host in self._hosts.items()
+        }
 
     def configure(self, **changes: Any) -> None:
         self.stack.configure({name: {**spec, **changes} for name, spec in SPECS.items()})
@@ -66,7 +80,7 @@ class Instances:
         replication_probe.assert_ready(self.kube, self.namespace, "cache", 1)
         replication_probe.assert_ready(self.kube, self.namespace, "orders", 1, 3)
         for name, host in self._hosts.items():
-            assert clients[name].lost(host, self._written[name]) == [], name
+            assert retry_until_dns_expires(partial(clients[name].lost, host, self._written[name])) == [], name
 
 
 def kill_up_at(stack: Stack, mark: str) -> None:
