@@ -29,7 +29,7 @@ def deploy(sandbox: Sandbox, specs: Mapping[str, dict[str, Any]]) -> Deployment[
 @contextmanager
 def lossless(deployment: Deployment[Any]) -> Generator[None]:
     """Write during the block. Afterward, every instance must be Ready with all its writes, and match its spec."""
-    with deployment.writing(must_recover=True) as records:
+    with deployment.writing(every_ms=50, must_recover=True) as records:
         yield
     print("longest write gaps in ms:", [round(record.waited_ms) for record in records])  # noqa: T201
     for instance in deployment.instances:

@@ -31,14 +31,15 @@ def deployment(module_sandbox: Sandbox) -> Deployment[Any]:
     return deploy(module_sandbox, SPECS)
 
 
-def test_upgrade_resumes_while_a_temporary_replica_is_the_primary(deployment: Deployment[Any]) -> None:
-    deployment.change(version="9.1")
+def test_upgrade_with_new_volumes_resumes_while_a_temporary_replica_is_the_primary(deployment: Deployment[Any]) -> None:
+    deployment.change(version="9.1", persistence=FIRST)
     assert "add temporary replicas s0-1, s1-1" in deployment.stack.run("preview").output
     with lossless(deployment):
         steps.kill_update(deployment.stack, lambda mark: "PrimaryAssignment" in mark and "s0-0: replaced Pod" in mark)
         deployment.apply()
     assert steps.minor_versions(deployment) == {"9.1"}
     assert deployment.pod_uids().keys() == PODS
+    assert volumes(deployment) == {("local-path", "256Mi")}
 
 
 def test_resize_needs_quota_for_two_new_pods(deployment: Deployment[Any], kube: Kube) -> None:
@@ -50,12 +51,6 @@ def test_resize_needs_quota_for_two_new_pods(deployment: Deployment[Any], kube: 
     assert deployment.pod_uids() == pods
     # The next step rolls out a size that fits.
     stack.merge("cache", resources={**resources, "requests": {**resources["requests"], "cpu": "20m"}})
-
-
-def test_adding_volumes(deployment: Deployment[Any]) -> None:
-    with lossless(deployment):
-        deployment.apply(persistence=FIRST)
-    assert volumes(deployment) == {("local-path", "256Mi")}
 
 
 def test_class_change_is_reverted_halfway(deployment: Deployment[Any], kube: Kube, other_class: str) -> None:

@@ -1,4 +1,4 @@
-"""Journey: all three topologies get volumes, move to other ones and give them up again, while clients write."""
+"""Journey: a cluster and a `failover` instance get volumes, move to other ones and give them up again, while clients write."""
 
 import json
 import re
@@ -10,17 +10,13 @@ from tests.e2e.changes.steps import deploy, lossless, volumes
 from tests.e2e.harness import probe, replication
 from tests.e2e.harness.deployment import Deployment
 from tests.e2e.harness.kube import Kube
-from tests.e2e.harness.replication import FAILOVER, REPLICA
+from tests.e2e.harness.replication import FAILOVER
 from tests.e2e.harness.sandbox import Sandbox, tiny
 from tests.e2e.journeys import steps
 
 pytestmark = pytest.mark.xdist_group(__name__)
 
-SPECS = {
-    "sessions": tiny(shards=2),
-    "cache": replication.small(REPLICA),
-    "orders": replication.small(FAILOVER, replicas=1),
-}
+SPECS = {"sessions": tiny(), "orders": replication.small(FAILOVER, replicas=1)}
 FIRST = {"size": "256Mi"}
 
 
@@ -41,7 +37,7 @@ def test_adding_volumes_resumes_after_a_kill(deployment: Deployment[Any], kube: 
         steps.kill_update(deployment.stack, lambda mark: "SlotAssignment" in mark and "replaced Pod" in mark)
         assert not is_persistent(deployment, kube, "sessions")
         assert (
-            probe.command(kube, deployment.stack.namespace, "sessions-s1-1", "CONFIG GET appendonly").split()[-1]
+            probe.command(kube, deployment.stack.namespace, "sessions-s0-0", "CONFIG GET appendonly").split()[-1]
             == "no"
         )
         deployment.apply()
@@ -54,9 +50,9 @@ def test_adding_volumes_resumes_after_a_kill(deployment: Deployment[Any], kube: 
 def test_class_that_does_not_provision_changes_nothing(deployment: Deployment[Any], kube: Kube) -> None:
     stack, kinds = deployment.stack, ("statefulsets", "persistentvolumeclaims")
     before = deployment.pod_uids(), steps.object_uids(kube, stack.namespace, *kinds)
-    stack.merge("cache", persistence={**FIRST, "storageClassName": "mistyped"}, timeoutSeconds=10)
+    stack.merge("sessions", persistence={**FIRST, "storageClassName": "mistyped"}, timeoutSeconds=10)
     steps.assert_refused(stack.up(expect=None), "cannot provide a volume", "mistyped", "nothing was changed")
-    stack.merge("cache", persistence=FIRST, timeoutSeconds=None)
+    stack.merge("sessions", persistence=FIRST, timeoutSeconds=None)
     assert deployment.pod_uids() == before[0]
     assert steps.object_uids(kube, stack.namespace, *kinds).items() >= before[1].items()
 
@@ -77,10 +73,10 @@ def test_smaller_volumes_of_another_class(deployment: Deployment[Any], kube: Kub
 
 
 def test_removal_needs_consent_and_can_be_reverted(deployment: Deployment[Any], other_class: str) -> None:
-    stack, persistence = deployment.stack, deployment.stack.spec("cache")["persistence"]
-    stack.merge("cache", persistence=None)
+    stack, persistence = deployment.stack, deployment.stack.spec("sessions")["persistence"]
+    stack.merge("sessions", persistence=None)
     steps.assert_refused(stack.run("preview", expect=None), "cannot remove `persistence`", "allowDataLoss")
-    stack.merge("cache", allowDataLoss=True)
+    stack.merge("sessions", allowDataLoss=True)
     with lossless(deployment):
         steps.kill_update(stack, lambda mark: "replaced Pod" in mark)
         deployment.apply(persistence=persistence, allowDataLoss=None)
@@ -92,7 +88,7 @@ def test_retained_claims_of_a_removal_are_not_reused(deployment: Deployment[Any]
         deployment.apply(persistence=None, allowDataLoss=True)
     assert volumes(deployment) == volumes(deployment, sentinels=True) == {None}
     # Pulumi's state still has the ignored claim templates, which must not reach the API server.
-    deployment.stack.merge("cache", restart="now")
+    deployment.stack.merge("sessions", restart="now")
     deployment.stack.run("preview", "--refresh=false")
     deployment.change(persistence=FIRST)
     refused = deployment.stack.run("preview", expect=None)

@@ -3,14 +3,16 @@
 import pytest
 
 from tests.e2e.chaos.campaign import Campaign
-from tests.e2e.chaos.plan import steps_of
+from tests.e2e.chaos.plan import Action, steps_of
 from tests.e2e.harness.sandbox import Sandbox
 
 SEED = 1
+#: The journeys of `make test` do these to every topology. `make chaos` includes them.
+COVERED = {Action.SETTINGS, Action.SWITCHOVER, Action.SCALE, Action.KILL_SERVER, Action.DELETE_POD}
 
 
 @pytest.mark.exclusive
 @pytest.mark.timeout(2700)
 @pytest.mark.usefixtures("repaired")
 def test_guarantees_hold(sandbox: Sandbox) -> None:
-    assert Campaign(sandbox, SEED).run(steps_of(SEED)) == []
+    assert Campaign(sandbox, SEED).run([step for step in steps_of(SEED) if step.action not in COVERED]) == []

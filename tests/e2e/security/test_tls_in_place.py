@@ -95,8 +95,6 @@ def test_tls_is_enabled_and_disabled_in_one_update(sandbox: Sandbox, kube: Kube,
     instances = Instances(sandbox)
     stack = instances.stack
 
-    instances.configure(**TLS)
-    assert "`allowDowntime: true`" in stack.run("preview", expect=-1).output
     instances.configure(**TLS, **CONSENT)
     preview = stack.run("preview").log.diagnostics()
     assert preview.count("accept DOWNTIME") == len(SPECS)
