@@ -1,4 +1,4 @@
-"""Journey: a cluster and a `failover` instance get volumes, move to other ones and give them up again, while clients write."""
+"""Journey: a cluster and a `failover` instance get volumes, change them and give them up, while clients write."""
 
 import json
 import re
