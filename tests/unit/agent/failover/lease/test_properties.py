@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import HealthCheck, given, settings
+from hypothesis import HealthCheck, assume, given, settings
 from hypothesis import strategies as st
 
 from tests.budget import examples
@@ -80,6 +80,10 @@ def test_never_two_writable_primaries(
     faults: list[tuple[str, int, int, float]],
 ) -> None:
     """This also holds without `min-replicas-to-write`, which is set only once there are replicas (ADR 0019)."""
+    names = {fault for fault, *_ in faults}
+    is_partitioned = bool(names & {"cut pair", "cut off"})
+    # A known limit in docs/guarantees.md: an agent that starts after an etcd restore cannot detect it.
+    assume(not ("restore store" in names and is_partitioned and names & {"kill agent", "lose node", "force delete"}))
     world = World(members, seed, persistent=persistent, durations=durations, min_replicas=min_replicas)
     try:
         world.run(5.0)
@@ -92,8 +96,7 @@ def test_never_two_writable_primaries(
         if not world.lease and world.primary is None:
             return  # Only a primary or `pulumi up` recreates a deleted Lease (ADR 0015).
         world.assert_writes_resume()
-        names = {fault for fault, *_ in faults}
-        if not world.lossy and not names & {"cut pair", "cut off"}:
+        if not world.lossy and not is_partitioned:
             primary = world.primary
             assert primary is not None
             lost = set(world.acknowledged) - set(world.servers[primary].log)
