@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
 # Runs `make test-<part>` for each argument, also after one has failed, and appends the outcome to tests/.results/runs.tsv:
 # revision, part, `passed` or `failed`, seconds, and the time at which it ended. Exits with 1 if a part failed.
+# An argument may name several parts. Those run two at a time with one worker each, so that no core waits for a part's last test.
 # With RESUME=1, a part is not run again if its latest run on this revision passed.
 set -euo pipefail
-runs=tests/.results/runs.tsv
+export runs=tests/.results/runs.tsv summary=tests/.results/summary.tsv
 mkdir -p "${runs%/*}"
 touch "$runs"
+: > "$summary"
 
 # Prints the commit, or `none` if a result would not describe it: files have changed, or the tests may be filtered.
 revision() {
@@ -17,22 +19,30 @@ revision() {
   fi
 }
 
-status=0
-summary=()
-for part; do
+# Runs the part $1, and passes the other arguments to make.
+run_part() {
+  local tested run result=passed start=$SECONDS
   tested=$(revision)
-  run=$(awk -v revision="$tested" -v part="$part" '$1 == revision && $2 == part {run = $0} END {print run}' "$runs")
+  run=$(awk -v revision="$tested" -v part="$1" '$1 == revision && $2 == part {run = $0} END {print run}' "$runs")
   if [[ ${RESUME:-} != 1 || $tested == none || $run != *$'\tpassed\t'* ]]; then
-    SECONDS=0
-    result=passed
-    make "test-$part" || { result=failed; status=1; }
+    make "test-$1" "${@:2}" || result=failed
     [[ $(revision) == "$tested" ]] || tested=none
-    printf -v run '%s\t%s\t%s\t%d\t%s' "$tested" "$part" "$result" "$SECONDS" "$(date -u +%FT%TZ)"
+    printf -v run '%s\t%s\t%s\t%d\t%s' "$tested" "$1" "$result" $((SECONDS - start)) "$(date -u +%FT%TZ)"
     echo "$run" >> "$runs"
   fi
-  summary+=("$run")
+  echo "$run" >> "$summary"
+}
+export -f revision run_part
+
+for parts; do
+  if [[ $parts == *' '* ]]; then
+    # Unlike background jobs, the children of xargs receive Ctrl-C.
+    # shellcheck disable=SC2016
+    xargs -n 1 -P 2 bash -c 'run_part "$0" E2E_WORKERS=1 2>&1 | sed -u "s/^/$0: /"' <<< "$parts"
+  else
+    run_part "$parts"
+  fi
 done
-printf '%s\n' "${summary[@]}" | awk '
-  {printf "%-16s %s %6.1f min  revision %.8s\n", $2, $3, $4 / 60, $1; total += $4}
-  END {printf "%-23s %6.1f min\n", "total", total / 60}'
-exit "$status"
+awk -v total="$SECONDS" '
+  {printf "%-16s %s %6.1f min  revision %.8s\n", $2, $3, $4 / 60, $1; failed += $3 != "passed"}
+  END {printf "%-23s %6.1f min\n", "elapsed", total / 60; exit failed > 0}' "$summary"

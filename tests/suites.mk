@@ -3,8 +3,11 @@
 # `make test` runs these, always all of them and in this order.
 SUITES := unit core journeys node-loss
 # `make test-full` runs FULL_PARTS, and `make test-compat` COMPAT_PARTS. Together they contain every other test.
-E2E_PARTS := deployment rollouts scaling storage changes recovery replication security customization backup memory standby upgrade
-FULL_PARTS := properties integration dataplane dataplane-large agent agent-faults $(E2E_PARTS) chaos outages
+# PAIRED_PARTS run two at a time, the longest first. Each of the others needs both cores, or the cluster to itself.
+PROCESS_PARTS := properties integration dataplane dataplane-large agent agent-faults
+PAIRED_PARTS := customization replication deployment rollouts scaling changes security storage backup standby recovery upgrade
+EXCLUSIVE_PARTS := memory chaos outages
+FULL_PARTS := $(PROCESS_PARTS) $(PAIRED_PARTS) $(EXCLUSIVE_PARTS)
 COMPAT_PARTS := versions clients ipv6 cgroup-v2 platform
 PARTS := $(FULL_PARTS) $(COMPAT_PARTS)
 
@@ -24,7 +27,7 @@ test:  ## the tests for every change: unit, core, journeys and node-loss (about 
 RUN_PARTS = $(if $(filter-out $(PARTS),$(PART)),$(error There is no part "$(PART)". Set PART to one of: $(PARTS)))tests/run.sh
 
 test-full:  ## the long tests (several hours); PART=… runs one part of `make list-parts`, RESUME=1 those that have not passed
-	@$(RUN_PARTS) $(or $(PART),$(FULL_PARTS))
+	@$(RUN_PARTS) $(or $(PART),$(PROCESS_PARTS) '$(PAIRED_PARTS)' $(EXCLUSIVE_PARTS))
 
 test-compat:  ## the tests of other Valkey versions, client libraries and platforms; accepts PART=… and RESUME=1
 	@$(RUN_PARTS) $(or $(PART),$(COMPAT_PARTS))
@@ -98,7 +101,7 @@ test-cgroup-v2:
 # `standby` and `upgrade` are journeys.
 E2E_WORKERS = 2
 test-memory test-standby test-upgrade: E2E_WORKERS = 1
-$(addprefix test-,$(E2E_PARTS)): test-%: local-cluster
+$(addprefix test-,$(PAIRED_PARTS) memory): test-%: local-cluster
 	$(E2E) -n $(E2E_WORKERS) --dist loadgroup tests/e2e/$*
 
 # These stop nodes and cut networks, which would disturb any other test.

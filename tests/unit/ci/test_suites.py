@@ -1,6 +1,7 @@
 """The Makefile's test suites: coverage of all test files, selection with PART, and the record of runs."""
 
 import os
+import re
 import shlex
 import subprocess
 from pathlib import Path
@@ -18,7 +19,11 @@ def make(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def pytest_commands(*arguments: str) -> list[list[str]]:
-    runs = [line.split() for line in make(*arguments).stdout.splitlines() if line.startswith("tests/run.sh ")]
+    runs = [
+        line.replace("'", "").split()
+        for line in make(*arguments).stdout.splitlines()
+        if line.startswith("tests/run.sh ")
+    ]
     result = make(*(f"test-{part}" for run in runs for part in run[1:]))
     assert result.returncode == 0, result.stderr
     # The part `versions` only repeats other tests.
@@ -68,11 +73,12 @@ class Checkout:
         self.git("add", ".")
         self.git("commit", "--allow-empty", "--message=change")
 
-    def run(self, **variables: str) -> tuple[int, list[str]]:
+    def run(self, *, paired: bool = False, **variables: str) -> tuple[int, list[str]]:
         """Run both parts, and return the exit status and the parts that were executed."""
-        command, env = [CHECKOUT / "tests/run.sh", "a", "b"], {"PATH": os.environ["PATH"], **variables}
+        command = [CHECKOUT / "tests/run.sh", *(["a b"] if paired else ["a", "b"])]
+        env = {"PATH": os.environ["PATH"], **variables}
         result = subprocess.run(command, cwd=self.folder, env=env, capture_output=True, text=True, check=False)
-        return result.returncode, [line[4:] for line in result.stdout.splitlines() if line.startswith("ran ")]
+        return result.returncode, sorted(re.findall(r"ran (\w)$", result.stdout, re.MULTILINE))
 
     def records(self) -> list[list[str]]:
         return [line.split("\t") for line in (self.folder / "tests/.results/runs.tsv").read_text().splitlines()]
@@ -88,6 +94,14 @@ def test_resume_runs_the_parts_whose_latest_run_on_the_revision_did_not_pass(tmp
     assert checkout.run(RESUME="1") == (0, [])
     checkout.commit()
     assert checkout.run(RESUME="1") == (0, ["a", "b"])
+
+
+def test_paired_parts_run_at_the_same_time_and_are_recorded_separately(tmp_path: Path) -> None:
+    checkout, pipe = Checkout(tmp_path), "tests/.results/pipe"
+    (tmp_path / "tests/.results").mkdir(parents=True)
+    os.mkfifo(tmp_path / pipe)
+    assert checkout.run(paired=True, a=f"timeout 60 cat {pipe}", b=f"timeout 60 tee {pipe}; false") == (1, ["a", "b"])
+    assert checkout.run(paired=True, RESUME="1") == (0, ["b"])
 
 
 @pytest.mark.parametrize("variables", [{"a": "touch new.py"}, {"PYTEST_ADDOPTS": "-k one"}], ids=["dirty", "filtered"])
