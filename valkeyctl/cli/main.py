@@ -208,9 +208,10 @@ def rebalance(
             print_proposal(proposal, instance)
         if proposal.slots and set_config:
             set_slots(found.stack, instance, proposal.slots)
-            typer.echo(f"\nWrote the map to the config of stack {found.stack}. Run `pulumi up` to apply it.", err=True)
+            written = f"`slots` and `shards: {len(proposal.slots)}` in the config of stack {found.stack}"
+            typer.echo(f"\nSet {written}. Preview and apply them with `pulumi up`.", err=True)
         elif proposal.slots and not json_output:
-            typer.echo("\nPut this into the instance's spec, or pass --set-config. Then run `pulumi up`.", err=True)
+            typer.echo("\nPut this into the instance's spec, or pass --set-config. `pulumi up` previews it.", err=True)
 
 
 @app.command("connect")

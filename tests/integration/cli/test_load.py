@@ -63,6 +63,7 @@ def test_hot_shard_is_found_and_rebalanced(fake: FakeApi, version: str, tmp_path
 
         printed = run("top").output
         assert all(word in printed for word in ("sessions-s2-1", "EVAL", "cluster-slot-stats-enabled")), printed
+        assert "times the mean data" in printed
         assert "private" not in printed
         assert "private" in run("top", "--show-arguments").output
         assert "cluster-slot-stats-enabled" in run("rebalance", "--by", "cpu").stderr

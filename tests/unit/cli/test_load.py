@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import replace
 from random import Random
@@ -14,7 +15,7 @@ from tests.budget import examples
 from tests.large_cluster.skew import MAXMEMORY, cluster, skewed
 from valkey_components.args.cluster import ClusterSettings
 from valkeyctl.cli.load.balance import totals
-from valkeyctl.cli.load.rebalance import FULL, Measurement, propose
+from valkeyctl.cli.load.rebalance import FULL, Measurement, print_proposal, propose
 from valkeyctl.cli.load.sample import ServerSample, SlotSize
 from valkeyctl.cli.load.top import saturation_advice
 from valkeyctl.dataplane.cluster.slots.layout import SLOTS, Layout, parse_layout
@@ -117,9 +118,12 @@ def test_load_that_the_sample_missed_is_reported() -> None:
     assert "--shard 0 -- --memkeys" in propose(replace(measured, memory=memory), "sessions", "memory", 3).notes[-1]
 
 
-def test_empty_cluster_is_spread_by_slots() -> None:
+def test_empty_cluster_is_spread_by_slots(capsys: pytest.CaptureFixture[str]) -> None:
     empty = cluster(3, [0] * SLOTS, [0] * SLOTS)
-    assert propose(empty, "sessions", "memory", 3).slots is None
+    print_proposal(propose(empty, "sessions", "memory", 3), "sessions")
+    assert capsys.readouterr().out == "There is too little data to compare the shards.\nNo change is proposed.\n"
+    print_proposal(propose(empty, "sessions", "memory", 1), "sessions")
+    assert re.search("(?s)`allowFewShards: true`.*own 16,384 to 16,384 slots", capsys.readouterr().out)
     assert [len(slots) for slots in planned(empty, "memory", 4)] == pytest.approx([4096] * 4, abs=5)
 
 

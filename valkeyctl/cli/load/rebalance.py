@@ -26,9 +26,15 @@ _LARGE_KEY_SHARE, _LARGE_KEY_BYTES = 0.07, 125_000_000
 _SIZES_TIMEOUT_S = 120.0
 """The time for measuring the keys of one primary, which takes over a hundred round trips."""
 _UNEXPLAINED_BYTES = 10_000_000
+_MIN_SHARDS_FOR_FAILOVER = 3
 _NAMES = {"memory": "memory", "cpu": "CPU time", "keys": "keys"}
 _CAVEATS = {"memory": ", estimated from a sample of keys", "cpu": ", without scripts that lack `#!lua`", "keys": ""}
-_NEGLIGIBLE = {"memory": 1e6, "cpu": 0.001, "keys": 100}
+_TOO_LOW = {
+    "memory": "There is too little data to compare the shards.",
+    "cpu": "The commands use too little CPU time to compare the shards. Sample when the load is typical.",
+    "keys": "There are too few keys to compare the shards.",
+}
+_NEGLIGIBLE = {"memory": 1e6, "cpu": 0.005, "keys": 100}
 """The load of the busiest shard below which differences are noise, in bytes, cores and keys."""
 
 
@@ -55,6 +61,7 @@ class Proposal:
     """The result of `rebalance`, as `--json` prints it.
 
     Attributes:
+        is_idle: Whether the load is too low to compare. The shares are then those of the slots.
         before: Each shard's share of the load, from 0 to 1.
         after: The expected shares with `slots`.
         slots: The value for the spec key `slots`, or None if no change is proposed.
@@ -62,6 +69,7 @@ class Proposal:
     """
 
     by: str
+    is_idle: bool
     before: Sequence[float]
     after: Sequence[float]
     slots: Mapping[str, str] | None
@@ -155,14 +163,16 @@ def propose(measured: Measurement, instance: str, by: str, shards: int) -> Propo
             cause=f"it takes {format_bytes(sum(sizes))}, and a plan fills at most {FULL:.0%} of each `maxmemory`",
             remedy="Keep more shards, or first raise `resources.limits.memory` with `pulumi up`.",
         )
-    notes = [f"The load is too low to compare {_NAMES[by]}, so the shares are those of the slots."] if is_idle else []
-    notes += [] if is_idle else _limits(usage, after, pinned, instance, by)
+    notes = [_TOO_LOW[by]] if is_idle else list(_limits(usage, after, pinned, instance, by))
     notes += _memory_notes(measured, memory, sizes, after, instance)
     slots = moved(before, after)
     if risky := [f"{slot} ({format_bytes(size)})" for slot, size in large.items() if slot in slots]:
         notes.append(f"`pulumi up` may refuse to migrate a large key in these slots: {join_names(risky, 3)}.")
+    if shards < _MIN_SHARDS_FOR_FAILOVER <= len(before):
+        notes.append(f"Fewer than {_MIN_SHARDS_FOR_FAILOVER} shards cannot fail over, and need `allowFewShards: true`.")
     return Proposal(
         by,
+        is_idle,
         *([total / sum(load) for total in totals(layout, load)] for layout in (before, after)),
         slots=None if after == before else {str(shard): str(owned) for shard, owned in enumerate(after)},
         moved_slots=len(slots),
@@ -206,8 +216,9 @@ def _limits(usage: Usage, after: Layout, large: Mapping[int, int], instance: str
         shard = next(shard for shard, slots in enumerate(usage.layout) if slot in slots)
         connect = f"valkeyctl connect {instance} --shard {shard} --"
         yield (
-            f"Slot {slot} alone has {usage.load[slot] / sum(usage.load):.0%} of the {_NAMES[by]}. Moving it cannot "
-            f"help: split its key, or use more hash tags. `{connect} cluster getkeysinslot {slot} 20` lists its keys"
+            f"Slot {slot} alone has {usage.load[slot] / sum(usage.load):.0%} of the {_NAMES[by]}. Neither moving "
+            "it nor more shards can help: spread its keys over more hash tags, or split the largest. "
+            f"`{connect} cluster getkeysinslot {slot} 20` lists its keys"
             + (f", and `{connect} --memkeys` finds the largest." if by == "memory" else ".")
         )
     elif staying := [f"{slot} ({format_bytes(size)})" for slot, size in large.items() if slot in busiest]:
@@ -238,6 +249,24 @@ def _memory_notes(
 def print_proposal(proposal: Proposal, instance: str) -> None:
     """Print the bars, the notes and the map to standard output. Lines are never wrapped, so that they can be copied."""
     console = Console(soft_wrap=True, highlight=False, markup=False)
+    if not proposal.is_idle:
+        _print_shares(console, proposal, instance)
+    for note in proposal.notes:
+        console.print(Text(note, "yellow"))
+    if proposal.slots is None:
+        reason = "" if proposal.notes else f": it would relieve the busiest shard by less than {MIN_GAIN:.0%}"
+        console.print(f"No change is proposed{reason}.")
+        return
+    moving = f"{pluralize(proposal.moved_keys, 'key')}, {format_bytes(proposal.moved_bytes)}"
+    console.print(f"{pluralize(proposal.moved_slots, 'slot')} would move ({moving}).")
+    fewest, most = (pick(len(SlotSet.parse(slots)) for slots in proposal.slots.values()) for pick in (min, max))
+    console.print(f"The shards would own {fewest:,} to {most:,} slots, and get new keys and hash tags in that ratio.\n")
+    console.print(f"shards: {len(proposal.slots)}\nslots:")
+    for shard, slots in proposal.slots.items():
+        console.print(f'  "{shard}": "{slots}"')
+
+
+def _print_shares(console: Console, proposal: Proposal, instance: str) -> None:
     columns = {"now": proposal.before, **({"after": proposal.after} if proposal.slots else {})}
     width, highest = max(5, min(30, console.width // 2 - 14)), max(*proposal.before, *proposal.after)
     block = "#" if console.options.ascii_only else "█"
@@ -250,13 +279,3 @@ def print_proposal(proposal: Proposal, instance: str) -> None:
     now, later = (max(shares) * len(shares) for shares in (proposal.before, proposal.after))
     outlook = f", and would have {later:.2f}" if proposal.slots else ""
     console.print(f"\nThe busiest shard has {now:.2f} times the mean{outlook}.")
-    for note in proposal.notes:
-        console.print(Text(note, "yellow"))
-    if proposal.slots is None:
-        console.print("No change is proposed" + ("." if proposal.notes else f": the gain is below {MIN_GAIN:.0%}."))
-        return
-    moving = f"{pluralize(proposal.moved_keys, 'key')}, {format_bytes(proposal.moved_bytes)}"
-    console.print(f"{pluralize(proposal.moved_slots, 'slot')} would move ({moving}).\n")
-    console.print(f"shards: {len(proposal.slots)}\nslots:")
-    for shard, slots in proposal.slots.items():
-        console.print(f'  "{shard}": "{slots}"')

@@ -22,6 +22,8 @@ SATURATED = 0.85
 """The share of the time from which a main thread counts as saturated."""
 _COMMAND_BOUND = 0.7
 """The share of the time spent in commands above which I/O threads have too little to take over."""
+_SKEWED, _SKEWED_BYTES = 1.5, 10_000_000
+"""The multiple of the mean, and the size, from which a shard's data is worth a hint."""
 _MAX_IO_THREADS, _SHOWN, _SLOW_LOG_AGE_S, _MIB = 8, 5, 3600, 1 << 20
 _MEMBER_COLUMNS = (
     *("pod", "role", "ops/s", "CPU", "main", "memory"),
@@ -119,6 +121,9 @@ class Top:
             yield f"The main thread of {join_names(pods, 3)} is saturated. {advice}"
         if saturated and self.found.architecture == CLUSTER:
             yield f"If other shards are idle, run `valkeyctl rebalance {self.found.instance} --by cpu`."
+        data = [server.memory.data for server in now.servers.values() if server.keys]
+        if data and max(data) > max(_SKEWED_BYTES, _SKEWED * (mean := sum(data) / len(data))):
+            yield f"One shard has {max(data) / mean:.1f} times the mean data. `valkeyctl rebalance` can even that out."
         if any(server.keys and not server.cpu_s for server in now.servers.values()):
             yield f"To rank slots by CPU time instead of keys, set {SLOT_STATS_SETTING}."
         if any(server.slow is None for server in now.servers.values()):
@@ -188,7 +193,7 @@ def print_load(load: Load, *, clear: bool) -> None:
     if not console.is_terminal:
         console.width = 1000
     slots = [
-        (str(slot.slot), slot.pod, f"{slot.keys:,}", "" if slot.cpu is None else f"{slot.cpu:.1%}")
+        (str(slot.slot), slot.pod, f"{slot.keys:,}", "" if slot.cpu is None else f"{slot.cpu:.2%}")
         for slot in load.slots
     ]
     slow = [
