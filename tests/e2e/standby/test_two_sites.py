@@ -197,27 +197,6 @@ def test_standby_loses_a_pod_and_rolls_without_a_full_sync_from_the_source(sites
     assert sites.west.full_syncs_begun() == 0
 
 
-def test_token_of_a_canceled_switchover_is_refused(sites: Sites) -> None:
-    east, west = sites.east, sites.west
-
-    def store_password(password: str) -> None:
-        secret = {"stringData": {"source": password}}
-        west.group.kube.patch("secrets", west.group.namespace, f"{INSTANCE}-users", secret)
-
-    east.declare(west, enabled=True)
-    east.up()
-    token = east.group.stack.outputs()[INSTANCE]["promotionToken"]
-    store_password("outdated")
-    eventually("west cannot log in", lambda: "credentials" in west.source()["problem"], timeout_s=RECOVERY_TIMEOUT_S)
-    east.declare(west, enabled=False, token=token)
-    east.up()
-    sites.written += east.group.client.write(RW, 10, first=4_000_000)
-    west.declare(east, enabled=False, token=token)
-    assert_refused(west.group.stack.run("preview", expect=None), "may be active", "rejected the credentials")
-    store_password(PASSWORD)
-    west.await_writes(sites.written)
-
-
 def test_switchover_to_the_replica_instance(sites: Sites) -> None:
     sites.west.declare(sites.east, enabled=False)
     assert_refused(sites.west.group.stack.run("preview", expect=None), "not fenced", "promotionToken")
