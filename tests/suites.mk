@@ -26,7 +26,7 @@ test:  ## the tests for every change: unit, core, journeys and node-loss (about 
 
 RUN_PARTS = $(if $(filter-out $(PARTS),$(PART)),$(error There is no part "$(PART)". Set PART to one of: $(PARTS)))tests/run.sh
 
-test-full:  ## the long tests (several hours); PART=… runs one part of `make list-parts`, RESUME=1 those that have not passed
+test-full:  ## the long tests (about three hours); PART=… runs one part of `make list-parts`, RESUME=1 those that have not passed
 	@$(RUN_PARTS) $(or $(PART),$(PROCESS_PARTS) '$(PAIRED_PARTS)' $(EXCLUSIVE_PARTS))
 
 test-compat:  ## the tests of other Valkey versions, client libraries and platforms; accepts PART=… and RESUME=1
