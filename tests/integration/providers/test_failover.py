@@ -277,3 +277,23 @@ def test_release_is_recorded_only_after_a_pod_has_stayed_ready(fake: FakeApi, mo
 
         monkeypatch.setattr(canary, "_MARGIN_S", 1)
         assert env.update()["release"] == "99.0.0"
+
+
+def test_empty_restart_during_an_update_is_reported_then_and_afterward(
+    fake: FakeApi, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def report(method: str, path: str) -> None:
+        """Record the restart as an agent does, once the update has begun."""
+        if method != "GET" and DECLARED in path:
+            restart = json.dumps({"name": "", "time": datetime.now(UTC).isoformat()})
+            fake.objects[STATUS]["data"].setdefault("emptyRestart", restart)
+
+    with group_env(fake, monkeypatch, 0) as env:
+        env.create()
+        inputs = env.inputs()
+        assert "DATA LOSS" not in capsys.readouterr().err
+        fake.fault = report
+        env.provider.update("valkey/sessions", env.outs, inputs)
+        assert "DATA LOSS: a primary restarted empty" in capsys.readouterr().err
+        env.inputs()
+        assert "DATA LOSS: a primary restarted empty" in capsys.readouterr().err
