@@ -36,9 +36,11 @@ export -f revision run_part
 
 for parts; do
   if [[ $parts == *' '* ]]; then
+    # A repair of the cluster would disturb the other part, so it is done once, and `-o` skips it afterward.
+    make local-cluster
     # Unlike background jobs, the children of xargs receive Ctrl-C.
     # shellcheck disable=SC2016
-    xargs -n 1 -P 2 bash -c 'run_part "$0" E2E_WORKERS=1 2>&1 | sed -u "s/^/$0: /"' <<< "$parts"
+    xargs -n 1 -P 2 bash -c 'run_part "$0" -o local-cluster E2E_WORKERS=1 2>&1 | sed -u "s/^/$0: /"' <<< "$parts"
   else
     run_part "$parts"
   fi

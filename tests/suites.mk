@@ -5,7 +5,7 @@ SUITES := unit core journeys node-loss
 # `make test-full` runs FULL_PARTS, and `make test-compat` COMPAT_PARTS. Together they contain every other test.
 # PAIRED_PARTS run two at a time, the longest first. Each of the others needs both cores, or the cluster to itself.
 PROCESS_PARTS := properties integration dataplane dataplane-large agent agent-faults
-PAIRED_PARTS := customization replication deployment rollouts scaling changes security storage backup standby recovery upgrade
+PAIRED_PARTS := security changes customization deployment rollouts scaling replication storage backup standby upgrade recovery
 EXCLUSIVE_PARTS := memory chaos outages
 FULL_PARTS := $(PROCESS_PARTS) $(PAIRED_PARTS) $(EXCLUSIVE_PARTS)
 COMPAT_PARTS := versions clients ipv6 cgroup-v2 platform

@@ -60,7 +60,7 @@ class Checkout:
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
-        (folder / "Makefile").write_text("test-%:\n\t@echo ran $*; $($*)\n")
+        (folder / "Makefile").write_text("local-cluster:\n\t@echo cluster\ntest-%:\n\t@echo ran $*; $($*)\n")
         (folder / ".gitignore").write_text("tests\n")
         self.git("init")
         self.commit()
