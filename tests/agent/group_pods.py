@@ -268,7 +268,9 @@ class GroupPods(Pods):
     def forbidden_requests(self) -> set[tuple[str, str]]:
         """Return the agents' API requests that their RBAC Role does not permit, as (verb, path)."""
         common = rbac.rules(INSTANCE, shards=1, replicas=self.desired.replicas, secret=f"{INSTANCE}-auth")
-        granted = (*common, *rbac.replication_rules(INSTANCE))
+        granted = [*common, *rbac.replication_rules(INSTANCE)]
+        if sentinels := self.desired.sentinel:
+            granted.append(rbac.sentinel_rule(sentinels.set_name, sentinels.replicas))
         requests = zip(self.fake.seen, self.fake.headers, strict=True)
         agent_requests = {item for item, headers in requests if AGENT_TOKEN in headers.get("authorization", "")}
         basic_user = {("create", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")}  # Granted to everyone.
