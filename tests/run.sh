@@ -45,6 +45,10 @@ for parts; do
     run_part "$parts"
   fi
 done
+# CI services may show only the end of a long log, so repeat the first failures of each part from its JUnit report.
+awk '$3 == "failed" {print "tests/.results/" $2 ".xml"}' "$summary" | while read -r report; do
+  grep -soP ' name="[^"]*"(?=[^>]*><(failure|error) )|<(failure|error) message="[^"]{0,1500}' "$report" | head -6 || true
+done
 awk -v total="$SECONDS" '
   {printf "%-16s %s %6.1f min  revision %.8s\n", $2, $3, $4 / 60, $1; failed += $3 != "passed"}
   END {printf "%-23s %6.1f min\n", "elapsed", total / 60; exit failed > 0}' "$summary"

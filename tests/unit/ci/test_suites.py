@@ -4,6 +4,7 @@ import os
 import re
 import shlex
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -94,6 +95,15 @@ def test_resume_runs_the_parts_whose_latest_run_on_the_revision_did_not_pass(tmp
     assert checkout.run(RESUME="1") == (0, [])
     checkout.commit()
     assert checkout.run(RESUME="1") == (0, ["a", "b"])
+
+
+def test_failures_are_repeated_at_the_end(tmp_path: Path) -> None:
+    Checkout(tmp_path)
+    (tmp_path / "test_one.py").write_text("def test_good(): pass\ndef test_bad(): raise OSError('no disk')\n")
+    env = {"PATH": os.environ["PATH"], "a": f"{sys.executable} -m pytest --junit-xml=tests/.results/a.xml >/dev/null"}
+    command = [CHECKOUT / "tests/run.sh", "a", "b"]
+    result = subprocess.run(command, cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+    assert re.search(r'ran b\n name="test_bad"\n.*OSError: no disk\na +failed', result.stdout), result.stdout
 
 
 def test_paired_parts_run_at_the_same_time_and_are_recorded_separately(tmp_path: Path) -> None:
