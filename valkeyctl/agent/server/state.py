@@ -39,6 +39,14 @@ class NodeLine:
     ping_sent_ms: int = 0
     has_slots: bool = False
 
+    @classmethod
+    def parse(cls, line: str) -> NodeLine:
+        """Return the columns of `line`, or an empty record if it is malformed."""
+        row = line.split(" ", 8)
+        if len(row) < 8 or not row[4].isdecimal():
+            return cls()
+        return cls(row[1], row[2].split(","), row[3].strip("-"), int(row[4]), len(row) > 8)
+
 
 @dataclass(frozen=True)
 class ServerState(ServerInfo):
@@ -90,24 +98,19 @@ class ServerState(ServerInfo):
         return tuple(replica for replica in listed_replicas(self.fields) if replica.online and replica.at.host)
 
     @cached_property
-    def node_lines(self) -> Mapping[str, NodeLine]:
-        """Return the lines of `CLUSTER NODES` by node ID. Empty outside cluster mode."""
-        rows = (line.split(" ", 8) for line in self.nodes.decode(errors="replace").splitlines())
-        return {
-            row[0]: NodeLine(row[1], row[2].split(","), row[3].strip("-"), int(row[4]), len(row) > 8)
-            for row in rows
-            if len(row) > 7 and row[4].isdecimal()
-        }
+    def node_lines(self) -> Mapping[str, str]:
+        """Return the lines of `CLUSTER NODES` by node ID, unparsed because a poll needs only two. Empty if none."""
+        return {line.partition(" ")[0]: line for line in self.nodes.decode(errors="replace").splitlines()}
 
     @cached_property
     def own_line(self) -> NodeLine:
         """Return the line of this cluster node, or an empty one."""
-        return next((line for line in self.node_lines.values() if "myself" in line.flags), NodeLine())
+        return NodeLine.parse(next((line for line in self.node_lines.values() if " myself" in line), ""))
 
     @property
     def primary_line(self) -> NodeLine:
         """Return the line of the primary that this cluster node replicates, or an empty one."""
-        return self.node_lines.get(self.own_line.primary_id, NodeLine())
+        return NodeLine.parse(self.node_lines.get(self.own_line.primary_id, ""))
 
     @property
     def shard_has_slots(self) -> bool:
@@ -122,7 +125,8 @@ class ServerState(ServerInfo):
         if "master" not in self.own_line.flags or self.own_line.has_slots:
             return False
         shard = f"{member_name.rpartition('-')[0]}-"
-        owners = (line for line in self.node_lines.values() if line.has_slots and "master" in line.flags)
+        lines = map(NodeLine.parse, self.node_lines.values())
+        owners = (line for line in lines if line.has_slots and "master" in line.flags)
         return any(line.address.partition(",")[2].startswith(shard) for line in owners)
 
     @property
