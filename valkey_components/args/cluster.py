@@ -10,7 +10,7 @@ from pydantic import Field, PlainValidator
 
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, coverage_problem
 from valkeyctl.dataplane.errors import InvalidSlotsError
-from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, Member
+from valkeyctl.dataplane.model import MAX_REPLICAS, MAX_SHARDS, MIN_SHARDS, Member
 from valkeyctl.dataplane.model import Migration as MigrationDefaults
 
 from ..config.versions import is_at_least, version_of
@@ -139,10 +139,10 @@ class ClusterSettings(InstanceSettings):
         """Yield the cross-key problems of a cluster's spec, each with the path of the key to change."""
         yield from super()._problems()
         yield from common_problems(self, self.replicas)
-        if self.shards < 3 and not self.allow_few_shards:
+        if self.shards < MIN_SHARDS and not self.allow_few_shards:
             reason = (
-                "a cluster with fewer than 3 shards cannot fail over; set allowFewShards: true to allow it for "
-                "development"
+                f"a cluster with fewer than {MIN_SHARDS} shards cannot fail over; set allowFewShards: true to allow it "
+                "for development"
             )
             yield Problem(("shards",), self.shards, reason)
         if (

@@ -12,6 +12,8 @@ from valkeyctl.dataplane.cluster.slots.layout import Layout, coverage_problem
 from valkeyctl.dataplane.errors import InvalidSlotsError
 
 MAX_SHARDS = 128
+#: A replica needs the votes of a majority of the primaries, so fewer shards cannot fail over.
+MIN_SHARDS = 3
 MAX_REPLICAS = 5
 DEFAULT_NAMESPACE = "valkey"
 CLIENT_PORT = 6379

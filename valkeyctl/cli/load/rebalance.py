@@ -16,7 +16,7 @@ from valkeyctl.dataplane.cluster.slots.layout import SLOTS, Layout, SlotSet, cov
 from valkeyctl.dataplane.connection.pool import ConnectionPool
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.info import Memory, server_version, supports_atomic_migration
-from valkeyctl.dataplane.model import Endpoint, Member, join_names, pluralize
+from valkeyctl.dataplane.model import MIN_SHARDS, Endpoint, Member, join_names, pluralize
 from valkeyctl.dataplane.reconcile.progress import format_bytes
 
 FULL = 0.9
@@ -26,7 +26,6 @@ _LARGE_KEY_SHARE, _LARGE_KEY_BYTES = 0.07, 125_000_000
 _SIZES_TIMEOUT_S = 120.0
 """The time for measuring the keys of one primary, which takes over a hundred round trips."""
 _UNEXPLAINED_BYTES = 10_000_000
-_MIN_SHARDS_FOR_FAILOVER = 3
 _NAMES = {"memory": "memory", "cpu": "CPU time", "keys": "keys"}
 _CAVEATS = {"memory": ", estimated from a sample of keys", "cpu": ", without scripts that lack `#!lua`", "keys": ""}
 _TOO_LOW = {
@@ -168,8 +167,8 @@ def propose(measured: Measurement, instance: str, by: str, shards: int) -> Propo
     slots = moved(before, after)
     if risky := [f"{slot} ({format_bytes(size)})" for slot, size in large.items() if slot in slots]:
         notes.append(f"`pulumi up` may refuse to migrate a large key in these slots: {join_names(risky, 3)}.")
-    if shards < _MIN_SHARDS_FOR_FAILOVER <= len(before):
-        notes.append(f"Fewer than {_MIN_SHARDS_FOR_FAILOVER} shards cannot fail over, and need `allowFewShards: true`.")
+    if shards < MIN_SHARDS <= len(before):
+        notes.append(f"Fewer than {MIN_SHARDS} shards cannot fail over, and need `allowFewShards: true`.")
     return Proposal(
         by,
         is_idle,
