@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 import valkey
@@ -18,6 +19,7 @@ from tests.core import each_version
 from tests.dataplane.servers import PORT
 from tests.unit.agent.fakes import eventually
 from tests.unit.kube.fake_api import FakeApi
+from valkeyctl.agent.config import acl
 from valkeyctl.agent.config.users import AppliedUsers, initialize_users
 from valkeyctl.agent.files import USERS, AppliedConfig
 from valkeyctl.agent.log import Log
@@ -93,7 +95,7 @@ def test_users_are_added_changed_and_removed_live(env: SyncEnv) -> None:
     assert accepts(pod, "app", "one"), "the server must start with its users"
     write_users(env, DEFAULT, OPEN)
     eventually(lambda: not accepts(pod, "app", "one"), lambda: env.logs)
-    assert env.events() == [], "a change of the spec is not drift"
+    assert messages(env, "DriftReverted") == [], "a change of the spec is not drift"
 
 
 def test_disabling_a_user_closes_its_connections(env: SyncEnv) -> None:
@@ -205,6 +207,21 @@ def test_acl_drift_is_reverted_with_an_event(env: SyncEnv, commands: list[str], 
     assert as_admin(env.pod, "ACL LIST") == before
     (message,) = messages(env, "DriftReverted")
     assert message.endswith(fact)
+
+
+def test_user_that_is_saved_just_before_acl_load_is_removed(env: SyncEnv) -> None:
+    write, saves = acl.write_acl_file, ["ACL SAVE"]
+
+    def write_then_save(environment: Any) -> str:
+        text = write(environment)
+        if saves and accepts(env.pod, "extra", "any"):
+            as_admin(env.pod, saves.pop())
+        return text
+
+    with patch.object(acl, "write_acl_file", write_then_save):
+        as_admin(env.pod, "ACL SETUSER extra on nopass ~* &* +@all")
+        eventually(lambda: not saves and messages(env, "DriftReverted"), lambda: env.logs)
+    assert not accepts(env.pod, "extra", "any")
 
 
 @pytest.mark.core

@@ -143,7 +143,9 @@ class UserSync:
             self._load_error = reply.text
             return
         before, after = _by_name(listed_before), _by_name(listed_after)
-        self._loaded, self._load_error = _Loaded(text, after), ""
+        # After an `ACL SAVE` between the write and the load, the server has kept its users, so the next call repeats.
+        is_intact = read_shared(env.run / acl.ACL_FILE) == text.encode()
+        self._loaded, self._load_error = _Loaded(text, after if is_intact else {}), ""
         if before == after:
             return
         # Disabling a user only prevents new authentications.
