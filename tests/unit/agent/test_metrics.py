@@ -10,7 +10,7 @@ import threading
 import time
 from dataclasses import replace
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock, patch
 
 import pytest
 from prometheus_client import generate_latest
@@ -135,14 +135,14 @@ def test_unreadable_certificate_does_not_fail_the_scrape(tmp_path: Path, text: s
     assert scraped.values("valkey_agent_server_up")
 
 
-def promotions(silence_s: Silence, *polls: ServerState) -> tuple[float, ...]:
+def promotions(silence_s: Silence, *polls: ServerState, group: Mock | None = None) -> tuple[float, ...]:
     """Return the failovers, the switchovers and the failover seconds that the polls add."""
     names = ("failovers_total", "switchovers_total", "failover_duration_seconds_sum")
 
     def read() -> list[float]:
         return [gauges().value(f"valkey_agent_{name}") for name in names]
 
-    before, counter = read(), PromotionCounter(silence_s)
+    before, counter = read(), PromotionCounter(silence_s, group)
     for state in polls:
         counter.on_poll(state)
     return tuple(round(new - old, 3) for old, new in zip(before, read(), strict=True))
@@ -162,6 +162,15 @@ def promotions(silence_s: Silence, *polls: ServerState) -> tuple[float, ...]:
 )
 def test_promotions_are_classified(polls: list[ServerState], expected: tuple[float, ...]) -> None:
     assert promotions(link_silence_s, *polls) == expected
+
+
+def test_switchover_is_counted_if_the_promotion_overtakes_the_fence_check() -> None:
+    group = MagicMock()
+    link = group.connect_to_upstream.return_value.__enter__.return_value
+    fenced = b"role:master\r\nconnected_slaves:0\r\nmaster_failover_state:waiting-for-sync\r\n"
+    link.execute.side_effect = lambda _: time.sleep(0.05) or [fenced]
+    with patch("valkeyctl.agent.metrics.promotions.FENCE_CHECK_S", 30):
+        assert promotions(link_silence_s, replica(1), replica(2, "down"), primary(3), group=group) == (0, 1, 0)
 
 
 def test_cluster_failover_lasts_from_the_first_unanswered_ping() -> None:

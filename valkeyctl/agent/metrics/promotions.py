@@ -27,6 +27,8 @@ When the primary's machine is lost, the replication link counts as up for a minu
 
 PONG_OVERDUE_S = 1.0
 """Seconds after which an unanswered PING on the cluster bus indicates a failure."""
+FENCE_CHECK_S = 0.5
+"""Seconds for which a promotion's count waits for the query that shows whether the former primary was fenced."""
 
 
 def bus_silence_s(state: ServerState) -> float:
@@ -49,6 +51,7 @@ class PromotionCounter:
         self._run_id = ""
         self._contact_at: float | None = None
         self._primary_failed = False
+        self._fence_check: threading.Thread | None = None
 
     def on_poll(self, state: ServerState) -> None:
         """Process a poll of the local server."""
@@ -70,7 +73,8 @@ class PromotionCounter:
             if was_up:
                 self._primary_failed = True
                 if self._group is not None:
-                    threading.Thread(target=self._check_fence, args=(self._group,), daemon=True).start()
+                    self._fence_check = threading.Thread(target=self._check_fence, args=(self._group,), daemon=True)
+                    self._fence_check.start()
             return
         silence_s = self._silence_s(state)
         self._primary_failed = silence_s > 0 or state.primary_unreachable
@@ -81,6 +85,8 @@ class PromotionCounter:
             self._primary_failed = not replication_info(link).is_fenced
 
     def _count(self, since_contact_s: float) -> None:
+        if self._fence_check is not None:
+            self._fence_check.join(FENCE_CHECK_S)
         if self._primary_failed:
             counters.failover_durations_s += (since_contact_s,)
         else:
