@@ -67,7 +67,7 @@ class ValkeyReplicationGroup(ValkeyInstance):
             certificate = create_certificate(children, servers.args.tls)
             prerequisites = self._create_prerequisites(certificate, *create_role_services(children, servers))
             self.sentinels = sentinels = self._create_sentinels([*certificate, *self._downtime])
-            # The StatefulSets do not wait for each other's Pods. The dependency makes a pause stop the Sentinels first.
+            # The StatefulSets do not wait for each other's Pods. A pause scales the Sentinels first.
             workloads = create_workloads(
                 children, servers, SHARD, prerequisites, *([sentinels.workload] if sentinels else [])
             )

@@ -59,7 +59,7 @@ def stop_and_resume(change: Change) -> None:
 
 
 def _stop_pods(new: PreflightInputs, discovery: MemberDiscovery, engine: Engine) -> None:
-    """Scale the StatefulSets to zero, and wait for the servers. The Sentinels go first, so that none fails over."""
+    """Scale the StatefulSets to zero, and wait for the servers. The Sentinels stop meanwhile."""
     api, sentinels = discovery.api, new.sentinels
     own_set = sentinels.set_name if sentinels and sentinels.own else None
     with hold_update_lease(api, new, engine) as lease:
@@ -67,7 +67,7 @@ def _stop_pods(new: PreflightInputs, discovery: MemberDiscovery, engine: Engine)
         for workload in (*monitors, *discovery.workloads()):
             scale(api, new.namespace, workload, 0)
         deadline = Deadline.after(new.timeout_s)
-        await_pods_gone(discovery, new.shards or 1, deadline, PulumiOperation(engine, lease))
+        await_pods_gone(new.instance, discovery, new.shards or 1, deadline, PulumiOperation(engine, lease))
 
 
 def _prepare_start(new: PreflightInputs, api: Api) -> None:

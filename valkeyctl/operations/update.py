@@ -30,7 +30,7 @@ from valkeyctl.kube.pods.diagnosis import (
     paused_condition,
     repair_advice,
 )
-from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.discovery import MemberDiscovery, SentinelDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
 from valkeyctl.kube.pods.state import PodState, read_pod_states
 from valkeyctl.kube.records.desired_state import DesiredState, write_desired_state
@@ -331,6 +331,8 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
     """Publish the paused spec, wait until all Pods are gone, and return the outputs."""
     api, previous, ref = context.api, context.previous, topology.desired.ref
     recorder, spec = context.reporter.recorder, topology.desired.published(formed=False)
+    sentinels = spec.sentinel_config
+    own_sentinels = [SentinelDiscovery(api, ref.namespace, sentinels.set_name)] if sentinels and sentinels.own else []
 
     def write(status: InstanceStatus) -> None:
         write_status(api, ref.namespace, ref.instance, ref.owner, status)
@@ -355,7 +357,8 @@ def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscover
     _record_new_warnings(recorder, previous.desired if previous else None, spec)
     _publish(topology.desired, api, formed=context.formed)
     try:
-        await_pods_gone(discovery, spec.shards, context.reporter.deadline, context)
+        for pods in (discovery, *own_sentinels):
+            await_pods_gone(ref.instance, pods, spec.shards, context.reporter.deadline, context)
     except UpdateFailedError as error:
         with suppress(KubeError):  # A failed status write must not hide the original error.
             write(replace(status, phase=str(Phase.DEGRADED), failure=error.problem, failed_process=status.observer))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import tempfile
+import threading
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -293,6 +294,29 @@ def test_monitor_is_removed_on_resume_after_change_while_paused(env: GroupEnv, s
     env.sets.scale(3)
     assert env.update(**TO_REPLICA, persistent=True)["phase"] == "Ready"
     assert sentinels.reported_primaries() == {""}
+
+
+def test_sentinels_forget_a_removed_replica_that_stops_slowly(env: GroupEnv, sentinels: Sentinels) -> None:
+    env.create()
+    env.fake.objects[f"{SETS}/sessions-s0"]["spec"]["replicas"] = 2
+    env.fake.objects[f"{PODS}/sessions-{THIRD}"]["metadata"]["deletionTimestamp"] = "2099-01-01T00:00:00Z"
+    env.sets.gone = {THIRD}
+    stop = threading.Timer(3, env.sets.scale, [2])
+    stop.start()
+    assert env.update(replicas=1.0)["phase"] == "Ready"
+    assert not stop.is_alive()
+    assert any("SENTINEL RESET" in step for step in env.applied_steps())
+
+
+def test_pause_waits_for_own_sentinels(env: GroupEnv, sentinels: Sentinels) -> None:
+    """A terminating Sentinel keeps serving for some seconds, so it stops after the servers."""
+    env.create(persistent=True)
+    env.sets.scale(0)
+    with pytest.raises(UpdateFailedError, match="sessions is not paused: sessions-sentinel-0, "):
+        env.update(persistent=True, paused=True, timeout_s=1.0)
+    for path in [path for path in env.fake.objects if "/pods/sessions-sentinel" in path]:
+        env.fake.remove(path)
+    assert env.update(persistent=True, paused=True)["phase"] == "Paused"
 
 
 def test_shared_sentinels_stop_monitoring_while_paused(env: GroupEnv, sentinels: Sentinels) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass, field
+from typing import Any
 
 from valkeyctl.dataplane.deadline import Deadline, Milestone
 from valkeyctl.dataplane.errors import BlockedError, DeadlineExceededError
@@ -25,7 +26,7 @@ from valkeyctl.kube.pods.diagnosis import (
     rejection_of,
     suggest_fixes,
 )
-from valkeyctl.kube.pods.discovery import MemberDiscovery
+from valkeyctl.kube.pods.discovery import MemberDiscovery, PodDiscovery
 from valkeyctl.kube.pods.state import (
     DATA_DAMAGED,
     NO_CAPACITY_REASONS,
@@ -239,7 +240,7 @@ def check_overloaded(namespace: str, missing: Iterable[Unreachable | Absent]) ->
 
 
 def pods_left_after(
-    deadline: Deadline, discovery: MemberDiscovery, operation: Operation, shards: int = MAX_SHARDS
+    deadline: Deadline, discovery: PodDiscovery[Any], operation: Operation, shards: int = MAX_SHARDS
 ) -> dict[Member, str]:
     """Wait for the Pods of the first `shards` to stop, and return the names of those that remain at the `deadline`.
 
@@ -251,19 +252,21 @@ def pods_left_after(
         pods = ((discovery.member_of(pod), pod["metadata"]["name"]) for pod in discovery.pods())
         if not (left := {member: name for member, name in pods if member and member.shard < shards}):
             break
-        deadline.record(discovery.instance, Milestone.PODS_STOPPED, -len(left))
+        deadline.record(discovery, Milestone.PODS_STOPPED, -len(left))
         # No total is shown, because some Pods may have stopped before the first poll.
         poll.description = f"{pluralize(len(left), 'Pod')} to stop"
     return left
 
 
-def await_pods_gone(discovery: MemberDiscovery, shards: int, deadline: Deadline, operation: Operation) -> None:
+def await_pods_gone(
+    instance: str, discovery: PodDiscovery[Any], shards: int, deadline: Deadline, operation: Operation
+) -> None:
     """Wait for the Pods of the desired shards. Pulumi deletes leftover Pods of removed shards only after this step."""
     if left := pods_left_after(deadline, discovery, operation, shards):
         names, states = sorted(left.values()), read_pod_states(discovery, sorted(left))
         problems = describe_pod_problems([pod for pod in states if pod.reason != TERMINATING])
         raise UpdateFailedError(
-            f"{discovery.instance} is not paused",
+            f"{instance} is not paused",
             cause="; ".join((f"{join_names(names, 4)} did not stop in time", *problems)),
             remedy=f"Find the cause with `kubectl -n {discovery.namespace} describe pod {names[0]}`, then run "
             "`pulumi up` again; it resumes where it stopped.",

@@ -29,7 +29,7 @@ from valkeyctl.kube.leases.primary import cancel_switchover, delete_primary_leas
 from valkeyctl.kube.pods.diagnosis import pod_conditions
 from valkeyctl.kube.pods.discovery import MemberDiscovery
 from valkeyctl.kube.pods.placement import ToleranceCheck
-from valkeyctl.kube.pods.state import PodState
+from valkeyctl.kube.pods.state import TERMINATING, PodState, read_pod_states
 from valkeyctl.kube.records.status import InstanceStatus, recorded_primary, replication_spec
 from valkeyctl.kube.replication import (
     EndpointUpdater,
@@ -87,6 +87,8 @@ FINAL_OBSERVATION_TIMEOUT_S = 15.0
 """Seconds for which the final observation is repeated if it is not Ready: five attempts if a member times out."""
 ENDPOINT_WRITE_ATTEMPTS = 5
 """Maximum attempts to write the EndpointSlices when agents write them concurrently."""
+REMOVED_PODS_TIMEOUT_S = 30.0
+"""Seconds to wait for the Pods of a scale-in to stop."""
 _RETRY_INTERVAL_S = 1.0
 
 
@@ -360,6 +362,7 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
             self._rollout.desired_primary = request.to  # Make the rollout promote the requested target directly.
         view = self._rollout.run()
         self._write_endpoints(view)
+        self._await_removed_pods()
         reconcile_sentinels(self._loop)
         if self._desired.source is None:
             self._place_primary(view, request)
@@ -370,6 +373,16 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         if self._desired.automatic_failover_s is None:
             # The Lease is unused now, and its holder would be stale if Lease failover were enabled again.
             delete_primary_lease(self.session.api, self._ref.namespace, self._ref.instance)
+
+    def _await_removed_pods(self) -> None:
+        """Wait for the Pods that a scale-in has deleted: Sentinels cannot forget a server that still replicates.
+
+        After the timeout, the update continues, and the agents remove the Sentinels' entries later.
+        """
+        discovery, leaving = self.session.discovery, self.session.spec.leaving
+        if leaving:
+            poll = Poll("the removed Pods to stop", REMOVED_PODS_TIMEOUT_S, 0.25, self._context)
+            poll.until(lambda: all(pod.reason != TERMINATING for pod in read_pod_states(discovery, leaving)))
 
     def apply_zones(self, zones: Mapping[str, str]) -> None:
         """Also add, correct or remove the zone hints. This follows the rollout, because agents of 0.1 drop them."""
