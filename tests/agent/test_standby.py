@@ -126,7 +126,7 @@ def test_switchover_loses_no_write_and_the_fence_survives_restarts() -> None:
         assert west.follow(east) == ""
         assert west.has("first")
         assert select_pod(west.overview(), shard=0, pod=None) == "ds-s0-0"
-        with refused("not fenced", "last heard from the source"):
+        with refused("not fenced", "last heard from the source"), patch.object(reports, "PROBLEM_TIMEOUT_S", 5.0):
             west.promote()
 
         with Writer(east, west) as writer:
@@ -140,7 +140,8 @@ def test_switchover_loses_no_write_and_the_fence_survives_restarts() -> None:
             with refused("not from the last fence"):
                 west.promote(f"{'0' * 40}:1")
             full_syncs = west.full_syncs()
-            west.promote(token)
+            with patch.object(reports, "PROBLEM_TIMEOUT_S", 30.0):  # The source is still restarting.
+                west.promote(token)
             eventually(lambda: writer.sites[-1] == 1, west.pods)
         assert writer.sites == sorted(writer.sites), "the sites accepted writes in turns"
         assert west.has(*writer.keys)

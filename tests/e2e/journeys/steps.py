@@ -1,6 +1,7 @@
 """Actions and checks that several journeys share. They work on every topology."""
 
 import signal
+import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any
 
@@ -11,6 +12,7 @@ from tests.e2e.harness.leaks import leaks, passwords, secret_of
 from tests.e2e.harness.program import Result, Stack
 from tests.e2e.harness.scraping import AGENT_PORT, EXPORTER_PORT, Scraper
 from valkeyctl.dataplane.auth.acl import password_hash
+from valkeyctl.dataplane.model import DNS_CACHE_S
 
 #: For anything that Kubernetes or the agents do on their own while other journeys share the CPUs.
 TIMEOUT_S = 120
@@ -343,6 +345,7 @@ def destroy_and_recreate(deployment: Deployment[Any], kube: Kube) -> None:
     claims = object_uids(kube, stack.namespace, "persistentvolumeclaims")
     assert claims
     stack.destroy()
+    dns_expires_at = time.monotonic() + DNS_CACHE_S
     assert stack.resources() == []
     eventually(
         "the workloads are deleted",
@@ -354,3 +357,4 @@ def destroy_and_recreate(deployment: Deployment[Any], kube: Kube) -> None:
     deployment.apply()
     assert object_uids(kube, stack.namespace, "persistentvolumeclaims") == claims
     restart_clients(deployment)  # The new deployment has generated new passwords.
+    time.sleep(max(0, dns_expires_at - time.monotonic()))  # The Services have new addresses.

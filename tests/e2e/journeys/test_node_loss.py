@@ -3,6 +3,7 @@
 The node is shared with every other test, so this journey runs alone.
 """
 
+import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -15,6 +16,7 @@ from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.sandbox import SPREAD_PRIMARIES, Sandbox, small
 from tests.e2e.journeys import steps
 from tests.e2e.platform.platform import local
+from valkeyctl.dataplane.replication.switchover import PROXY_SYNC_S
 
 pytestmark = pytest.mark.exclusive
 
@@ -95,6 +97,7 @@ def test_node_loses_power(deployment: Deployment[Any]) -> None:
             timeout_s=steps.TIMEOUT_S,
             pause_s=1,
         )
+        time.sleep(2 * PROXY_SYNC_S)
     deployment.write(500, first=1000)
     deployment.assert_nothing_lost()
 

@@ -160,6 +160,7 @@ def test_data_loss_is_accepted_with_consent_and_reported(deployment: Deployment[
     assert any(mark.text.startswith("say SlotAssignment") and "s0-0" in mark.text for mark in result.log.marks)
     cluster.ready()
     assert set(deployment.pod_uids().values()).isdisjoint(before.values())
+    eventually("kube-proxy routes to the new Pod", lambda: cluster.client.connects(INSTANCE, 6379), timeout_s=30)
     assert cluster.client.count(INSTANCE) == 0
 
 

@@ -165,7 +165,7 @@ def test_second_up_changes_nothing(deployment: Deployment[Any]) -> None:
 def test_plaintext_connections_and_undeclared_clients_are_rejected(deployment: Deployment[Any], kube: Kube) -> None:
     output = deployment.stack.outputs()["cache"]
     client = Client(kube, deployment.stack.namespace, output, name="plaintext")
-    assert client.connects("cache-rw", 6379)
+    eventually("the NetworkPolicy admits the new Pod", lambda: client.connects("cache-rw", 6379), timeout_s=60)
     with pytest.raises(AssertionError, match="ConnectionError"):
         client.count(service("cache-rw"))
     kube.patch("pods", deployment.stack.namespace, "plaintext", {"metadata": {"labels": {"blocked": "yes"}}})

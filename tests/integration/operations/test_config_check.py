@@ -14,6 +14,7 @@ import pytest
 from tests.dataplane.servers import Fleet
 from tests.example_module import compile_module
 from tests.operation import ProgressLog
+from tests.timeouts import wait_until
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, with_memory_limit, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
@@ -101,7 +102,12 @@ def env(fake: FakeApi, fleet: Fleet, monkeypatch: pytest.MonkeyPatch) -> Iterato
 def test_verification_waits_for_agent_to_apply_config(env: UpdateEnv, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(config_verify, "VERIFY_TIMEOUT_S", 20.0)
     env.config_set(SECOND, hz="50")
-    threading.Timer(0.5, lambda: env.config_set(SECOND, hz="10")).start()
+
+    def apply_late() -> None:
+        wait_until(lambda: getattr(env, "lines", None))
+        env.config_set(SECOND, hz="10")
+
+    threading.Thread(target=apply_late).start()
     assert env.check() == []
     assert "hz on s0-1 is '50', expected '10'" in env.lines[0]
 

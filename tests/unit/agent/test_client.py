@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from tests.timeouts import wait_until
 from tests.unit.agent.servers import Scripted
 from valkeyctl.agent.server.client import (
     MalformedReplyError,
@@ -72,7 +73,8 @@ def test_an_invalid_reply_raises(serve: Serve, sent: bytes) -> None:
 @pytest.mark.parametrize("sent", [b"$10\r\nabc", b"$3\r\nabc", b"+O", b"*2\r\n:1\r\n", b""])
 def test_a_truncated_reply_raises(serve: Serve, sent: bytes) -> None:
     server = serve(lambda _: sent)
-    threading.Timer(0.2, server.hang_up).start()
+    hang_up = threading.Timer(0.2, server.hang_up)
+    threading.Thread(target=lambda: (wait_until(lambda: server.received), hang_up.start())).start()
     with (
         ServerConnection("127.0.0.1", server.port, 5) as link,
         pytest.raises(OSError, match=r"closed the connection|reset"),

@@ -266,11 +266,11 @@ def test_former_member_files_are_set_aside(tmp_path: Path) -> None:
 
 def test_unconfirmed_member_starts_after_timeout_and_keeps_files(tmp_path: Path) -> None:
     harness = Harness(tmp_path, removed_status())
-    harness.timeouts = Timeouts(membership_s=0.5)
+    harness.timeouts = Timeouts(membership_s=LONG_WAIT_S)
     with harness.running():
         harness.request("t1")
-        eventually(lambda: harness.gate.hold_reason)
-        assert "no peer has confirmed yet" in harness.gate.hold_reason
+        eventually(lambda: "no peer has confirmed yet" in harness.gate.hold_reason)
+        harness.timeouts = Timeouts(membership_s=0.5)
         eventually(lambda: harness.permit == "t1")
     assert not (harness.environment.run / SET_ASIDE).exists()
 

@@ -150,9 +150,11 @@ def test_repeatedly_rejected_step_blocks_after_other_steps_ran() -> None:
 
 def test_connection_failure_does_not_count_as_failed_attempt() -> None:
     step = Add(M)
-    counter = Counter(up_to(1), {step: errors.ConnectFailedError("gone")})
-    with pytest.raises(errors.DeadlineExceededError):
-        reconcile(counter, deadline_s=0.5)
+    counter = Counter(
+        lambda _: Done() if len(counter.applied) > MAX_ATTEMPTS else Steps((step,)),
+        {step: errors.ConnectFailedError("gone")},
+    )
+    reconcile(counter)
     assert counter.applied.count(step) > MAX_ATTEMPTS
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.operation import ProgressLog
+from tests.timeouts import wait_until
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.test_lock_holder import holder_process
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
@@ -159,13 +160,11 @@ def test_concurrent_contenders_hold_one_at_a_time(api: Api, fake: FakeApi) -> No
 
 
 def test_foreign_annotation_does_not_lose_lease(api: Api, fake: FakeApi) -> None:
-    lease = acquire_lease(api)
+    lease = acquire_lease(api, timing=replace(FAST, duration_s=30))
     api.merge(PATH, {"metadata": {"annotations": {"note": "by hand"}}})
-    time.sleep(0.5)
-    lease.check()
     before = spec(fake)["renewTime"]
-    time.sleep(0.3)
-    assert spec(fake)["renewTime"] != before
+    wait_until(lambda: spec(fake)["renewTime"] != before)
+    lease.check()
     lease.release()
     assert fake.objects[PATH]["metadata"]["annotations"]["note"] == "by hand"
 
@@ -332,7 +331,7 @@ def test_up_times_out_on_live_agent_and_takes_over_from_dead_one(api: Api, fake:
 
 
 def test_live_holder_keeps_lease_is_named_and_gets_no_release_request(api: Api, fake: FakeApi) -> None:
-    lease, progress = acquire_lease(api), list[str]()
+    lease, progress = acquire_lease(api, timing=replace(FAST, duration_s=30)), list[str]()
     with pytest.raises(LeaseHeldError, match=rf"up of prod .*pid {os.getpid()}\)"):
         acquire_lease(api, holder=this_process("up of staging"), progress=progress)
     assert progress[0].startswith("waiting for Lease sessions, held by up of prod")
