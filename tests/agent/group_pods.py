@@ -269,7 +269,7 @@ class GroupPods(Pods):
         """Return the agents' API requests that their RBAC Role does not permit, as (verb, path)."""
         common = rbac.rules(INSTANCE, shards=1, replicas=self.desired.replicas, secret=f"{INSTANCE}-auth")
         granted = [*common, *rbac.replication_rules(INSTANCE)]
-        if sentinels := self.desired.sentinel:
+        if sentinels := self.desired.sentinel_config:
             granted.append(rbac.sentinel_rule(sentinels.set_name, sentinels.replicas))
         requests = zip(self.fake.seen, self.fake.headers, strict=True)
         agent_requests = {item for item, headers in requests if AGENT_TOKEN in headers.get("authorization", "")}
