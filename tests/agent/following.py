@@ -59,6 +59,8 @@ class FollowingPods(GroupPods):
     inputs: dict[str, Any] = field(default_factory=dict[str, Any])
     outputs: dict[str, Any] = field(default_factory=dict[str, Any])
     replaced: list[Member] = field(default_factory=list[Member])
+    #: Keeps the controller from also replacing a Pod that a test is replacing.
+    starting: threading.RLock = field(default_factory=threading.RLock)
 
     def prepare(self) -> None:
         """Create what exists before the first `PrimaryAssignment`. No desired state is published yet."""
@@ -85,7 +87,8 @@ class FollowingPods(GroupPods):
     def start_pod(self, member: Member, *, empty: bool = False) -> None:
         """Start a Pod of the current revision, with the desired state as the kubelet would mount it now."""
         self.mount_desired_state()
-        super().start_pod(member, empty=empty)
+        with self.starting:
+            super().start_pod(member, empty=empty)
         pod = self.pods[member]
         manifest = pod_builders.pod(0, member.ordinal, revision=self.revision, podIP=pod.address)
         manifest["metadata"] |= {"name": pod.name, "namespace": NAMESPACE, "generateName": f"{INSTANCE}-s0-"}
@@ -131,11 +134,12 @@ class FollowingPods(GroupPods):
         while not stopping.wait(0.05):
             if not (self.root / KEY).exists():
                 self.mount_desired_state()
-            for member, pod in list(self.pods.items()):
-                if f"{PODS}/{pod.name}" not in self.fake.objects:
-                    pod.stop()
-                    self.replaced.append(member)
-                    self.start_pod(member, empty=True)
+            with self.starting:
+                for member, pod in list(self.pods.items()):
+                    if f"{PODS}/{pod.name}" not in self.fake.objects:
+                        pod.stop()
+                        self.replaced.append(member)
+                        self.start_pod(member, empty=True)
 
 
 class LoadBalancer(Background):
