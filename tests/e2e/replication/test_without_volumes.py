@@ -16,10 +16,15 @@ from tests.e2e.journeys.steps import TIMEOUT_S, delete_pods
 
 pytestmark = pytest.mark.xdist_group("without-volumes")
 
-HOLD_CONNECTIONS = (
-    "import socket, sys, time; held = [socket.create_connection((sys.argv[1], 6379)) for _ in range(150)]; "
-    "time.sleep(600)"
-)
+# Keeps connecting for two minutes, because an agent that ends a query frees a connection.
+HOLD_CONNECTIONS = """
+import socket, sys, time
+held = []
+for number in range(750):
+    held.append(socket.create_connection((sys.argv[1], 6379)))
+    time.sleep(0.2 if number > 150 else 0)
+time.sleep(600)
+"""
 
 
 def all_pods(groups: GroupPair) -> list[str]:
