@@ -274,9 +274,7 @@ class GroupPods(Pods):
         requests = zip(self.fake.seen, self.fake.headers, strict=True)
         agent_requests = {item for item, headers in requests if AGENT_TOKEN in headers.get("authorization", "")}
         basic_user = {("create", "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews")}  # Granted to everyone.
-        denied = {item for item in map(_request, agent_requests) if not _is_granted(item, granted)} - basic_user
-        # The diagnosis of a missing Pod attempts to list Events, and does without them.
-        return {(verb, path) for verb, path in denied if not path.endswith("/events")}
+        return {item for item in map(_request, agent_requests) if not _is_granted(item, granted)} - basic_user
 
     def clear_endpointslices(self) -> None:
         """Remove all endpoints from the EndpointSlices, as a manual edit would."""

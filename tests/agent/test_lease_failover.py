@@ -58,7 +58,8 @@ def test_replicas_follow_a_replaced_pod_while_dns_has_its_former_address(version
         pods.start_pod(FIRST, empty=True)
         eventually(lambda: pods.settled(THIRD), pods)
         assert pods.has_keys(FIRST, keys)
-        assert not pods.forbidden_requests()
+        # The only denied request is listing Events, which the diagnosis of a missing Pod attempts.
+        assert {path.rpartition("/")[2] for _, path in pods.forbidden_requests()} <= {"events"}
 
 
 def test_recovery_without_last_primary_volume_needs_data_loss_consent() -> None:

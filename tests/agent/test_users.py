@@ -26,6 +26,7 @@ from valkeyctl.agent.log import Log
 from valkeyctl.dataplane.auth.acl import ADMIN, DEFAULT_RULES, REPLICATION, password_hash
 from valkeyctl.dataplane.auth.users import UserSpec
 from valkeyctl.kube.api import client as kube_client
+from valkeyctl.kube.labels import SECRET_MISSING_REASON
 
 APP = UserSpec(name="app", secret="logins", keys=("blue", "green"), rules="~app:* +get +set +ping")  # noqa: S106
 OPEN = UserSpec(name="open", nopass=True, rules="+ping")
@@ -95,7 +96,8 @@ def test_users_are_added_changed_and_removed_live(env: SyncEnv) -> None:
     assert accepts(pod, "app", "one"), "the server must start with its users"
     write_users(env, DEFAULT, OPEN)
     eventually(lambda: not accepts(pod, "app", "one"), lambda: env.logs)
-    assert messages(env, "DriftReverted") == [], "a change of the spec is not drift"
+    # The fixture's short interval can report the password as missing before the Secret's watch has started.
+    assert {event["reason"] for event in env.events()} <= {SECRET_MISSING_REASON}, "a change of the spec is not drift"
 
 
 def test_disabling_a_user_closes_its_connections(env: SyncEnv) -> None:

@@ -31,7 +31,8 @@ def test_group_recovers_with_all_data_after_primary_is_killed(version: str) -> N
         pods.pods[FIRST].kill_server()
         eventually(lambda: pods.settled() and pods.has_keys(pods.primaries()[0], keys), pods, 90)
         assert all(pods.has_keys(member, keys) for member in ALL)
-        assert not pods.forbidden_requests()
+        # The only denied request is listing Events, which the diagnosis of a missing Pod attempts.
+        assert {path.rpartition("/")[2] for _, path in pods.forbidden_requests()} <= {"events"}
 
 
 def test_prestop_skips_switchover_during_client_pause(version: str) -> None:

@@ -32,7 +32,8 @@ def test_routing_follows_failover_and_former_primary_rejoins(version: str) -> No
         eventually(lambda: pods.settled(sentinels.agreed_primary()), pods, 90)
         assert sentinels.agreed_primary() in (SECOND, THIRD)
         assert all(pods.has_keys(member, keys) for member in ALL)
-        assert not pods.forbidden_requests()
+        # The only denied request is listing Events, which the diagnosis of a missing Pod attempts.
+        assert {path.rpartition("/")[2] for _, path in pods.forbidden_requests()} <= {"events"}
 
 
 @core_on("9.1")

@@ -156,6 +156,8 @@ def test_connection_failure_does_not_count_as_failed_attempt() -> None:
     )
     reconcile(counter)
     assert counter.applied.count(step) > MAX_ATTEMPTS
+    with pytest.raises(errors.DeadlineExceededError):
+        reconcile(Counter(up_to(1), {step: errors.ConnectFailedError("gone")}), deadline_s=0.5)
 
 
 def test_transient_block_does_not_end_the_loop() -> None:
