@@ -75,15 +75,16 @@ def test_overlapping_pod_stays_out_while_the_old_one_holds_the_only_copy(
     """Both Pods of a shard are deleted. The old primary must serve until the new replica has its data."""
     namespace, before = cache.stack.namespace, cluster.ready()
     primary, replica = probe.primary_of(before, 1), probe.replica_of(before, 1)
-    # A frozen replica keeps its Pod terminating, and with it the primary's.
     frozen_processes.append(pod_processes.one(namespace, replica.pod, pod_processes.SERVER))
-    frozen_processes[0].freeze()
 
     def new_nodes() -> list[probe.Node] | None:
         nodes = [node for node in probe.observe_reachable(kube, namespace, INSTANCE).values() if node.shard == 1]
         return nodes if len(nodes) == 2 else None
 
     with cache.writing(must_recover=True):
+        # A frozen replica keeps its Pod terminating, and with it the primary's. The writer must start first, because
+        # the Service may lead its first connection to that replica.
+        frozen_processes[0].freeze()
         for node in (replica, primary):
             kube.delete("pods", namespace, node.pod)
         successors = eventually("both new servers run", new_nodes, timeout_s=RECOVERY_TIMEOUT_S)
