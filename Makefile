@@ -16,22 +16,22 @@ help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / {printf "  make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 venv:  ## create or update the Python environment in .venv
-	@./local/venv.sh
+	@./dev/local/venv.sh
 
 up: venv  ## install the tools, start the local cluster and deploy the local stack
-	@$(PY) -m local up --stack local
+	@$(PY) -m dev.local up --stack local
 
 down: venv  ## destroy the local stack and remove the local cluster
-	@$(PY) -m local down
+	@$(PY) -m dev.local down
 
 env: venv  ## print the exports for a shell: eval "$$(make -s env)"
-	@$(PY) -m local env
+	@$(PY) -m dev.local env
 
 status: venv  ## show the instances on the cluster of KUBECONFIG, or on the local one; filter with STACK=…, select CONTEXT=…
-	@STACK='$(if $(filter command%,$(origin STACK)),$(STACK))' CONTEXT='$(if $(filter command%,$(origin CONTEXT)),$(CONTEXT))' PY='$(PY)' ./local/status.sh
+	@STACK='$(if $(filter command%,$(origin STACK)),$(STACK))' CONTEXT='$(if $(filter command%,$(origin CONTEXT)),$(CONTEXT))' PY='$(PY)' ./dev/local/status.sh
 
 policy: venv  ## preview STACK with the policy pack, using the profile of the same name or PROFILE=…
-	@STACK='$(STACK)' PROFILE='$(PROFILE)' PY='$(PY)' ./local/policy.sh
+	@STACK='$(STACK)' PROFILE='$(PROFILE)' PY='$(PY)' ./dev/local/policy.sh
 
 check: site  ## lint, format, types, import contracts, and the documentation site
 	$(PY) -m ruff check .
@@ -49,10 +49,10 @@ golden: venv  ## regenerate the golden manifests in tests/golden
 	@$(PY) -m tests.golden
 
 docs: venv  ## regenerate the reference documentation
-	@$(PY) -m tools.reference
+	@$(PY) -m dev.tools.reference
 
 site: venv  ## build the documentation site into build/site
-	$(PY) -m tools.site
+	$(PY) -m dev.tools.site
 
 dist: venv  ## build the wheel and the source distribution into dist/
 	.venv/bin/uv build --quiet --clear --no-build-isolation --python $(PY)

@@ -6,8 +6,8 @@ import gc
 
 import pulumi
 
-from settings import load
 from valkey_components import ManagedProvider, Namespace, create_instances
+from valkey_components.settings import load
 
 # Most objects are classes of the Kubernetes SDK, which never become garbage. Scan them rarely, and not at the exit.
 gc.set_threshold(100_000)

@@ -12,7 +12,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from local.cluster.pki import alternative_name, key_usage
+from dev.local.cluster.pki import alternative_name, key_usage
 
 #: Default remaining validity of a certificate, in hours.
 DEFAULT_VALIDITY_HOURS = 30 * 24

@@ -13,8 +13,8 @@ def build_wheel(folder: Path) -> Path:
     """Build the wheel into `folder` as `make dist` does, and return its path. Needs no network."""
     # Build from a copy, because the build leaves files in the source tree.
     source = folder / "source"
-    for name in ("valkey_components", "valkeyctl"):
-        shutil.copytree(CHECKOUT / name, source / name, ignore=shutil.ignore_patterns("__pycache__"))
+    generated = shutil.ignore_patterns("__pycache__", "*.egg-info")
+    shutil.copytree(CHECKOUT / "components", source / "components", ignore=generated)
     for name in ("pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(CHECKOUT / name, source)
     _uv("build", "--no-build-isolation", "--python", sys.executable, "--out-dir", folder, source)

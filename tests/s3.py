@@ -10,7 +10,7 @@ import time
 from pathlib import Path
 from typing import Self
 
-from local.toolchain import rclone
+from dev.local.toolchain import rclone
 from tests.certificates import Authority
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, RCLONE_VARIABLE, URL_VARIABLE
 

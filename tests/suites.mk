@@ -40,7 +40,7 @@ list-parts:  ## print the parts of `make test-full` and `make test-compat`
 	@printf '%s\n' $(PARTS)
 
 local-cluster: venv  ## create or repair the local Kubernetes cluster, without deploying a stack
-	@$(PY) -m local up
+	@$(PY) -m dev.local up
 
 # --- make test --------------------------------------------------------------------------------------------------------
 
@@ -90,7 +90,7 @@ test-clients: local-cluster
 # A journey in the IPv6-only cluster, which runs beside the default one and is removed afterward.
 test-ipv6: export LOCAL_IPV6 = 1
 test-ipv6:
-	trap '$(PY) -m local down' EXIT; $(PY) -m local up; $(E2E) -v tests/e2e/ipv6
+	trap '$(PY) -m dev.local down' EXIT; $(PY) -m dev.local up; $(E2E) -v tests/e2e/ipv6
 
 # In a virtual machine, so that the host's version of cgroups does not matter.
 test-cgroup-v2:

@@ -1,4 +1,4 @@
-"""Generous timeouts, in seconds. They detect a hang on a loaded machine; bench/ measures the performance targets."""
+"""Generous timeouts, in seconds. They detect a hang on a loaded machine; dev/bench/ measures performance."""
 
 import time
 from collections.abc import Callable

@@ -18,4 +18,4 @@ jobs:
       - uses: actions/setup-python@v6
         with: {python-version: "3.13"}
       - run: make venv
-      - run: .venv/bin/python -m tools.check_images
+      - run: .venv/bin/python -m dev.tools.check_images

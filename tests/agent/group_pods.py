@@ -389,7 +389,7 @@ def _is_granted(request: tuple[str, str], granted: Sequence[rbac.Rule]) -> bool:
 def run_prestop(pods: GroupPods, member: Member) -> str:
     """Run the preStop hook of a member's server container, and return its output."""
     result = subprocess.run(
-        ["sh", str(CHECKOUT / "valkey_components" / "scripts" / "prestop.sh")],
+        ["sh", str(CHECKOUT / "components" / "valkey_components" / "scripts" / "prestop.sh")],
         env=pods.pods[member].environment,
         capture_output=True,
         text=True,

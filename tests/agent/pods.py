@@ -185,7 +185,7 @@ class Pod:
                     *DIE_WITH_PARENT,
                     *self.server_prefix,
                     "sh",
-                    str(CHECKOUT / "valkey_components" / "scripts" / self.script),
+                    str(CHECKOUT / "components" / "valkey_components" / "scripts" / self.script),
                 ],
                 env=self.environment,
                 stdout=log,
@@ -253,7 +253,7 @@ class Pod:
         if not check_aof.exists():
             check_aof.symlink_to(binary(self.line))
         return subprocess.run(
-            ["sh", str(CHECKOUT / "valkey_components" / "scripts" / "repair.sh"), action],
+            ["sh", str(CHECKOUT / "components" / "valkey_components" / "scripts" / "repair.sh"), action],
             env={**self.environment, "VALKEY_CHECK_AOF": str(check_aof)},
             capture_output=True,
             text=True,

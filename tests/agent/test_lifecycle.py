@@ -51,7 +51,7 @@ def test_agent_exits_on_sigterm_delivered_to_worker_thread() -> None:
 
 
 def test_idle_agent_rarely_wakes_up() -> None:
-    """Wakeups are independent of the machine's speed. `bench/` measures the CPU time."""
+    """Wakeups are independent of the machine's speed. `dev/bench/` measures the CPU time."""
     with Pods(SPEC, "9.1") as pods:
         cluster.form(pods)
         time.sleep(3.0)

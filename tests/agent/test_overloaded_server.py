@@ -42,7 +42,7 @@ def run_script(pod: Pod, script: str, key: str) -> None:
 
 def passes_liveness_probe(pod: Pod) -> bool:
     """Run the liveness probe of a server that does not reply. `false` stands in for the `PING` that would time out."""
-    command = ["sh", str(CHECKOUT / "valkey_components" / "scripts" / "probe.sh"), "live"]
+    command = ["sh", str(CHECKOUT / "components" / "valkey_components" / "scripts" / "probe.sh"), "live"]
     environment = {**pod.environment, "VALKEY_CLI": "false"}
     return subprocess.run(command, env=environment, capture_output=True, check=False).returncode == 0
 

@@ -25,7 +25,7 @@ PRIMARY, REPLICA = Member(0, 0), Member(0, 1)
 def run_prestop_hook(pod: Pod, timeout_s: int = 2) -> str:
     """Run the preStop hook as the kubelet does, and return its output."""
     result = subprocess.run(
-        ["sh", str(CHECKOUT / "valkey_components" / "scripts" / "prestop.sh")],
+        ["sh", str(CHECKOUT / "components" / "valkey_components" / "scripts" / "prestop.sh")],
         env={**pod.environment, "VALKEY_PRESTOP_S": str(timeout_s)},
         capture_output=True,
         text=True,

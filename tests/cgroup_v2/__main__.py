@@ -16,11 +16,11 @@ import tempfile
 from importlib.util import find_spec
 from pathlib import Path
 
-from local import images, packages
-from local.cache import cache_key, make_once
-from local.images import recipes, rootfs
-from local.paths import cache_dir
-from local.progress import Progress
+from dev.local import images, packages
+from dev.local.cache import cache_key, make_once
+from dev.local.images import recipes, rootfs
+from dev.local.paths import cache_dir
+from dev.local.progress import Progress
 from tests.cgroup_v2.containers import NODE
 
 CHECKOUT = Path(__file__).resolve().parents[2]

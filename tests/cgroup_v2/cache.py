@@ -18,7 +18,7 @@ from urllib.request import urlopen
 
 import valkey
 
-from local.images.recipes import VALKEY_USER
+from dev.local.images.recipes import VALKEY_USER
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, GroupPod, GroupPods
 from tests.agent.pods import CHECKOUT, NAMESPACE, PASSWORD
 from tests.cgroup_v2.containers import CGROUPS, Container, read_counters
@@ -68,7 +68,7 @@ class ContainerPod(GroupPod):
         """The server container."""
         assert self.group is not None
         environment = self.environment | {MEMORY_LIMIT_VARIABLE: str(LIMIT)}
-        root, scripts = self.group.root, CHECKOUT / "valkey_components" / "scripts"
+        root, scripts = self.group.root, CHECKOUT / "components" / "valkey_components" / "scripts"
         volumes = {str(root): root, "/etc/hosts": self.folder / "hosts", SCRIPT_DIR: scripts}
         return Container(self.cgroup / "server", "server", LIMIT, 100, environment, volumes)
 

@@ -9,8 +9,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from local.images.recipes import VALKEY_USER
-from local.packages import SYSTEM_PATH
+from dev.local.images.recipes import VALKEY_USER
+from dev.local.packages import SYSTEM_PATH
 
 #: The disk of the virtual machine, with the root file system of each image.
 NODE = Path("/run/node")

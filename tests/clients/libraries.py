@@ -11,10 +11,10 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from local import packages
-from local.cache import cache_key, make_once
-from local.paths import builds_dir
-from local.progress import Progress
+from dev.local import packages
+from dev.local.cache import cache_key, make_once
+from dev.local.paths import builds_dir
+from dev.local.progress import Progress
 
 HERE = Path(__file__).parent
 INSTALL_TIMEOUT_S = 280

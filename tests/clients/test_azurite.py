@@ -16,7 +16,7 @@ from pathlib import Path
 
 import pytest
 
-from local.toolchain import rclone
+from dev.local.toolchain import rclone
 from tests.certificates import Authority
 from tests.dataplane.replication_group import FIRST
 from tests.dataplane.servers import NEWEST

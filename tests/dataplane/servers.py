@@ -23,8 +23,8 @@ from typing import Generic, Self, TypeVar
 import valkey
 from valkey.crc import key_slot
 
-from local.toolchain.servers import REDIS as REDIS  # noqa: PLC0414 - imported from here by the tests
-from local.toolchain.servers import binary
+from dev.local.toolchain.servers import REDIS as REDIS  # noqa: PLC0414 - imported from here by the tests
+from dev.local.toolchain.servers import binary
 from valkeyctl.dataplane.connection.client import Credentials, DirectDialer
 from valkeyctl.dataplane.model import Endpoint, Member, Spec, pod_name
 from valkeyctl.dataplane.wait import Poll

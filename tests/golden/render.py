@@ -11,9 +11,9 @@ from unittest import mock
 import pulumi
 import yaml
 
-from settings import Settings, parse
 from tests.unit.components.recording import STACK, Program, record
 from valkey_components import ManagedProvider, Namespace, create_instances
+from valkey_components.settings import Settings, parse
 
 SPECS = Path(__file__).parent / "specs"
 MANIFESTS = Path(__file__).parent / "manifests"

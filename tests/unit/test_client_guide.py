@@ -2,8 +2,8 @@
 
 import json
 
+from dev.tools.reference import clients
 from tests.clients.libraries import LIBRARIES
-from tools.reference import clients
 
 
 def test_page_is_up_to_date() -> None:

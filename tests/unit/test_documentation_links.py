@@ -17,7 +17,7 @@ HEADING = re.compile(r"^#{1,6} +(.+)$", re.MULTILINE)
 LINK_TARGET = re.compile(r"\]\(([^)\s]+)[^)]*\)|^\[[^\]]+\]: +(\S+)", re.MULTILINE)
 URL_SCHEME = re.compile(r"[a-z]+:")
 #: A path from the repository root, such as `docs/ci.md#before-you-push`. The lookbehind excludes parts of URLs.
-DOCUMENT_PATH = re.compile(r"(?<![\w/.-])(?:docs|policies|bench)/[\w/.-]+\.md(?:#[\w-]+)?")
+DOCUMENT_PATH = re.compile(r"(?<![\w/.-])(?:docs|policies|dev)/[\w/.-]+\.md(?:#[\w-]+)?")
 
 
 def files(root: Path, suffixes: tuple[str, ...]) -> Iterator[Path]:
@@ -65,7 +65,7 @@ def test_markdown_links_resolve() -> None:
 
 def test_document_paths_in_messages_and_comments_resolve() -> None:
     sources = [file for file in files(CHECKOUT, TEXT_SUFFIXES) if not file.is_relative_to(CHECKOUT / "tests")]
-    assert CHECKOUT / "settings.py" in sources
+    assert CHECKOUT / "__main__.py" in sources
     broken = [
         f"{file.relative_to(CHECKOUT)}: {path}"
         for file in sources

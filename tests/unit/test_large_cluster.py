@@ -1,4 +1,4 @@
-"""How the work of the planner and the load of the agents grow with a cluster. bench/large_cluster.py has the times."""
+"""How the work of the planner and the load of the agents grow with a cluster. A benchmark has the times."""
 
 from __future__ import annotations
 

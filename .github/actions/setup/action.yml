@@ -18,7 +18,7 @@ runs:
       uses: actions/cache/restore@v4
       with:
         path: ${{ runner.temp }}/cache/valkey-local
-        key: local-${{ runner.arch }}-${{ hashFiles('local/tools/**', 'local/toolchain/**', 'local/images/**') }}
+        key: local-${{ runner.arch }}-${{ hashFiles('dev/local/tools/**', 'dev/local/toolchain/**', 'dev/local/images/**') }}
         restore-keys: local-${{ runner.arch }}-
     - shell: bash
       run: echo "XDG_CACHE_HOME=$RUNNER_TEMP/cache" >> "$GITHUB_ENV"

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import yaml
 
-from local.toolchain import rclone, servers
+from dev.local.toolchain import rclone, servers
 from tests.e2e.harness import dataset, replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S
 from tests.e2e.harness.kube import eventually

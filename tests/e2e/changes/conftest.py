@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from local.cluster.layout import VOLUME_PROVISIONER
+from dev.local.cluster.layout import VOLUME_PROVISIONER
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import Sandbox
 from tests.e2e.journeys.conftest import pytest_runtest_makereport, pytest_runtest_setup

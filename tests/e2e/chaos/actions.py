@@ -9,8 +9,8 @@ from http import HTTPStatus
 
 from valkey.crc import key_slot
 
-from local.cluster import faults
-from local.cluster.cluster import current
+from dev.local.cluster import faults
+from dev.local.cluster.cluster import current
 from tests.e2e.chaos.clients import ERRORS, KEYS, Session
 from tests.e2e.chaos.history import RESUME_TIMEOUT_S, Client, History
 from tests.e2e.chaos.instances import NODES, RECOVERY_TIMEOUT_S, Instances

@@ -18,8 +18,8 @@ from valkey.connection import Connection
 from valkey.crc import key_slot
 from valkey.exceptions import ReadOnlyError, ResponseError, ValkeyError
 
-from local.cluster.cluster import current
-from local.errors import LocalError
+from dev.local.cluster.cluster import current
+from dev.local.errors import LocalError
 from tests.e2e.chaos.history import Client, History, Write
 from tests.e2e.chaos.instances import NODES, Instances
 from tests.e2e.chaos.plan import CLUSTER, FAILOVER, INSTANCES, REPLICA

@@ -20,7 +20,7 @@ LOSSLESS = {
     Action.MEMORY_PRESSURE,
 }
 UNINTERRUPTED = {Action.SETTINGS, Action.API_OUTAGE}
-#: The longest write gaps that pass. They allow for a busy machine; `bench/` measures the real ones.
+#: The longest write gaps that pass. They allow for a busy machine; `dev/bench/` measures the real ones.
 RESUME_TIMEOUT_S, UNINTERRUPTED_TIMEOUT_S = 60, 10
 #: A known limit: a server that was frozen together with its watchdog accepts writes until the watchdog runs again.
 WATCHDOG_TIMEOUT_S = 1

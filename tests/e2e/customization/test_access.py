@@ -16,7 +16,7 @@ import valkey
 from valkey.cluster import ClusterNode
 from valkey.sentinel import Sentinel
 
-from local.cluster.layout import IPV4
+from dev.local.cluster.layout import IPV4
 from tests.certificates import Authority
 from tests.e2e.harness import pod_processes, probe, replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S

@@ -7,9 +7,9 @@ from datetime import UTC, datetime
 
 import yaml
 
-from local.progress import Progress
-from local.toolchain import build, golang
-from local.toolchain.recipes import CERT_MANAGER
+from dev.local.progress import Progress
+from dev.local.toolchain import build, golang
+from dev.local.toolchain.recipes import CERT_MANAGER
 from tests.e2e.harness.environment import environment
 from tests.e2e.harness.kube import Kube, eventually
 

@@ -11,12 +11,17 @@ CHECKOUT = Path(__file__).resolve().parents[3]
 
 @cache
 def environment() -> dict[str, str]:
-    """Return this process's environment plus the exports of `python -m local env`.
+    """Return this process's environment plus the exports of `python -m dev.local env`.
 
     Raises RuntimeError if the local cluster does not exist.
     """
     exports = subprocess.run(
-        [sys.executable, "-m", "local", "env"], cwd=CHECKOUT, capture_output=True, text=True, check=False, timeout=60
+        [sys.executable, "-m", "dev.local", "env"],
+        cwd=CHECKOUT,
+        capture_output=True,
+        text=True,
+        check=False,
+        timeout=60,
     )
     if exports.returncode:
         raise RuntimeError(f"No local cluster: {exports.stderr.strip()}\nRun `make up` to create it.")

@@ -7,9 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import TypeVar
 
-from local.cluster.cluster import Cluster
-from local.cluster.layout import Layout
-from local.paths import state_dir
+from dev.local.cluster.cluster import Cluster
+from dev.local.cluster.layout import Layout
+from dev.local.paths import state_dir
 
 _CLONE_NEWNET = 0x40000000
 _T = TypeVar("_T")

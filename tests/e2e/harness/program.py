@@ -31,8 +31,9 @@ UP_TIMEOUT_S = 180.0
 CONTEXT = "valkey-local"
 PROVIDER = "pulumi.dynamic"
 """A substring of the command line of the process that hosts the dynamic providers."""
-PACKAGES = ("valkey_components", "valkeyctl", "components")
-"""The packages of the program. Up to release 0.2, the folder of the first was named `components`."""
+PACKAGES = ("valkey_components", "valkeyctl")
+PROGRAM_FILES = ("Pulumi.yaml", "__main__.py", "settings.py")
+"""The program's files at the top of a checkout. Only releases up to 0.3 have `settings.py` there."""
 
 
 @cache
@@ -40,11 +41,11 @@ def sources(checkout: Path = CHECKOUT) -> Path:
     """Copy the program once per test process, so that edits to the checkout do not affect a running test."""
     folder = Path(tempfile.mkdtemp(prefix="valkey-e2e-"))
     atexit.register(shutil.rmtree, folder, ignore_errors=True)
+    # Release 0.3 has its packages at the top.
+    source_root = checkout / "components" if (checkout / "components").exists() else checkout
     for name in PACKAGES:
-        if (checkout / name / "__init__.py").exists():
-            shutil.copytree(checkout / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
-    for name in ("Pulumi.yaml", "settings.py", "__main__.py"):
-        shutil.copy(checkout / name, folder)
+        shutil.copytree(source_root / name, folder / name, ignore=shutil.ignore_patterns("__pycache__"))
+    _copy_program_files(checkout, folder)
     # Compile once here, because the pulumi runs may not be allowed to write bytecode.
     assert compileall.compile_dir(folder, quiet=2)
     return folder
@@ -54,10 +55,14 @@ def use_checkout(project: Path, checkout: Path) -> None:
     """Give a project the program of `checkout`. Packages are symlinked, and files that Pulumi may modify are copied."""
     for name in PACKAGES:
         (project / name).unlink(missing_ok=True)
-        if (sources(checkout) / name).exists():
-            (project / name).symlink_to(sources(checkout) / name)
-    for name in ("Pulumi.yaml", "settings.py", "__main__.py"):
-        shutil.copy(sources(checkout) / name, project)
+        (project / name).symlink_to(sources(checkout) / name)
+    _copy_program_files(sources(checkout), project)
+
+
+def _copy_program_files(source: Path, target: Path) -> None:
+    for name in PROGRAM_FILES:
+        if (source / name).exists():
+            shutil.copy(source / name, target)
 
 
 def create_project(folder: Path, main: str | None = None, checkout: Path = CHECKOUT) -> Path:

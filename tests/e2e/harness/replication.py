@@ -18,7 +18,7 @@ REPLICA, FAILOVER = "replica", "failover"
 ARCHITECTURES = (REPLICA, FAILOVER)
 # Acknowledged writes that a writer may lose when its primary is killed, because replication is asynchronous.
 IN_FLIGHT = 5
-#: How long a failover or a repair may take while other tests share the CPUs. `bench/` measures the real times.
+#: How long a failover or a repair may take while other tests share the CPUs. `dev/bench/` measures the real times.
 RECOVERY_TIMEOUT_S = 90
 # The longest acceptable write gap when the primary does not change. It allows for CPU contention.
 STEADY_GAP_MS = 2000

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
-from local.toolchain import prometheus
+from dev.local.toolchain import prometheus
 from tests.e2e.harness import direct
 from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.metrics import Scrape, http_get

@@ -17,7 +17,7 @@ from tests.e2e.harness.environment import environment
 _STOP = "/tmp/stop-{writer}"  # noqa: S108 - private to the client Pod
 END_S = 60
 _MAX_FLOOD = 50_000_000
-#: A writer without an acknowledged write for this long is considered hung. `bench/` measures the real write gaps.
+#: A writer without an acknowledged write for this long is considered hung. `dev/bench/` measures the real write gaps.
 STALL_TIMEOUT_MS = 45_000
 # Each writer gets its own range of key numbers, so that another writer's keys cannot mask a lost write.
 _FIRST = itertools.count(100_000_000, 10_000_000)

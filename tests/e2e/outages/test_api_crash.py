@@ -2,8 +2,8 @@
 
 import pytest
 
-from local.cluster.layout import Layout
-from local.paths import state_dir
+from dev.local.cluster.layout import Layout
+from dev.local.paths import state_dir
 from tests.e2e.harness import probe
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, small

@@ -9,7 +9,7 @@ from collections.abc import Generator
 from contextlib import contextmanager
 from pathlib import Path
 
-from local.cluster.layout import Layout
+from dev.local.cluster.layout import Layout
 from tests.e2e.harness.environment import CHECKOUT, environment
 from tests.e2e.platform.host import leftovers
 from tests.e2e.platform.platform import CommandResult, cli_environment, local
@@ -52,7 +52,7 @@ class IsolatedCluster:
 
     def start(self, command: str) -> "subprocess.Popen[str]":
         return subprocess.Popen(
-            [sys.executable, "-m", "local", command],
+            [sys.executable, "-m", "dev.local", command],
             cwd=CHECKOUT,
             env=cli_environment(self.state),
             stdout=subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""Helpers for the platform tests: the `python -m local` CLI, and Valkey Pods for connectivity checks."""
+"""Helpers for the platform tests: the `python -m dev.local` CLI, and Valkey Pods for connectivity checks."""
 
 import json
 import os
@@ -19,7 +19,7 @@ READY_TIMEOUT_S = 60.0
 
 @dataclass(frozen=True)
 class CommandResult:
-    """The exit code, output and duration of a `python -m local` command."""
+    """The exit code, output and duration of a `python -m dev.local` command."""
 
     code: int
     out: str
@@ -28,10 +28,10 @@ class CommandResult:
 
 
 def local(*arguments: str, state: Path | None = None, timeout_s: float = 240) -> CommandResult:
-    """Run `python -m local` on the cluster with the state directory `state`, or on the shared cluster."""
+    """Run `python -m dev.local` on the cluster with the state directory `state`, or on the shared cluster."""
     started = time.monotonic()
     result = subprocess.run(
-        [sys.executable, "-m", "local", *arguments],
+        [sys.executable, "-m", "dev.local", *arguments],
         cwd=CHECKOUT,
         env=cli_environment(state),
         capture_output=True,

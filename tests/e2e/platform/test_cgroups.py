@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from local.cluster import cgroups
-from local.cluster.cgroups import CgroupTree
+from dev.local.cluster import cgroups
+from dev.local.cluster.cgroups import CgroupTree
 from tests.e2e.harness.kube import eventually
 
 ROOTS = [root for root in (Path("/sys/fs/cgroup"), Path("/sys/fs/cgroup/unified")) if root.is_dir()]

@@ -26,7 +26,7 @@ from tests.e2e.journeys.steps import assert_refused
 pytestmark = pytest.mark.xdist_group("migration")
 
 KEYS = 3000
-#: A loose bound for the write gap during slot migration. `bench/` measures about 0.1 s on an idle machine.
+#: A loose bound for the write gap during slot migration. `dev/bench/` measures about 0.1 s on an idle machine.
 WRITE_GAP_TIMEOUT_MS = 10_000
 MIGRATED = r"say SlotAssignment .*\b[1-9]\d* of \d+ slots migrated"
 LOCK_HOLDER = "somebody@elsewhere"

@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 
-from local.cluster.cluster import current
+from dev.local.cluster.cluster import current
 from tests.e2e.harness import replication
 from tests.e2e.harness.certificates import SECRET, TlsSecret
 from tests.e2e.harness.client import service

@@ -5,7 +5,7 @@
 
 from pathlib import Path
 
-from bench.checkout import checkout
+from dev.bench.checkout import checkout
 from tests.certificates import Authority
 from tests.e2e.harness import replication
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S

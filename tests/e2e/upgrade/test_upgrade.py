@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from bench.checkout import checkout
+from dev.bench.checkout import checkout
 from tests.e2e.harness import pod_processes, probe, replication
 from tests.e2e.harness.cluster import Cluster
 from tests.e2e.harness.deployment import ROLLOUT_TIMEOUT_S, Deployment, Instance

@@ -5,8 +5,8 @@ from pathlib import Path
 
 import pytest
 
-from local.progress import Progress
-from local.toolchain import build, golang, recipes
+from dev.local.progress import Progress
+from dev.local.toolchain import build, golang, recipes
 from tests.unit.ci.test_examples import CHECKOUT, GITHUB
 
 

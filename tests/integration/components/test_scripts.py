@@ -15,7 +15,7 @@ from typing import cast
 import pytest
 import valkey
 
-from local.toolchain.servers import cli
+from dev.local.toolchain.servers import cli
 from tests.core import core_on
 from tests.dataplane.servers import VERSIONS, binary, peak_resident_kb
 from tests.passwords import SYSTEM_PASSWORDS, mount_secret

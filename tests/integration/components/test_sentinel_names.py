@@ -29,7 +29,7 @@ from tests.integration.components.test_sentinel_script import (
 from valkeyctl.agent.peers.dns import NO_ADDRESS
 from valkeyctl.dataplane.auth.acl import SENTINEL
 
-SCRIPT = Path("valkey_components/scripts/sentinel_names.sh").resolve()
+SCRIPT = Path("components/valkey_components/scripts/sentinel_names.sh").resolve()
 OWN, OTHER = "sessions-sentinel-0.sessions-sentinel.data.svc", "sessions-sentinel-1.sessions-sentinel.data.svc"
 #: A fake getent that resolves names from a file and records each query.
 GETENT = """#!/bin/sh

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 import valkey
 
-from local.toolchain.servers import cli
+from dev.local.toolchain.servers import cli
 from tests.dataplane.servers import VERSIONS, binary
 from tests.passwords import mount_secret
 from valkey_components.manifests.pod.code import sentinel_code

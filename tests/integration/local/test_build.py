@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from local.errors import BuildError
-from local.progress import Progress
-from local.toolchain import build, golang, recipes
-from local.toolchain.golang import Go
+from dev.local.errors import BuildError
+from dev.local.progress import Progress
+from dev.local.toolchain import build, golang, recipes
+from dev.local.toolchain.golang import Go
 
 
 @pytest.fixture

@@ -15,12 +15,12 @@ from pathlib import Path
 
 import pytest
 
-from local import tools
-from local.errors import BuildError
-from local.progress import Progress
-from local.toolchain import build, golang, recipes, releases
-from local.toolchain.recipes import Recipe
-from local.toolchain.releases import Release
+from dev.local import tools
+from dev.local.errors import BuildError
+from dev.local.progress import Progress
+from dev.local.toolchain import build, golang, recipes, releases
+from dev.local.toolchain.recipes import Recipe
+from dev.local.toolchain.releases import Release
 
 pytestmark = pytest.mark.core
 

@@ -4,8 +4,8 @@ import subprocess
 
 import pytest
 
-from local.progress import Progress
-from local.toolchain import build, golang, recipes
+from dev.local.progress import Progress
+from dev.local.toolchain import build, golang, recipes
 
 
 # With an empty Go cache, this compiles the Pulumi SDK, possibly while the tools are being built.

@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from local import packages
-from local.cluster import store
-from local.images import Image, archive, layer, registry
-from local.images.recipes import Config
-from local.progress import Progress
+from dev.local import packages
+from dev.local.cluster import store
+from dev.local.images import Image, archive, layer, registry
+from dev.local.images.recipes import Config
+from dev.local.progress import Progress
 
 
 @dataclass(frozen=True)

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from local.toolchain import prometheus
+from dev.local.toolchain import prometheus
 from tests.metrics import dashboard_queries
 from valkey_components import Monitoring
 from valkey_components.children.monitoring import prometheus_rule_spec

@@ -6,7 +6,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from local.toolchain.servers import cli
+from dev.local.toolchain.servers import cli
 from tests.dataplane.servers import binary
 from tests.unit.kube.fake_api import Object
 from tests.unit.operations.fake_dry_run_node import Status, ended

@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from local.toolchain import rclone
+from dev.local.toolchain import rclone
 from tests.dataplane.servers import PORT
 from tests.integration.cli.test_replication import collect_overview
 from tests.integration.providers import replication_env

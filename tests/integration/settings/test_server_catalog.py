@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import valkey
 
+from dev.tools.generate_catalog import TARGET, VersionCatalog, probe, render, running
 from tests.dataplane.servers import VERSIONS, binary
-from tools.generate_catalog import TARGET, VersionCatalog, probe, render, running
 from valkey_components import ClusterArgs, ReplicaArgs
 from valkey_components.config.render import base_file, live_file, settings_input
 from valkey_components.config.reserved import (

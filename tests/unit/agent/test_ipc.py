@@ -13,7 +13,7 @@ import pytest
 
 from valkeyctl.agent.ipc import IpcChannel
 
-START = Path(__file__).resolve().parents[3] / "valkey_components" / "scripts" / "start.sh"
+START = Path(__file__).resolve().parents[3] / "components" / "valkey_components" / "scripts" / "start.sh"
 
 
 class Container:

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 from pydantic import TypeAdapter
 
-from bench import record, stuck_rollout, summary
-from bench.table import report
+from dev.bench import record, stuck_rollout, summary
+from dev.bench.table import report
 
 
 @pytest.mark.parametrize("path", sorted(record.RESULTS.iterdir()), ids=lambda path: path.name)
@@ -24,14 +24,14 @@ def test_saved_result_matches_its_benchmark_schema(path: Path) -> None:
 
 def test_performance_page_shows_the_saved_results() -> None:
     page = summary.PAGE.read_text()
-    assert summary.update_tables(page, summary.load_all()) == page, "run `python -m bench.summary`"
+    assert summary.update_tables(page, summary.load_all()) == page, "run `python -m dev.bench.summary`"
 
 
 def test_chart_shows_the_saved_results() -> None:
     """Only the labels are compared, because the coordinates depend on the installed fonts."""
     labels = set(re.findall(r">([^<]*)</text>", summary.CHART.read_text()))
     expected = {text for operation, _, label in summary.bars(summary.load_all()) for text in (operation, label)}
-    assert expected <= labels, "run `python -m bench.summary`"
+    assert expected <= labels, "run `python -m dev.bench.summary`"
 
 
 @pytest.mark.parametrize(("slowest_s", "exit_code"), [(60, 0), (61, 1)])

@@ -21,9 +21,9 @@ case " $STACKS " in *" $STACK "*) exit 0 ;; esac
 echo "error: no stack named '$STACK' found" >&2
 exit 255
 """
-#: A fake `python` that implements only `-m local env`.
+#: A fake `python` that implements only `-m dev.local env`.
 FAKE_PYTHON = """#!/bin/sh
-[ "$*" = "-m local env" ] || exit 9
+[ "$*" = "-m dev.local env" ] || exit 9
 echo "export KUBECONFIG=/local/kubeconfig"
 echo "export PATH='{folder}:'$PATH"
 echo "export PULUMI_HOME=/local/home"

@@ -10,7 +10,7 @@ from tests.unit.ci.test_examples import CHECKOUT
 FAKE_PYTHON = """#!/bin/sh
 case "$*" in
   -c*) echo "{folder}/kubeconfig" ;;
-  "-m local env") echo "export KUBECONFIG={folder}/kubeconfig"; exit "${CODE:-0}" ;;
+  "-m dev.local env") echo "export KUBECONFIG={folder}/kubeconfig"; exit "${CODE:-0}" ;;
   *) echo "$* on ${KUBECONFIG:-default kubeconfig}" ;;
 esac
 """

@@ -7,7 +7,7 @@ from importlib import metadata
 
 import pytest
 
-from local.toolchain import host_tools, recipes
+from dev.local.toolchain import host_tools, recipes
 from tests.package import CHECKOUT
 from valkeyctl.providers.bundle.archive import LIBRARIES, agent_bundle
 

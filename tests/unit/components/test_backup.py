@@ -6,7 +6,7 @@ import pulumi
 import pytest
 from pydantic import ValidationError
 
-from local.toolchain import rclone
+from dev.local.toolchain import rclone
 from tests.unit.components.recording import ARCHITECTURES, Program, declare, record
 from tests.unit.components.test_networking import rules_for, selects
 from valkey_components import ValkeyReplica

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from settings import parse
 from tests.unit.components.recording import Program, declare
+from valkey_components.settings import parse
 from valkeyctl.backup.main import _parser  # pyright: ignore[reportPrivateUsage]
 from valkeyctl.kube.records.serialization import decode
 from valkeyctl.operations.props import BootstrapSpec

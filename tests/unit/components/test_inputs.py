@@ -13,9 +13,9 @@ import pytest
 from pydantic import BaseModel
 
 import valkey_components
+from dev.tools.reference import type_stub
 from tests.golden.render import settings_of, spec_names
 from tests.unit.components.recording import Program, record
-from tools.reference import type_stub
 from valkey_components import (
     ClusterArgs,
     Persistence,

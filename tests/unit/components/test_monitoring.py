@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 from pydantic import ValidationError
 
+from dev.tools import generate_dashboard
 from tests.unit.components.recording import Program, declare
-from tools import generate_dashboard
 from valkey_components import Monitoring, ReplicaArgs
 from valkey_components.children.monitoring import DASHBOARD_FILE
 from valkey_components.manifests.monitoring.alerts import ALERT_NAMES
@@ -146,7 +146,7 @@ def test_invalid_settings_are_refused(spec: dict[str, Any], fact: str) -> None:
 
 
 def test_dashboard_file_is_current() -> None:
-    assert DASHBOARD_FILE.read_text() == generate_dashboard.render(), "run `python -m tools.generate_dashboard`"
+    assert DASHBOARD_FILE.read_text() == generate_dashboard.render(), "run `python -m dev.tools.generate_dashboard`"
 
 
 def test_runbook_has_a_section_for_each_alert() -> None:

@@ -14,10 +14,10 @@ import jsonschema
 import pytest
 import yaml
 
-from settings import parse
 from tests.golden.render import record_config
 from tests.unit.components.recording import ARCHITECTURES
 from valkey_components.args.defaults import merge_defaults
+from valkey_components.settings import parse
 
 Object = dict[str, Any]
 

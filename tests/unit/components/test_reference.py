@@ -6,10 +6,10 @@ from pathlib import Path
 
 import yaml
 
-from settings import parse
+from dev.tools.reference import stack_config
 from tests.golden.render import record_config
-from tools.reference import stack_config
 from valkey_components.manifests.rbac import replication_rules, rules
+from valkey_components.settings import parse
 
 REFERENCE = Path(__file__).parents[3] / "docs" / "reference"
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-SCRIPT = Path(__file__).parents[3] / "valkey_components" / "scripts" / "sentinel_tls.sh"
+SCRIPT = Path(__file__).parents[3] / "components" / "valkey_components" / "scripts" / "sentinel_tls.sh"
 #: The period in which each ordinal gets one restart window.
 PERIOD_S = 5.0
 

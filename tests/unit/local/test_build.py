@@ -6,10 +6,10 @@ from pathlib import Path
 
 import pytest
 
-from local.errors import BuildError
-from local.progress import Progress
-from local.toolchain import build, golang, recipes
-from local.toolchain.golang import Go, parse
+from dev.local.errors import BuildError
+from dev.local.progress import Progress
+from dev.local.toolchain import build, golang, recipes
+from dev.local.toolchain.golang import Go, parse
 from tests.timeouts import wait_until
 
 
@@ -57,7 +57,7 @@ def test_build_is_terminated_when_its_parent_dies(tmp_path: Path) -> None:
     pid_file = tmp_path / "pid"
     command = ["sh", "-c", f"echo $$ >{pid_file}; exec sleep 60"]
     script = (
-        "from pathlib import Path; from local.toolchain import build, recipes; "
+        "from pathlib import Path; from dev.local.toolchain import build, recipes; "
         f"build._run({command}, Path('/'), recipes.PAUSE, Path('{tmp_path}/log'), 60)"
     )
     parent = subprocess.Popen([sys.executable, "-c", script])

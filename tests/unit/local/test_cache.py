@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from local.cache import cache_key, make_once
+from dev.local.cache import cache_key, make_once
 from tests.timeouts import wait_until
 
 

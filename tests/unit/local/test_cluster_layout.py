@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 import yaml
 
-from local.cluster import node
-from local.cluster.layout import HOST_LINKS, Layout
-from local.paths import state_dir
+from dev.local.cluster import node
+from dev.local.cluster.layout import HOST_LINKS, Layout
+from dev.local.paths import state_dir
 
 LAYOUT = Layout(Path("/somewhere/state"))
 

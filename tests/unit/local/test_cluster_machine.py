@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from local.cluster.cgroups import CgroupTree, mount_points
-from local.cluster.machine import Machine
+from dev.local.cluster.cgroups import CgroupTree, mount_points
+from dev.local.cluster.machine import Machine
 from tests.timeouts import wait_until
 
 

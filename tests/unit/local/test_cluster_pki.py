@@ -6,9 +6,9 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from local.cluster import pki
-from local.cluster.api import Api, ApiError
-from local.cluster.layout import Layout
+from dev.local.cluster import pki
+from dev.local.cluster.api import Api, ApiError
+from dev.local.cluster.layout import Layout
 
 API_ADDRESS = "198.18.4.10"
 

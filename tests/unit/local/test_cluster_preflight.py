@@ -6,8 +6,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from local.cluster import preflight
-from local.errors import LocalError
+from dev.local.cluster import preflight
+from dev.local.errors import LocalError
 
 
 def test_inotify_shortage_reports_the_sysctl_to_raise() -> None:

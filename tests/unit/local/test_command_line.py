@@ -1,4 +1,4 @@
-"""Error handling of the `python -m local` command line, and the PATH that make gives it."""
+"""Error handling of the `python -m dev.local` command line, and the PATH that make gives it."""
 
 import errno
 import os
@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from local import __main__ as command_line
+from dev.local import __main__ as command_line
 
 CHECKOUT = Path(__file__).resolve().parents[3]
 

@@ -1,12 +1,12 @@
-"""Environment variables that `python -m local env` exports."""
+"""Environment variables that `python -m dev.local env` exports."""
 
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from local import environment
-from local.tools import Tools
+from dev.local import environment
+from dev.local.tools import Tools
 
 
 @pytest.fixture

@@ -4,8 +4,8 @@ from pathlib import Path
 
 import pytest
 
-from local.toolchain import host_tools
-from local.toolchain.host_tools import ToolRequirement, version_in
+from dev.local.toolchain import host_tools
+from dev.local.toolchain.host_tools import ToolRequirement, version_in
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from local.errors import BuildError
-from local.images import layer, rootfs
+from dev.local.errors import BuildError
+from dev.local.images import layer, rootfs
 
 
 def test_main_debian_archive_is_chosen_as_the_mirror() -> None:

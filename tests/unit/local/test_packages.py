@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
-from local import packages
-from local.errors import PackagesMissingError
-from local.packages import Requirement
-from local.progress import Progress
+from dev.local import packages
+from dev.local.errors import PackagesMissingError
+from dev.local.packages import Requirement
+from dev.local.progress import Progress
 
 
 @pytest.fixture

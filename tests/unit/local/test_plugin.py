@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from local.toolchain import plugin
-from local.toolchain.recipes import PROVIDER
+from dev.local.toolchain import plugin
+from dev.local.toolchain.recipes import PROVIDER
 
 #: The file from which the language host learns which provider a program requires.
 REQUIRED = json.loads((resources.files("pulumi_kubernetes") / "pulumi-plugin.json").read_text())

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from local.toolchain import recipes
-from local.toolchain.recipes import Recipe, go_directive, module_files, pinned
+from dev.local.toolchain import recipes
+from dev.local.toolchain.recipes import Recipe, go_directive, module_files, pinned
 
 
 @pytest.fixture

@@ -4,9 +4,9 @@ from pathlib import Path
 
 import pytest
 
-from local import stack, tools
-from local.progress import Progress
-from local.toolchain import build, recipes
+from dev.local import stack, tools
+from dev.local.progress import Progress
+from dev.local.toolchain import build, recipes
 
 
 @pytest.fixture

@@ -3,8 +3,8 @@
 import re
 from pathlib import Path
 
+from dev.tools.reference import policy_rules
 from policies.rules import RULES
-from tools.reference import policy_rules
 
 CHECKOUT = Path(__file__).parents[3]
 PAGE = CHECKOUT / "policies" / "README.md"

@@ -21,10 +21,10 @@ from policies.rules import BY_NAME
 from policies.scope import evaluate, evaluate_stack
 from policies.server_config import server_config
 from policies.servers import is_sentinel
-from settings import parse
 from tests.unit.components.recording import record
 from tests.unit.policies.objects import resource
 from valkey_components import create_instance
+from valkey_components.settings import parse
 from valkeyctl.kube.labels import BUS_PORTS, FIRST_BUS_PORT, bus_port
 
 CHECKOUT = Path(__file__).parents[3]

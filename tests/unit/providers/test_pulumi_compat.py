@@ -280,9 +280,8 @@ def internals_used(source: str) -> list[str]:
 def test_only_pulumi_compat_uses_pulumi_internals() -> None:
     files = [
         ROOT / "__main__.py",
-        ROOT / "settings.py",
-        *ROOT.glob("valkey_components/**/*.py"),
-        *ROOT.glob("valkeyctl/**/*.py"),
+        *ROOT.glob("components/valkey_components/**/*.py"),
+        *ROOT.glob("components/valkeyctl/**/*.py"),
     ]
     users = {file: used for file in files if (used := internals_used(file.read_text()))}
     assert users.pop(Path(pulumi_compat.__file__).resolve())

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from settings import load, parse
 from tests.unit.settings.bad_configs import BAD, DEFAULTS
+from valkey_components.settings import load, parse
 from valkeyctl.providers.pulumi_compat import EXIT_ERROR_LOGGED
 
 PATH = "valkey:instances.sessions"

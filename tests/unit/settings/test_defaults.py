@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from settings import Settings, parse
 from valkey_components import FailoverArgs, ReplicaArgs
 from valkey_components.args.cluster import ClusterArgs
 from valkey_components.args.defaults import InstanceArgs, merge_defaults
+from valkey_components.settings import Settings, parse
 
 
 def parsed(defaults: Any, instances: Any, secret: frozenset[str] = frozenset()) -> tuple[list[str], Settings | None]:

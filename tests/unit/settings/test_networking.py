@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from settings import parse
+from valkey_components.settings import parse
 
 ISSUER = {"issuerRef": {"name": "ca"}}
 

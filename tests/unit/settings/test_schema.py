@@ -12,12 +12,12 @@ import jsonschema
 import pytest
 import yaml
 
-from settings import parse
+from dev.tools.reference.schema import rendered
+from dev.tools.reference.setting_meanings import MEANINGS, SETTING_EXAMPLES
 from tests.unit.settings.bad_configs import BAD
-from tools.reference.schema import rendered
-from tools.reference.setting_meanings import MEANINGS, SETTING_EXAMPLES
 from valkey_components.args.defaults import INSTANCE_MODELS, NOT_IN_DEFAULTS, keys_of
 from valkey_components.config.versions import SETTINGS
+from valkey_components.settings import parse
 
 CHECKOUT = Path(__file__).parents[3]
 REFERENCE = CHECKOUT / "docs" / "reference"

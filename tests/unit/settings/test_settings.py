@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 import yaml
 
-from settings import Settings, parse
 from valkey_components import ClusterArgs, Connection
+from valkey_components.settings import Settings, parse
 
 CHECKOUT = Path(__file__).parents[3]
 PAUSED = {"paused": True, "persistence": {"size": "1Gi"}}

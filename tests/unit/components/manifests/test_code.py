@@ -64,7 +64,7 @@ def test_a_restart_runs_the_verified_copy(installer: Installer) -> None:
 def test_every_script_is_shipped_without_comments_and_parses() -> None:
     scripts = {**server_code("a").scripts, **sentinel_code("a-sentinel", {}).scripts}
     assert set(scripts) == {
-        file.name for file in (Path(__file__).parents[4] / "valkey_components" / "scripts").iterdir()
+        file.name for file in (Path(__file__).parents[4] / "components" / "valkey_components" / "scripts").iterdir()
     }
     for name, text in scripts.items():
         assert "# " not in text, f"{name}: only a comment on a line of its own is removed"

@@ -6,8 +6,8 @@ from typing import Any
 import pulumi
 import pytest
 
-from settings import parse
 from tests.unit.components.recording import Program, declare
+from valkey_components.settings import parse
 
 SIDECAR = {"name": "proxy", "image": "example.com/proxy:1"}
 RESTRICTED = {"allowPrivilegeEscalation": False, "readOnlyRootFilesystem": True, "capabilities": {"drop": ["ALL"]}}

@@ -15,7 +15,7 @@ import pytest
 from tests.unit.agent.fakes import eventually
 from valkeyctl.agent.failover.lease.fencing import FENCE_FILE, NO_DEADLINE, Fence, boot_time
 
-SCRIPT = Path(__file__).resolve().parents[5] / "valkey_components" / "scripts" / "watchdog.sh"
+SCRIPT = Path(__file__).resolve().parents[5] / "components" / "valkey_components" / "scripts" / "watchdog.sh"
 SERVER = """
 trap 'echo sigterm >>"$VALKEY_RUN/events"; exit 7' TERM
 echo started >>"$VALKEY_RUN/events"

@@ -1,0 +1,55 @@
+"""Generator of the table and the snippets in docs/how-to/connect.md. A unit test checks that the page is up to date.
+
+The table comes from the last recorded run of `tests/e2e/clients`, and the snippets from the programs that it runs.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import textwrap
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any
+
+CHECKOUT = Path(__file__).parents[3]
+PAGE = CHECKOUT / "docs" / "how-to" / "connect.md"
+PROGRAMS = CHECKOUT / "tests" / "clients"
+RESULTS = PROGRAMS / "results.json"
+
+EVENTS = ("rollout", "drain", "scale-out", "scale-in", "crash")
+TARGETS = {"sentinel": "Sentinel", "hostnames": "`cluster` with `hostnames`"}
+LANGUAGES = {".py": "python", ".js": "js", ".go": "go", ".java": "java"}
+_SNIPPET = re.compile(r"(?:#|//) begin (\S+)\n(.*?)\s*(?:#|//) end\n", re.DOTALL)
+
+
+def page(text: str) -> str:
+    """Return the page with the sections between the markers regenerated. Raises KeyError for an unknown marker."""
+    sections = {"table": "\n".join(_table())}
+    for file in (file for file in PROGRAMS.rglob("*") if file.suffix in LANGUAGES):
+        for name, code in _SNIPPET.findall(file.read_text()):
+            sections[name] = f"```{LANGUAGES[file.suffix]}\n{textwrap.dedent(code)}\n```"
+    return re.sub(
+        r"(<!-- begin (\S+) -->\n).*?(<!-- end -->)",
+        lambda found: f"{found[1]}{sections[found[2]]}\n{found[3]}",
+        text,
+        flags=re.DOTALL,
+    )
+
+
+def _table() -> Iterator[str]:
+    yield f"| Library | Connects to | {' | '.join(event.capitalize() for event in EVENTS)} |"
+    yield "|---" * (2 + len(EVENTS)) + "|"
+    previous = ""
+    for row in json.loads(RESULTS.read_text()):
+        name = row["library"]
+        target = TARGETS.get(row["target"], f"`{row['target']}`")
+        label = f"{name[:-1]} with the settings below" if name.endswith("+") else f"{name} {row['version']}"
+        cells = (label if name != previous else "", target, *(_cell(row[event]) for event in EVENTS))
+        yield f"| {' | '.join(cells)} |"
+        previous = name
+
+
+def _cell(result: Mapping[str, Any]) -> str:
+    lost = f", **{result['lost']} lost**" if result["lost"] else ""
+    return f"{result['errors']} / {result['gap_ms'] / 1000:.1f} s{lost}{', **stops**' if result.get('stalled') else ''}"
