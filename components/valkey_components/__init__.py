@@ -22,7 +22,8 @@ from .cluster import ValkeyCluster
 from .failover import ValkeyFailover
 from .input_types import *  # noqa: F403 - the argument models and their typed dicts
 from .provider import ManagedProvider
-from .replication import ValkeyReplica, ValkeyReplicationGroup
+from .replica import ValkeyReplica
+from .replication import ValkeyReplicationGroup
 from .sentinel import ValkeySentinel
 from .servers import Args
 

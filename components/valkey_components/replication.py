@@ -1,4 +1,4 @@
-"""The `ValkeyReplica` component, and what it shares with `ValkeyFailover`: one primary with its replicas."""
+"""The base classes that `ValkeyReplica` and `ValkeyFailover` share: one primary with its replicas."""
 
 from __future__ import annotations
 
@@ -20,11 +20,8 @@ from .children.monitoring import create_monitoring
 from .children.prerequisites import create_certificate, create_role_services
 from .children.workloads import create_workloads
 from .config.render import min_replicas_to_write
-from .input_types import ReplicaArgsDict
-from .inputs import Inputs
 from .manifests.jobs.bootstrap import source_config
 from .manifests.network.tls import CertificateNames
-from .manifests.pod.template import ServerPod
 from .manifests.rbac import Rule, replication_rules
 from .sentinel import ValkeySentinel
 from .servers import Servers
@@ -135,37 +132,3 @@ class GroupServers(Servers[GroupArgsT_co]):
     def _certificate_names(self) -> CertificateNames:
         role_services = [primary_service_name(self.instance), replicas_service_name(self.instance)]
         return super()._certificate_names().extended_with(CertificateNames(services=role_services))
-
-
-class ValkeyReplica(ValkeyReplicationGroup):
-    """One primary with `args.replicas` replicas, and failover by the agents through a Kubernetes Lease.
-
-    With no replicas, it is a single server. Clients write through the Service `<name>-rw` and read through `<name>-ro`.
-    An instance can change to `ValkeyFailover` in place. See `ValkeyReplicationGroup` and `ValkeyInstance` for the
-    outputs.
-    """
-
-    def __init__(
-        self, name: str, args: ReplicaArgs | ReplicaArgsDict | None = None, opts: ResourceOptions | None = None
-    ) -> None:
-        """Declare the replication group.
-
-        Args:
-            name: Instance name, a DNS label of at most 47 characters. It prefixes the Kubernetes object names.
-            args: The spec, which may contain Outputs. Defaults to `ReplicaArgs()`: one replica, with Lease failover.
-            opts: Pulumi resource options. A Kubernetes provider among them is used for the Kubernetes objects.
-
-        Raises:
-            pulumi.RunError: `name` or an argument is invalid, or the Kubernetes provider has an unsupported setting.
-        """
-        super().__init__(ReplicaServers(name, Inputs(f"instance {name}", ReplicaArgs, args)), opts)
-
-
-class ReplicaServers(GroupServers[ReplicaArgs]):
-    """The servers of a replication group with Lease failover, or without automatic failover."""
-
-    architecture = REPLICA
-
-    def _with_topology(self, pod: ServerPod) -> ServerPod:
-        lease_s = self.args.lease_duration_s
-        return replace(pod, environment={"VALKEY_AUTOMATIC_FAILOVER": str(lease_s)}) if lease_s else pod
