@@ -86,7 +86,8 @@ def _kill_primary(shard: int) -> Callable[[FaultInjector], None]:
 
 
 def _kill_primary_without_agents(cluster: FaultInjector) -> None:
-    primary, agents = cluster.primaries()[0], pod_processes.find(cluster.namespace, AGENT).values()
+    primary = cluster.primaries()[0]
+    agents = pod_processes.find(cluster.namespace, AGENT).values()
     try:
         for agent in agents:
             agent.freeze()
@@ -169,7 +170,8 @@ def measure(kube: Kube, scenarios: Sequence[Scenario]) -> Iterator[Recovery]:
             stack = sandbox.stack(config=small(agent={}, **spec))
             stack.up()
             deployed_at = time.monotonic()
-            cluster, client = FaultInjector(kube, sandbox.namespace), sandbox.client(stack)
+            cluster = FaultInjector(kube, sandbox.namespace)
+            client = sandbox.client(stack)
             while pending and pending[0].spec == spec:
                 scenario = pending.pop(0)
                 time.sleep(max(0.0, deployed_at + scenario.min_age_s - time.monotonic()))
@@ -189,12 +191,14 @@ def _inject(scenario: Scenario, cluster: FaultInjector, client: Client, *, basel
             scenario.inject(cluster)
             # Probe late and rarely, because probing competes with the writer for CPU.
             recovery_s = _recovery_s(cluster, started, delay_s=2.5, interval_s=0.5)
-        acknowledged, gap_ms = list(writes.acknowledged), writes.gap_ms
+        acknowledged = list(writes.acknowledged)
+        gap_ms = writes.gap_ms
     else:
         acknowledged = client.write(INSTANCE, 3000)
         started = time.monotonic()
         scenario.inject(cluster)
-        recovery_s, gap_ms = _recovery_s(cluster, started), 0.0
+        recovery_s = _recovery_s(cluster, started)
+        gap_ms = 0.0
     lost = len(client.lost(INSTANCE, acknowledged)) if recovery_s is not None else None
     return Recovery(scenario.name, baseline, lost, gap_ms, recovery_s)
 
@@ -240,7 +244,8 @@ def _scenario_rows(scenario: Scenario, samples: Sequence[Recovery]) -> Iterator[
     name = scenario.name
     ours = [s for s in samples if not s.baseline]
     if scenario.under_load:
-        gaps, baseline = [s.gap_ms for s in ours], [s.gap_ms for s in samples if s.baseline]
+        gaps = [s.gap_ms for s in ours]
+        baseline = [s.gap_ms for s in samples if s.baseline]
         max_gap_ms = scenario.max_gap_ms
         if baseline and max_gap_ms is not None:
             max_gap_ms = max(max_gap_ms, round(scenario.or_gap_ratio * statistics.median(baseline)))
@@ -254,7 +259,8 @@ def _scenario_rows(scenario: Scenario, samples: Sequence[Recovery]) -> Iterator[
 
 
 def _idle_rows(idle: Sequence[IdleUsage]) -> list[Row]:
-    memory, cpu = [usage.memory_mib for usage in idle], [usage.cpu_percent for usage in idle]
+    memory = [usage.memory_mib for usage in idle]
+    cpu = [usage.cpu_percent for usage in idle]
     return [
         Row("idle agent: memory", "MiB", memory, at_most=TARGET_IDLE_MEMORY_MIB, every_run=True),
         Row("idle agent: CPU", "%", cpu, at_most=TARGET_IDLE_CPU_PERCENT, every_run=True),
@@ -269,7 +275,8 @@ def main() -> int:
         "--no-baseline", action="store_true", help="skip the kill with frozen agents and the switchover"
     )
     arguments = parser.parse_args()
-    kube, samples = Kube(), list[Sample]()
+    kube = Kube()
+    samples = list[Sample]()
     scenarios = [scenario for scenario in SCENARIOS if arguments.only in scenario.name]
     if arguments.no_baseline:
         scenarios = [replace(scenario, baseline=None) for scenario in scenarios]

@@ -48,7 +48,8 @@ class Sample:
 
 def measure(version: str, keys: int, size: int, directory: Path, values: str) -> Sample:
     """Time each method once, with its files in `directory`. Raises RuntimeError if a server lacks keys afterward."""
-    pod, commands = JobPod(directory), directory / "commands.resp"
+    pod = JobPod(directory)
+    commands = directory / "commands.resp"
     _write_commands(commands, keys, size, values)
     with running(version) as origin:
         cli_pipe_s = _timed(lambda: _cli(origin.first, "--pipe", stdin=commands))
@@ -94,7 +95,8 @@ def _require_keys(server: Server, keys: int) -> None:
 
 def rows(samples: Sequence[Sample]) -> list[Row]:
     """Summarize the samples against the targets."""
-    rdb, pipe = [sample.cli_rdb_s for sample in samples], [sample.cli_pipe_s for sample in samples]
+    rdb = [sample.cli_rdb_s for sample in samples]
+    pipe = [sample.cli_pipe_s for sample in samples]
     return [
         Row("backup", "s", [sample.backup_s for sample in samples], rdb, max_ratio=BACKUP_RATIO),
         Row("restore", "s", [sample.restore_s for sample in samples], pipe, max_ratio=RESTORE_RATIO),
@@ -111,7 +113,8 @@ def main() -> int:
     parser.add_argument("--values", choices=VALUES, default="random", help="kind of values (default: %(default)s)")
     arguments = parser.parse_args()
     servers.cli()  # The first call downloads it, which must not be timed.
-    keys, samples = arguments.megabytes * 1_000_000 // arguments.size, list[Sample]()
+    keys = arguments.megabytes * 1_000_000 // arguments.size
+    samples = list[Sample]()
     for _ in range(arguments.runs):
         with tempfile.TemporaryDirectory() as directory:
             samples.append(measure(arguments.version, keys, arguments.size, Path(directory), arguments.values))

@@ -53,7 +53,8 @@ def create_with_cli(fleet: Fleet, spec: Spec, probe: Probe) -> None:
 def measure(version: str, shards: int, replicas: int) -> Sample:
     """Create the same cluster with both methods, each on new servers."""
     spec = servers.cluster_spec(shards, replicas, formed=False)
-    ours_s, baseline_s = _time(create_with_reconcile, spec, version), _time(create_with_cli, spec, version)
+    ours_s = _time(create_with_reconcile, spec, version)
+    baseline_s = _time(create_with_cli, spec, version)
     return Sample(version, shards, replicas, ours_s, baseline_s)
 
 
@@ -97,7 +98,8 @@ def main() -> int:
     parser.add_argument("--only", default="", help=f"run the versions that contain this text: {', '.join(VERSIONS)}")
     arguments = parser.parse_args()
     servers.cli()  # The first call downloads it, which must not be timed.
-    versions, samples = [version for version in VERSIONS if arguments.only in version], list[Sample]()
+    versions = [version for version in VERSIONS if arguments.only in version]
+    samples = list[Sample]()
     for _ in range(arguments.runs):
         for shards, replicas in arguments.shapes:
             for version in versions:

@@ -221,7 +221,8 @@ def main() -> int:
     parser.add_argument("--size", type=int, default=1024, help="bytes per value")
     arguments = parser.parse_args()
     names = [name for name in SCENARIOS if arguments.only in name]
-    kube, samples = Kube(), list[Sample]()
+    kube = Kube()
+    samples = list[Sample]()
     for _ in range(arguments.runs):
         samples += measure(kube, names, arguments.keys, arguments.size, with_baseline=not arguments.no_baseline)
     if arguments.keep:

@@ -102,7 +102,8 @@ def measure_traffic(shards: int) -> dict[str, float]:
     """Return the requests of all agents to the API server and to each other."""
     with simulated_instance(shards) as instance, tempfile.TemporaryDirectory() as folder:
         rollout = agents.api_traffic(instance, minutes=ROLLOUT_MINUTES, rollout=True)
-        status, replaced = agents.status_events(instance), agents.peer_traffic_of_replaced_pod(instance, Path(folder))
+        status = agents.status_events(instance)
+        replaced = agents.peer_traffic_of_replaced_pod(instance, Path(folder))
         return {
             "rollout: API requests of all agents": max(minute.count for minute in rollout),
             "rollout: API responses to all agents": max(minute.received_bytes for minute in rollout) / KIB,
@@ -118,7 +119,8 @@ def measure_agent(agent: AgentProcess) -> dict[str, float]:
     """Return the cost of a real agent while it is idle, and while it leads the reconcile after a node has failed."""
     fake = agent.instance.fake
     agent.wait_until_idle()
-    cpu_s, requests = agent.cpu_s, fake.requests
+    cpu_s = agent.cpu_s
+    requests = fake.requests
     time.sleep(IDLE_S)
     idle = {
         "idle agent: watches": agent.watches,
@@ -126,7 +128,8 @@ def measure_agent(agent: AgentProcess) -> dict[str, float]:
         "idle agent: CPU": (agent.cpu_s - cpu_s) / IDLE_S * 100,
         "idle agent: memory": agent.memory_mib,
     }
-    cpu_s, requests = agent.cpu_s, fake.requests
+    cpu_s = agent.cpu_s
+    requests = fake.requests
     agent.lead_reconcile()
     return idle | {
         "leading agent: CPU per repair": agent.cpu_s - cpu_s,
@@ -168,7 +171,8 @@ def _metric_rows(name: str, metric: Metric, samples: Sequence[Sample]) -> Iterat
         values = [sample.values[name] for sample in samples if sample.shards == shards]
         baseline, growth = (smaller, metric.growth) if smaller and metric.growth else ([], None)
         if name.startswith("valkeyctl rebalance") and shards == SHARDS[-1]:  # Planning must not outlast observing.
-            baseline, growth = [one.values["valkeyctl status"] for one in samples if one.shards == shards], 1.0
+            baseline = [one.values["valkeyctl status"] for one in samples if one.shards == shards]
+            growth = 1.0
         yield Row(f"{name}: {shards}x{REPLICAS}", metric.unit, values, baseline, metric.at_most, max_ratio=growth)
         smaller = values
 

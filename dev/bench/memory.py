@@ -46,7 +46,8 @@ class Sample:
 
 def measure(cache: FullCache) -> Measurement:
     """Run valkey-benchmark against the primary, and then a full sync under as many writes as one client can send."""
-    instance, (primary, replica) = cache.instance, cache.roles()
+    instance = cache.instance
+    (primary, replica) = cache.roles()
     data_bytes = int(cache.info(primary)["used_memory_dataset"])
     address = instance.pods()[primary]["status"]["podIP"]
     script = (
@@ -57,7 +58,9 @@ def measure(cache: FullCache) -> Measurement:
     rates = {row["test"]: float(row["rps"]) for row in csv.DictReader(output.splitlines())}
 
     with cache.under_load(rate=0) as flood:
-        before, upstream, started = cache.info(primary), cache.info(replica), time.monotonic()
+        before = cache.info(primary)
+        upstream = cache.info(replica)
+        started = time.monotonic()
         with direct.connect(instance.pods()[replica]) as server:
             # A new replication history rules out a partial sync.
             follow = f"REPLICAOF {upstream['master_host']} {upstream['master_port']}"
@@ -76,7 +79,8 @@ def measure(cache: FullCache) -> Measurement:
 
 def rows(samples: Sequence[Sample]) -> list[Row]:
     """Summarize the samples. Throughput is shown as the time per request, so that a lower ratio is better."""
-    ours, baseline = [sample.ours for sample in samples], [sample.baseline for sample in samples]
+    ours = [sample.ours for sample in samples]
+    baseline = [sample.baseline for sample in samples]
 
     def time_per_request(name: str, rate: str, max_ratio: float | None = None) -> Row:
         times = ([1e6 / getattr(each, rate) for each in side] for side in (ours, baseline))
@@ -99,9 +103,11 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 def main() -> int:
     """Run the benchmark. Returns 1 if a target is missed."""
     arguments = argument_parser("memory", __doc__).parse_args()
-    kube, samples = Kube(), list[Sample]()
+    kube = Kube()
+    samples = list[Sample]()
     with temporary_sandbox(kube, "memory") as first, temporary_sandbox(kube, "memory-base") as second:
-        ours, baseline = deploy_full_cache(first, "replica"), deploy_full_cache(second, "replica", **AMPLE_MEMORY)
+        ours = deploy_full_cache(first, "replica")
+        baseline = deploy_full_cache(second, "replica", **AMPLE_MEMORY)
         for _ in range(arguments.runs):
             samples.append(Sample(measure(ours), measure(baseline)))
             print_sample(samples[-1])

@@ -113,7 +113,8 @@ def extrapolate_state(state: Sequence[dict[str, Any]], deployed: Program, target
 
     The entries of each resource type are scaled by the growth of that type's registrations.
     """
-    before, after = Counter[str](), Counter[str]()
+    before = Counter[str]()
+    after = Counter[str]()
     for sizes, program in ((before, deployed), (after, target)):
         for resource in program:
             sizes[resource.type] += resource.size_bytes
@@ -127,7 +128,9 @@ def measure(kube: Kube, runs: int, no_ops: Sequence[Shape], previews: Sequence[S
         with temporary_sandbox(kube, "no-op") as sandbox:
             product = _product_stack(sandbox, shape)
             product.up(timeout_s=TIMEOUT_S)
-            written, deployed, state = written_objects(sandbox), render(product), product.resources()
+            written = written_objects(sandbox)
+            deployed = render(product)
+            state = product.resources()
             yield from measure_no_op(sandbox, product, written, shape, runs)
             product.destroy()
     for _ in range(runs):
@@ -142,7 +145,8 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
     table: list[Row] = []
     for metric in dict.fromkeys(sample.metric for sample in samples):
         runs = [sample for sample in samples if sample.metric == metric]
-        ours, bare = [run.ours for run in runs], [run.bare for run in runs if run.bare is not None]
+        ours = [run.ours for run in runs]
+        bare = [run.bare for run in runs if run.bare is not None]
         table.append(
             Row(metric, runs[0].unit, ours, bare, at_most=runs[0].limit, max_ratio=MAX_RATIO if bare else None)
         )

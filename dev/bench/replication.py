@@ -230,7 +230,9 @@ def main() -> int:
     parser.add_argument("--no-baseline", action="store_true", help="skip the creation with kubectl and valkey-cli")
     arguments = parser.parse_args()
     names = [name for name in SCENARIOS if name in arguments.only.split(",")]
-    kube, samples, with_baseline = Kube(), list[Sample](), not arguments.no_baseline
+    kube = Kube()
+    samples = list[Sample]()
+    with_baseline = not arguments.no_baseline
     for _ in range(arguments.runs):
         for architecture in arguments.architectures.split(","):
             for sample in measure(kube, architecture, names, version=arguments.version, with_baseline=with_baseline):

@@ -80,7 +80,8 @@ def _replace_all_pods(sandbox: Sandbox) -> None:
 
 
 def _timed(revision: str, operation: str, action: Callable[[], object]) -> Sample:
-    started, busy_before = time.monotonic(), _busy_s()
+    started = time.monotonic()
+    busy_before = _busy_s()
     action()
     sample = Sample(revision, operation, round(time.monotonic() - started, 2), round(_busy_s() - busy_before, 2))
     print_sample(sample)
@@ -102,11 +103,14 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
         cpu.setdefault((sample.operation, sample.revision), []).append(sample.cpu_s)
     table: list[Row] = []
     for operation, revision in wall:
-        name, ours, theirs = f"{operation} against {revision}", (operation, WORKING_TREE), (operation, revision)
+        name = f"{operation} against {revision}"
+        ours = (operation, WORKING_TREE)
+        theirs = (operation, revision)
         if revision != WORKING_TREE:
             table.append(Row(f"{name}: wall", "s", wall[ours], wall[theirs]))
             table.append(Row(f"{name}: CPU", "s", cpu[ours], cpu[theirs], max_ratio=MAX_CPU_RATIO))
-    switchover, no_op = wall[SWITCHOVER, WORKING_TREE], wall[NO_OP, WORKING_TREE]
+    switchover = wall[SWITCHOVER, WORKING_TREE]
+    no_op = wall[NO_OP, WORKING_TREE]
     return [*table, Row(f"{SWITCHOVER} against {NO_OP}", "s", switchover, no_op, max_ratio=MAX_SWITCHOVER_RATIO)]
 
 

@@ -37,10 +37,8 @@ def measure(kube: Kube, shards: int, runs: int) -> list[Sample]:
 
         samples: list[Sample] = []
         for run in range(runs):
-            default, serial = (
-                partial(up, restart=f"default-{run}"),
-                partial(up, restart=f"serial-{run}", rollout=SERIAL),
-            )
+            default = partial(up, restart=f"default-{run}")
+            serial = partial(up, restart=f"serial-{run}", rollout=SERIAL)
             samples.append(workload.measure(ROLLOUT, default, shards=shards))
             samples.append(workload.measure(ROLLOUT, serial, baseline=True, shards=shards))
     return samples

@@ -121,7 +121,8 @@ def _time(scale: Callable[[Fleet, Spec, Probe], float], version: str, keys: int,
             started = time.monotonic()
             migration_started = scale(fleet, desired, probe)
             finished = time.monotonic()
-            remaining_keys, after = probe.count_keys(), layout(probe.nodes())
+            remaining_keys = probe.count_keys()
+            after = layout(probe.nodes())
     if remaining_keys != keys:
         raise RuntimeError(f"{scale.__name__} left {remaining_keys} of {keys} keys")
     moved = sum(len(slots - after[shard]) for shard, slots in layout(nodes).items())
@@ -136,7 +137,8 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 def _version_rows(version: str, samples: Sequence[Sample]) -> list[Row]:
     def row(name: str, unit: str, value: Callable[[ScaleOut], float], *, max_ratio: float | None = None) -> Row:
-        ours, baseline = [value(sample.ours) for sample in samples], [value(sample.baseline) for sample in samples]
+        ours = [value(sample.ours) for sample in samples]
+        baseline = [value(sample.baseline) for sample in samples]
         return Row(f"{version}: {name}", unit, ours, baseline, max_ratio=max_ratio)
 
     return [
@@ -156,7 +158,8 @@ def main() -> int:
     parser.add_argument("--replicas", type=int, default=0, help="replicas per shard")
     arguments = parser.parse_args()
     servers.cli()  # The first call downloads it, which must not be timed.
-    versions, samples = [version for version in VERSIONS if arguments.only in version], list[Sample]()
+    versions = [version for version in VERSIONS if arguments.only in version]
+    samples = list[Sample]()
     for _ in range(arguments.runs):
         for version in versions:
             samples.append(measure(version, arguments.keys, arguments.size, arguments.replicas))

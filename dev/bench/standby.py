@@ -59,7 +59,9 @@ def connect(address: str) -> Any:
 
 def generate_load(address: str, until: float) -> None:
     """Write `BATCH` keys every `BATCH_INTERVAL_S` seconds, up to the monotonic time `until`."""
-    client, numbers, due_at = connect(address), count(), time.monotonic()
+    client = connect(address)
+    numbers = count()
+    due_at = time.monotonic()
     while due_at < until:
         with client.pipeline(transaction=False) as batch:
             for _ in range(BATCH):
@@ -71,7 +73,9 @@ def generate_load(address: str, until: float) -> None:
 
 def measure_lags(source: str, copy: str, until: float) -> list[float]:
     """Return the milliseconds after which each of a series of writes to `source` could be read from `copy`."""
-    writer, reader, lags = connect(source), connect(copy), list[float]()
+    writer = connect(source)
+    reader = connect(copy)
+    lags = list[float]()
     while time.monotonic() < until:
         writer.set("marker", len(lags))
         written_at = time.monotonic()
@@ -84,7 +88,9 @@ def measure_lags(source: str, copy: str, until: float) -> list[float]:
 
 def write_until_moved(old: str, new: str) -> tuple[float, int]:
     """Write to whichever site accepts it, until `new` does. Return the longest gap in ms, and the lost writes."""
-    clients, acknowledged_at, until = (connect(old), connect(new)), list[float](), time.monotonic() + ROLLOUT_TIMEOUT_S
+    clients = (connect(old), connect(new))
+    acknowledged_at = list[float]()
+    until = time.monotonic() + ROLLOUT_TIMEOUT_S
     while time.monotonic() < until:
         for client in clients:
             with suppress(valkey.ValkeyError):
@@ -114,7 +120,8 @@ def measure(east: str, west: str, switch_over: Callable[[], object], *, baseline
 
 def measure_product(sandbox: Sandbox) -> Sample:
     """Deploy each site from a stack of its own, with the default memory limit, and measure the pair."""
-    stacks, addresses = {name: sandbox.stack(name) for name in SITES}, dict[str, str]()
+    stacks = {name: sandbox.stack(name) for name in SITES}
+    addresses = dict[str, str]()
     secret = {"name": "password", "key": "password"}
     spec = small(
         REPLICA,
@@ -155,7 +162,8 @@ def start_plain_server(kube: Kube, namespace: str, name: str) -> str:
         "command": ["valkey-server", *PLAIN_OPTIONS.split()],
         "volumeMounts": [{"name": "tls", "mountPath": "/tls"}],
     }
-    metadata, volumes = {"name": name, "labels": {"app": name}}, [{"name": "tls", "secret": {"secretName": SECRET}}]
+    metadata = {"name": name, "labels": {"app": name}}
+    volumes = [{"name": "tls", "secret": {"secretName": SECRET}}]
     kube.create("pods", namespace, {"metadata": metadata, "spec": {"containers": [container], "volumes": volumes}})
     service = {"type": "LoadBalancer", "selector": {"app": name}, "ports": [{"port": 6379}]}
     kube.create("services", namespace, {"metadata": metadata, "spec": service})
@@ -172,7 +180,8 @@ def start_plain_server(kube: Kube, namespace: str, name: str) -> str:
 def measure_baseline(kube: Kube, namespace: str) -> Sample:
     """Measure two plain servers. The switchover pauses writes, waits for the replica, and swaps the roles."""
     east, west = (start_plain_server(kube, namespace, name) for name in SITES)
-    old, new = connect(east), connect(west)
+    old = connect(east)
+    new = connect(west)
     outside(lambda: (old.ping(), new.replicaof(east, 6379)))
     eventually("the replica is linked", lambda: new.info()["master_link_status"] == "up", timeout_s=TIMEOUT_S)
 
@@ -209,7 +218,9 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
 
 def main() -> int:
     """Run the benchmark. Returns 1 if a write was lost."""
-    arguments, kube, samples = argument_parser("standby", __doc__).parse_args(), Kube(), list[Sample]()
+    arguments = argument_parser("standby", __doc__).parse_args()
+    kube = Kube()
+    samples = list[Sample]()
     for _ in range(arguments.runs):
         for baseline in (True, False):
             with temporary_sandbox(kube, "standby") as sandbox:

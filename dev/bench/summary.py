@@ -80,7 +80,8 @@ class Result:
 
 def load(benchmark: str) -> Result:
     """Read `results/<benchmark>.json` and evaluate it against the benchmark's current targets."""
-    module, saved = import_module(f"bench.{benchmark}"), json.loads((RESULTS / f"{benchmark}.json").read_text())
+    module = import_module(f"bench.{benchmark}")
+    saved = json.loads((RESULTS / f"{benchmark}.json").read_text())
     rows: list[Row] = module.rows(TypeAdapter(list[module.Sample]).validate_python(saved["samples"]))
     return Result(saved["date"], saved["revision"], {row.name: row for row in rows})
 
@@ -133,7 +134,8 @@ def _runs(results: dict[str, Result]) -> str:
     lines: list[Sequence[str]] = []
     for name, result in results.items():
         rows = list(result.rows.values())
-        runs, targets = len(rows[0].ours), [row for row in rows if row.target]
+        runs = len(rows[0].ours)
+        targets = [row for row in rows if row.target]
         met = f"{sum(not row.missed for row in targets)} of {len(targets)}"
         link = f"[`{name}`](../dev/bench/README.md#{name})"
         lines.append((link, result.date, result.revision or "not recorded", str(runs), met))

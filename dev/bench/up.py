@@ -91,7 +91,9 @@ def rows(samples: Sequence[Sample]) -> list[Row]:
     table: list[Row] = []
     for shape in sorted({(sample.shards, sample.replicas) for sample in samples}):
         runs = [sample for sample in samples if (sample.shards, sample.replicas) == shape]
-        name, ours, baseline = f"{shape[0]}x{shape[1]}", [run.up_s for run in runs], [run.baseline_s for run in runs]
+        name = f"{shape[0]}x{shape[1]}"
+        ours = [run.up_s for run in runs]
+        baseline = [run.baseline_s for run in runs]
         table.append(Row(f"{name}: first up", "s", ours, baseline, max_ratio=MAX_RATIO))
         table.append(Row(f"{name}: no-op up", "s", [run.noop_up_s for run in runs]))
     return table
@@ -103,7 +105,9 @@ def main() -> int:
     parser.add_argument("--shapes", type=parse_shapes, default="3x1,6x1", help="SHARDSxREPLICAS (default: %(default)s)")
     parser.add_argument("--charts", type=Path, help="write a timeline of each update to this Markdown file")
     arguments = parser.parse_args()
-    kube, samples, charts = Kube(), list[Sample](), list[str]()
+    kube = Kube()
+    samples = list[Sample]()
+    charts = list[str]()
     for _ in range(arguments.runs):
         for shards, replicas in arguments.shapes:
             samples.append(measure(kube, shards, replicas, charts=charts))

@@ -92,7 +92,8 @@ def skew(series: str) -> str:
 
 def rows() -> dict[str, list[stat.Panel | timeseries.Panel]]:
     """Return the panels by the title of their row."""
-    hits, misses = rate("redis_keyspace_hits_total"), rate("redis_keyspace_misses_total")
+    hits = rate("redis_keyspace_hits_total")
+    misses = rate("redis_keyspace_misses_total")
     acknowledged = 'min by (pod) (redis_connected_slave_offset_bytes{slave_state="online"})'
     failover_s = "sum(increase(valkey_agent_failover_duration_seconds_{}[$__rate_interval]))"
     cpu = f"{rate('redis_cpu_user_seconds_total', 'pod')} + {rate('redis_cpu_sys_seconds_total', 'pod')}"

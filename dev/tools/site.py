@@ -39,16 +39,19 @@ Navigation = list["str | dict[str, str | Navigation]"]
 
 def copy_pages(start: Path) -> set[str]:
     """Copy `start` and every file that its links lead to, directly or not. Return the paths of the Markdown files."""
-    pending, seen = [start], {start}
+    pending = [start]
+    seen = {start}
     while pending:
         file = pending.pop()
         copy = PAGES / file.relative_to(ROOT)
         copy.parent.mkdir(parents=True, exist_ok=True)
-        text, is_page = file.read_text(), file.suffix == ".md"
+        text = file.read_text()
+        is_page = file.suffix == ".md"
         copy.write_text(with_wide_indents(text) if is_page else text)
         targets = _LINK.findall(text) if is_page else []
         found = {path for target in targets if (path := (file.parent / target).resolve()).is_file()} - seen
-        pending, seen = [*pending, *found], seen | found
+        pending = [*pending, *found]
+        seen = seen | found
     return {str(file.relative_to(ROOT)) for file in seen if file.suffix == ".md"}
 
 

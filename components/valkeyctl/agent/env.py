@@ -206,7 +206,8 @@ def read_environment(variables: Mapping[str, str]) -> Environment:
             raise ValueError(f"the environment variable {name} is missing")
         return value
 
-    pod, instance = required("POD_NAME"), required("INSTANCE")
+    pod = required("POD_NAME")
+    instance = required("INSTANCE")
     # The name of a Deployment's Pod is its member's name, followed by the template's hash and a random suffix.
     member = member_of_host(instance, pod) or member_of_host(instance, required("POD_HOST"))
     if member is None or not f"{pod}-".startswith(f"{pod_name(instance, member)}-"):

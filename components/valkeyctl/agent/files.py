@@ -29,7 +29,8 @@ def read_consistent(paths: Iterable[Path], *, timeout_s: float = READ_TIMEOUT_S)
 
     Raises MountChangedError if the files keep changing, and another OSError if one cannot be read.
     """
-    all_paths, changed = tuple(paths), MountChangedError("the mounted files changed while they were being read")
+    all_paths = tuple(paths)
+    changed = MountChangedError("the mounted files changed while they were being read")
     failure: OSError = changed
     for _ in Poll("a consistent read", timeout_s, RETRY_S):
         try:

@@ -57,7 +57,8 @@ class ReservedConnection:
 
     def __init__(self, monitor: ServerPoller, connect: Callable[[], ServerConnection]) -> None:
         """Store the dependencies. `connect` opens an authenticated connection, as `client.connect_authenticated`."""
-        self._monitor, self._connect = monitor, connect
+        self._monitor = monitor
+        self._connect = connect
         self._lock = threading.Lock()
         self._link: ServerConnection | None = None
 
@@ -119,9 +120,11 @@ class Failsafe:
             permitted: Whether a previous agent process had permitted a start.
             now: A clock in seconds that all processes of the machine share. It resets on reboot.
         """
-        self._file, self._now = file, now
+        self._file = file
+        self._now = now
         self._lock = threading.Lock()
-        self._permitted, self._starting = permitted, False
+        self._permitted = permitted
+        self._starting = False
         self._granted_at = self._read_granted_at()
 
     @property
@@ -154,7 +157,8 @@ class Failsafe:
     def permit(self) -> None:
         """Record that a start is permitted. Call it only after `intend` returned True."""
         with self._lock:
-            self._permitted, self._starting = True, False
+            self._permitted = True
+            self._starting = False
 
     def revoke(self) -> None:
         """Revoke the permission, because the server exited or a new start was requested. Idempotent."""
@@ -185,7 +189,8 @@ class LocalMember:
 
     def __init__(self, environment: Environment, log: Log, query: PollQuery) -> None:
         """Create the monitor, which polls the local server with `query`, without starting it. Raises OSError."""
-        self.environment, self.log = environment, log
+        self.environment = environment
+        self.log = log
         self.files = ServerFiles(environment)
         self.monitor = ServerPoller(*environment.local_server, self.files.passwords, log, query)
         self.reserve = ReservedConnection(self.monitor, self.open)
@@ -246,7 +251,9 @@ class PodEvents:
 
     def __init__(self, local: LocalMember, source: str) -> None:
         """Create the recorder. `source` labels log lines."""
-        self._local, self._environment, self._source = local, local.environment, source
+        self._local = local
+        self._environment = local.environment
+        self._source = source
         self._recent: dict[str, float] = {}  # The time of each Event, by message.
 
     def warn(self, reason: str, line: str) -> None:

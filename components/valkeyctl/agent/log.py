@@ -45,7 +45,9 @@ class ChangeLog:
     """
 
     def __init__(self, log: Log, source: str) -> None:
-        self._log, self._source, self.last = log, source, ""
+        self._log = log
+        self._source = source
+        self.last = ""
 
     def write(self, text: str, *, warning: bool = False) -> None:
         """Log `text` unless it repeats `last`."""
@@ -63,7 +65,8 @@ class _RepeatFilter(logging.Filter):
 
     def filter(self, record: logging.LogRecord) -> bool:
         source, fields = _extras(record)
-        content, now = f"{record.levelname} {record.getMessage()} {fields}", time.monotonic()
+        content = f"{record.levelname} {record.getMessage()} {fields}"
+        now = time.monotonic()
         previous, logged_at = self._previous.get(source, ("", 0.0))
         if content == previous and now - logged_at < REPEAT_INTERVAL_S:
             return False

@@ -36,7 +36,8 @@ class StatusReporter(ABC):
     """The data to report in place of that on a disk that cannot be read."""
 
     def __init__(self, local: LocalMember) -> None:
-        self._local, self._monitor = local, local.monitor
+        self._local = local
+        self._monitor = local.monitor
         self.endpoint = local.environment.endpoint
         self.stopping = False
         self._lock = threading.Lock()
@@ -61,7 +62,8 @@ class StatusReporter(ABC):
         elif state.phase in (ServerPhase.DOWN, ServerPhase.LOADING):
             self._last_serving = None
         if state.phase is ServerPhase.DOWN:
-            self._loaded, self._has_replicated = None, False
+            self._loaded = None
+            self._has_replicated = False
             return
         if self._loaded is None:
             # Record the data that this server process loads. After a read error, the next poll retries.
@@ -141,7 +143,8 @@ class StatusReporter(ABC):
 
     def _from_disk(self) -> MemberStatus:
         with self._lock:
-            now, changes = time.monotonic(), self._phase_changes
+            now = time.monotonic()
+            changes = self._phase_changes
             if self._disk_cache is None or now - self._disk_cache[0] > DISK_CACHE_S or self._disk_cache[1] != changes:
                 self._disk_cache = (now, changes, self._read_disk())
             return self._disk_cache[2]
@@ -195,7 +198,8 @@ class ClusterStatusReporter(StatusReporter):
 
     def _record_upstream(self, state: ServerState) -> None:
         if state.own_line.primary_id != self._primary_id:
-            self._primary_id, self._synced = state.own_line.primary_id, None
+            self._primary_id = state.own_line.primary_id
+            self._synced = None
 
 
 class PrimarySource(Protocol):
@@ -244,7 +248,8 @@ class ReplicationStatusReporter(StatusReporter):
         )
 
     def _without_server(self) -> MemberStatus:
-        member, primary = self.endpoint.member, self.mode.primary
+        member = self.endpoint.member
+        primary = self.mode.primary
         return MemberStatus(member, role=Role.REPLICA, primary=primary, is_designated=self._is_designated)
 
     def _on_server_start(self) -> None:
@@ -255,7 +260,10 @@ class ReplicationStatusReporter(StatusReporter):
         self._is_designated = is_relay(state.upstream)
         if state.is_primary:
             # A primary accepts writes, so its data may differ from what it loaded.
-            self._upstream, self._synced, self._has_replicated, self._was_primary = None, None, True, True
+            self._upstream = None
+            self._synced = None
+            self._has_replicated = True
+            self._was_primary = True
             return
         if state.upstream != self._upstream:
             # A demoted primary lacks the writes that its successor has accepted.

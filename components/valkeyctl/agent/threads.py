@@ -20,7 +20,8 @@ class ShutdownSignal:
     """The request to exit: SIGTERM, SIGINT or the event `stopping`. Create it once, in the main thread."""
 
     def __init__(self, stopping: threading.Event) -> None:
-        self._stopping, self._signaled = stopping, threading.Event()
+        self._stopping = stopping
+        self._signaled = threading.Event()
         self._wakeup_fd, write_fd = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
         signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)
         for number in (signal.SIGTERM, signal.SIGINT):

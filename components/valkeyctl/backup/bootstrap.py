@@ -56,7 +56,8 @@ def origin_of(job: Job, args: Namespace) -> Origin:
         return Source.with_secrets(
             secrets, address, user=args.source_user, tls=args.source_tls, server_name=args.source_server_name
         )
-    storage, scratch = job.storage(), job.scratch
+    storage = job.storage()
+    scratch = job.scratch
     if args.rdb:
         return RdbOrigin(storage, args.rdb, args.sha256, scratch)
     return BackupOrigin(storage, find_backup(storage, args.backup, creator=job.creator()), scratch)

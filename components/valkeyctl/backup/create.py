@@ -94,7 +94,9 @@ class BackupRun:
 
     def _store_shards(self) -> list[ShardFile]:
         """Store each shard that has no file with its current slots, until all have one."""
-        deadline, reported, failure = Deadline(math.inf), "", None
+        deadline = Deadline(math.inf)
+        reported = ""
+        failure = None
         poll = Poll("a backup of every shard", deadline, _FIRST_RETRY_S)
         for _ in poll:
             try:
@@ -103,7 +105,8 @@ class BackupRun:
                     if shard.number not in self._files or self._files[shard.number].slots != shard.slots:
                         self._files.pop(shard.number, None)
                         self._files[shard.number] = self._store(shard)
-                        deadline.at, reported = math.inf, ""
+                        deadline.at = math.inf
+                        reported = ""
                 return [self._files[shard.number] for shard in shards]
             except (StorageError, PermanentError):
                 raise
@@ -113,7 +116,8 @@ class BackupRun:
                 poll.interval_s = min(2 * poll.interval_s, _MAX_RETRY_S) if reported else _FIRST_RETRY_S
                 if problem != reported:
                     self.report.progress(f"waiting: {problem}")
-                reported, failure = problem, error
+                reported = problem
+                failure = error
         raise ValkeyctlError(
             f"the instance could not be backed up within {self.wait_s:.0f} s",
             cause=reported,
@@ -128,14 +132,19 @@ class BackupRun:
         primary = self.servers.observe(shard.primary.endpoint)
         shard.require_unchanged(primary)
         source = self._choose_source(shard, primary)
-        version, file, meter = server_version(source.info), f"shard-{shard.number}.rdb", Meter()
+        version = server_version(source.info)
+        file = f"shard-{shard.number}.rdb"
+        meter = Meter()
         with open_snapshot(source.endpoint, self.servers.credentials(), version) as chunks:
-            taken_at, forked = timestamp(), self.servers.observe(source.endpoint)
+            taken_at = timestamp()
+            forked = self.servers.observe(source.endpoint)
             shard.require_unchanged(self.servers.observe(primary.endpoint), since=primary)
             self.storage.write(f"{self.name}/{file}", meter.measure(chunks, f"storing {file}", self.report))
-        databases, memory = keys_by_database(source.info), parse_memory(source.info)
+        databases = keys_by_database(source.info)
+        memory = parse_memory(source.info)
         self._versions.add(version)
-        keys, role = sum(databases.values()), "primary" if source.is_primary else "replica"
+        keys = sum(databases.values())
+        role = "primary" if source.is_primary else "replica"
         self.report.progress(
             f"stored {file} from {role} {source.endpoint.pod}: {pluralize(keys, 'key')}, {format_bytes(meter.size)}"
         )

@@ -104,7 +104,8 @@ class Job:
 
     def credentials(self) -> Credentials:
         """Read the mounted password and certificates. They can be rotated while the Job runs."""
-        user, tls = self.required("VALKEY_USER"), self.variables.get("VALKEY_TLS")
+        user = self.required("VALKEY_USER")
+        tls = self.variables.get("VALKEY_TLS")
         try:
             password = Path(self.required("VALKEY_SYSTEM_SECRET"), user).read_text()
             pems = [Path(tls, name).read_text() for name in (CA_FILE, CERT_FILE, KEY_FILE)] if tls else []

@@ -96,7 +96,8 @@ def _parser() -> argparse.ArgumentParser:
 
 def _create(job: Job, args: argparse.Namespace) -> Result:
     guard = bootstrap.BackupGuard(job)
-    storage, report = job.storage(), job.report
+    storage = job.storage()
+    report = job.report
     # First, so that bad credentials are reported before a server forks, and so that the space is free.
     paths = storage.files()
     with _warning_on_error(report):

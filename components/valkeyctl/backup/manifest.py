@@ -246,7 +246,9 @@ def list_backups(storage: Storage, warn: Callable[[str], None] | None = None) ->
 
 def read_listing(storage: Storage, warn: Callable[[str], None] | None = None) -> Listing:
     """Read every manifest once. Each unreadable one is described to `warn`."""
-    paths, manifests, unreadable = storage.files(), list[Manifest](), dict[str, PermanentError]()
+    paths = storage.files()
+    manifests = list[Manifest]()
+    unreadable = dict[str, PermanentError]()
     for name in backup_names(paths):
         try:
             manifest = read_manifest(storage, name)

@@ -84,7 +84,8 @@ class Throttle:
     """The rate limit for the progress of one activity."""
 
     def __init__(self, report: Operation) -> None:
-        self._report, self._due_at = report, time.monotonic() + PROGRESS_INTERVAL_S
+        self._report = report
+        self._due_at = time.monotonic() + PROGRESS_INTERVAL_S
 
     def progress(self, message: str) -> None:
         """Pass on at most one message per `PROGRESS_INTERVAL_S`."""

@@ -124,7 +124,8 @@ def delete_abandoned(
 
     `paths` is the result of `storage.files()`, and `timeout_s` the time limit of a Job.
     """
-    paths, max_age = list(paths), timedelta(seconds=timeout_s) + ABANDONED_MARGIN
+    paths = list(paths)
+    max_age = timedelta(seconds=timeout_s) + ABANDONED_MARGIN
     complete = set(backup_names(paths))
     abandoned: dict[str, list[str]] = {}
     for name, _, file in (path.partition("/") for path in paths):

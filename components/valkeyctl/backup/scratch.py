@@ -178,7 +178,8 @@ class ScratchFile:
     def as_commands(self) -> Generator[BinaryIO]:
         """Yield an AOF of the server's dataset. A child process writes it to disk, which needs no further memory."""
         self.path.with_name(_RDB).unlink()
-        status, throttle = "", Throttle(self._report)
+        status = ""
+        throttle = Throttle(self._report)
         with self._explaining_failure():
             self.server.call(("BGREWRITEAOF",))
             for _ in Poll("the AOF rewrite", REWRITE_TIMEOUT_S, 0.01):

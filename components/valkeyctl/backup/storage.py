@@ -115,7 +115,9 @@ class Meter:
     """The measurements of a file in transit: its first chunk, its size in bytes and its SHA-256 checksum."""
 
     def __init__(self) -> None:
-        self.first_chunk, self.size, self.digest = b"", 0, sha256()
+        self.first_chunk = b""
+        self.size = 0
+        self.digest = sha256()
 
     def measure(self, chunks: Iterable[bytes], activity: str, report: Operation) -> Iterator[bytes]:
         """Yield the file's chunks, and report their total size as the progress of `activity`."""
@@ -166,10 +168,12 @@ class DirectoryStorage:
     """A directory, which is created on the first write. See `Storage` for the methods."""
 
     def __init__(self, root: Path) -> None:
-        self._root, self.location = root, str(root)
+        self._root = root
+        self.location = str(root)
 
     def files(self, directory: str = "") -> dict[str, int]:
-        parent, sizes = self._root / directory, dict[str, int]()
+        parent = self._root / directory
+        sizes = dict[str, int]()
         with self._translating("list", directory), suppress(FileNotFoundError):
             for entry in parent.iterdir():
                 # `lost+found` is not readable, and another Job may be deleting an expired backup.
@@ -311,7 +315,8 @@ class BucketStorage:
 
     def __init__(self, service: Service, url: str, variables: Mapping[str, str]) -> None:
         """`url` has the scheme of `service`. `variables` is rclone's environment, with the endpoint and credentials."""
-        self._service, self.location = service, url.rstrip("/")
+        self._service = service
+        self.location = url.rstrip("/")
         self._root = self.location.removeprefix(service.scheme)
         self._rclone = variables.get(RCLONE_VARIABLE) or "rclone"
         ca_file = variables.get(CA_FILE_VARIABLE)
@@ -419,9 +424,11 @@ def _send(pipe: IO[bytes], chunks: Iterable[bytes]) -> bool:
 def _rclone_error(what: str, code: int, log: IO[bytes]) -> StorageError:
     cause = _last_message(log) or f"rclone exited with code {code}"
     statuses = _HTTP_STATUS.findall(cause)
-    kind, remedy = StorageError, "Check `endpoint`, `region`, `caSecret` and the credentials, and the network path."
+    kind = StorageError
+    remedy = "Check `endpoint`, `region`, `caSecret` and the credentials, and the network path."
     if code in _NOT_FOUND_EXIT_CODES or "404" in statuses:
-        kind, remedy = NotFoundError, "Check `path` and `endpoint`. The container or bucket must exist."
+        kind = NotFoundError
+        remedy = "Check `path` and `endpoint`. The container or bucket must exist."
     elif any(status in _DENIED_STATUSES for status in statuses):
         kind = StorageDeniedError
         remedy = "Check `credentialsSecret` or the workload identity, and its permissions on the bucket."

@@ -86,7 +86,8 @@ def _with_remedy(problem: str, remedy: str) -> str:
 
 def backup_overview(api: Api, namespace: str, instance: str, status: InstanceStatus) -> BackupOverview | None:
     """Return the state of the backups, or None if none was taken and none is configured. Never raises KubeError."""
-    last, is_configured = status.last_backup, False
+    last = status.last_backup
+    is_configured = False
     overview = BackupOverview(
         held=status.held_backups, verified=status.last_verification, shrunk_from=status.shrunk_from
     )
@@ -115,7 +116,8 @@ def _latest_problem(api: Api, jobs: list[Object], command: str, last: BackupEven
         if main_container(job).get("args", [])[:1] == [command] and (last is None or _created_at(job) > last.timestamp)
     ]
     for job in sorted(attempts, key=_created_at, reverse=True):
-        state, name = job_state(job), job["metadata"]["name"]
+        state = job_state(job)
+        name = job["metadata"]["name"]
         if state is JobState.SUCCEEDED:
             break
         pod = next(reversed(pods_of(api, job)), None)
@@ -214,14 +216,16 @@ def _note(backup: Mapping[str, Any]) -> list[str]:
 
 def print_verified(result: Mapping[str, Any]) -> None:
     """Print the result of `Backups.verify`: the key counts of each file, and a summary."""
-    console, table = Console(soft_wrap=True), _table(["file"], ["keys", "expired"])
+    console = Console(soft_wrap=True)
+    table = _table(["file"], ["keys", "expired"])
     if result["keys"] is None:
         console.print(Text(f"The checksums of backup {result['backup']} match. To load it too, install valkey-server."))
         return
     for shard in result["shards"]:
         table.add_row(Text(shard["file"]), f"{shard['keys']:,}", f"{shard['expired']:,}")
     console.print(table)
-    keys, files = pluralize(result["keys"], "key"), pluralize(len(result["shards"]), "file")
+    keys = pluralize(result["keys"], "key")
+    files = pluralize(len(result["shards"]), "file")
     console.print(Text(f"Backup {result['backup']} is intact: loaded {keys} from {files}."))
 
 

@@ -126,7 +126,8 @@ class FoundInstance:
 
     def dialer(self, transport: str) -> Dialer:
         """Read the credentials, and return a dialer for the instance's servers. Raises KubeError."""
-        api, reference = self.api, self.desired.credentials
+        api = self.api
+        reference = self.desired.credentials
         credentials = read_credentials(api, self.namespace, reference, "status ConfigMap", instance=self.instance)
         return dialer_for(transport, api, self.namespace, credentials)
 
@@ -176,7 +177,8 @@ def not_found_message(
 ) -> str:
     """Return the message for an empty result, with hints that help to spot a mistyped name."""
     where = f"namespace {namespace}" if namespace else "any accessible namespace"
-    of_stack, named = f" of stack {stack}" if stack else "", f" {instance}" if instance else ""
+    of_stack = f" of stack {stack}" if stack else ""
+    named = f" {instance}" if instance else ""
     lines = [f"No instance{named}{of_stack} in {where} ({api.target.origin})."]
     if stack and unfiltered:
         owners = sorted({item.stack or "no stack" for item in unfiltered})
@@ -265,7 +267,9 @@ def unhealthy_conditions(conditions: Sequence[Condition]) -> list[Condition]:
 
 def overview(found: FoundInstance, transport: str) -> Overview:
     """Observe one instance. A failure to reach it is reported in `Overview.problem` instead of being raised."""
-    recorded, api, discovery = _recorded(found), found.api, found.discovery
+    recorded = _recorded(found)
+    api = found.api
+    discovery = found.discovery
     if found.architecture not in (CLUSTER, REPLICA, FAILOVER):
         problem = f"this version of valkeyctl does not support the architecture {found.architecture}"
         result = replace(recorded, problem=f"{problem}; use the version that created the instance")
@@ -335,11 +339,14 @@ def _current(
     recorded: Overview, status: InstanceStatus | None, observation: _Observation, limits: Mapping[Member, PodLimits]
 ) -> Overview:
     """Build the overview of an instance whose servers were queried."""
-    pods, todo, phase = observation.pods, observation.todo, observation.report.phase
+    pods = observation.pods
+    todo = observation.todo
+    phase = observation.report.phase
     bootstrap = status.incomplete_bootstrap if status else None
     if bootstrap and phase is Phase.READY:
         phase = Phase.INITIALIZING
-    hints, rollout = _fixes(status, mark_served_data(pods, observation.outcomes.values())), pending_rollout(pods)
+    hints = _fixes(status, mark_served_data(pods, observation.outcomes.values()))
+    rollout = pending_rollout(pods)
     # Check the phase too, because wrong EndpointSlices or a full disk do not show in the plans.
     failure = _failure(status, pods) if status and (todo or rollout or phase is not Phase.READY) else ""
     # If the user has to fix a Pod, omit the steps that wait for a missing Pod.
@@ -370,7 +377,8 @@ def _current(
 
 def _with_agent_checks(found: FoundInstance, current: Overview, observation: _Observation) -> Overview:
     """Add the condition `FailoverReady`. An instance that would not fail over is Degraded."""
-    desired, is_ready = found.desired, current.phase == Phase.READY
+    desired = found.desired
+    is_ready = current.phase == Phase.READY
     pods = [one.endpoint.pod for one in observation.outcomes.values() if isinstance(one, NodeView | ServerView)]
     is_manual = found.architecture == REPLICA and desired.automatic_failover_s is None
     can_fail_over = desired.is_redundant and not is_manual and desired.source is None
@@ -381,7 +389,8 @@ def _with_agent_checks(found: FoundInstance, current: Overview, observation: _Ob
 
 def _unreachable(recorded: Overview, found: FoundInstance, error: ValkeyctlError) -> Overview:
     """Build the overview of an instance whose servers cannot be queried, from its Pods if those can be read."""
-    discovery, pods = found.discovery, list[PodState]()
+    discovery = found.discovery
+    pods = list[PodState]()
     with suppress(ValkeyctlError):
         pods = read_pod_states(discovery, (*found.desired.members, *discovery.members_from_shard(found.desired.shards)))
         pods = mark_orphans(discovery.api, found.namespace, found.instance, pods)
@@ -444,7 +453,9 @@ class _Observation:
 
 
 def _observe_cluster(found: FoundInstance, dialer: Dialer) -> _Observation:
-    discovery, desired, detailed = found.discovery, found.desired, _desired_spec(found)
+    discovery = found.discovery
+    desired = found.desired
+    detailed = _desired_spec(found)
     spec = Spec(
         found.instance,
         desired.shards,
@@ -466,8 +477,13 @@ def _observe_cluster(found: FoundInstance, dialer: Dialer) -> _Observation:
 
 
 def _observe_group(found: FoundInstance, dialer: Dialer, transport: str) -> _Observation:
-    api, namespace, instance, discovery = found.api, found.namespace, found.instance, found.discovery
-    desired, status, credentials = found.desired, found.status, dialer.credentials
+    api = found.api
+    namespace = found.namespace
+    instance = found.instance
+    discovery = found.discovery
+    desired = found.desired
+    status = found.status
+    credentials = dialer.credentials
     spec = replication_spec(desired, instance, status)
     watch = trusted_sentinel_config(desired.monitored_by, namespace, instance)
     members = GroupMembers(

@@ -151,7 +151,8 @@ class LocalBackups:
 
     def verify(self, name: str) -> Mapping[str, Any]:
         """Check a backup's checksums and, if `valkey-server` is on PATH, load its files. Otherwise `keys` is None."""
-        manifest, report = find_backup(self.storage, name, allow_shrunken=True), self.operation
+        manifest = find_backup(self.storage, name, allow_shrunken=True)
+        report = self.operation
         if manifest.shrunk_from:
             report.warn(f"backup {manifest.name} is far smaller than {', '.join(manifest.shrunk_from)}")
         with tempfile.TemporaryDirectory() as directory:

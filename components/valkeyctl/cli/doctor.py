@@ -180,7 +180,8 @@ def _quotas(api: Api, namespace: str) -> Iterator[Finding]:
     ranges = api.items(path_of("v1", "limitranges", namespace)) if quotas else []
     has_default_cpu = any("cpu" in limit.get("default", {}) for item in ranges for limit in item["spec"]["limits"])
     for quota in quotas:
-        name, hard = f"ResourceQuota {quota['metadata']['name']}", quota["spec"].get("hard", {})
+        name = f"ResourceQuota {quota['metadata']['name']}"
+        hard = quota["spec"].get("hard", {})
         used = quota.get("status", {}).get("used", {})
         usage = ", ".join(f"{resource} {used.get(resource, '0')} of {limit}" for resource, limit in hard.items())
         if exhausted := [resource for resource, limit in hard.items() if used.get(resource) == limit]:
@@ -210,7 +211,8 @@ def print_findings(findings: Iterable[Finding]) -> None:
     """Print each finding in aligned columns, with its fix on the next line."""
     console = Console(soft_wrap=True)
     for finding in findings:
-        level, check = f"{finding.level:<9}", f"{finding.check:<14}"
+        level = f"{finding.level:<9}"
+        check = f"{finding.check:<14}"
         lines = [*finding.detail.splitlines(), *([f"fix: {finding.remedy}"] if finding.remedy else [])]
         indent = " " * len(level + check)
         console.print(Text.assemble((level, _LEVEL_COLORS[finding.level]), check, f"\n{indent}".join(lines)))

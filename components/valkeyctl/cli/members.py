@@ -208,7 +208,8 @@ def sentinel_rows(
 def _sentinel_row(
     state: SentinelState, sentinel: Sentinel, pod: PodState, zones: Mapping[str, str]
 ) -> SentinelOverview:
-    outcome, zone = state.view.outcomes.get(sentinel), zones.get(pod.node, "")
+    outcome = state.view.outcomes.get(sentinel)
+    zone = zones.get(pod.node, "")
     if not isinstance(outcome, SentinelView):
         return SentinelOverview(pod.pod, node=pod.node, zone=zone, problem=unreachable_reason(pod, outcome))
     monitored = outcome.monitored
@@ -234,7 +235,8 @@ def _sentinel_row(
 
 def password_conditions(discovery: MemberDiscovery) -> tuple[Condition, ...]:
     """Return a false PasswordsValid condition if a password ends in a newline, else ()."""
-    api, namespace = discovery.api, discovery.namespace
+    api = discovery.api
+    namespace = discovery.namespace
     with suppress(ValkeyctlError, ValueError):
         config = api.find(path_of("v1", "configmaps", namespace, config_name(discovery.instance))) or {}
         users = parse_users((config.get("data") or {}).get(USERS, "[]"))

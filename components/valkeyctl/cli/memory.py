@@ -110,9 +110,11 @@ def limit_conditions(
 
 def _difference(limit: PodLimits, members: Sequence[Member]) -> Condition:
     actual, spec = (format_limit(size) if size else "none" for size in (limit.actual, limit.spec))
-    reason, effect = "HigherThanSpec", "A higher limit does not raise `maxmemory`; set `resources.limits.memory`"
+    reason = "HigherThanSpec"
+    effect = "A higher limit does not raise `maxmemory`; set `resources.limits.memory`"
     if is_lower(limit.actual, limit.spec):
-        reason, effect = "LowerThanSpec", "`maxmemory` follows the lower limit"
+        reason = "LowerThanSpec"
+        effect = "`maxmemory` follows the lower limit"
     subject = f"{members[0]}{f' and {len(members) - 1} more' if members[1:] else ''}"
     message = f"the memory limit of {subject} is {actual}, and the spec has {spec}. {effect}"
     return Condition("MemoryLimitAsSpecified", Status.FALSE, reason, message)

@@ -54,7 +54,9 @@ class Report:
     """The files of a report. A part that cannot be collected is listed in `problems`, and does not stop the others."""
 
     def __init__(self, found: FoundInstance, transport: str) -> None:
-        self._api, self._found, self._transport = found.api, found, transport
+        self._api = found.api
+        self._found = found
+        self._transport = transport
         self._files = {"valkeyctl-version.txt": f"{VERSION}\n"}
         self._secrets: set[str] = set()
         self.problems: list[str] = []

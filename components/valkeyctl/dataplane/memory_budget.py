@@ -128,7 +128,8 @@ def with_loan(settings: Mapping[str, str], spare: int, *, has_aof: bool) -> dict
 
     The default output buffer limits become the soft limits, so that `without_loan` needs no other state.
     """
-    own, output = settings[MAXMEMORY_CLIENTS], buffer_limits(settings[OUTPUT_BUFFER_LIMIT])
+    own = settings[MAXMEMORY_CLIENTS]
+    output = buffer_limits(settings[OUTPUT_BUFFER_LIMIT])
     is_default = output["normal"] == (own, "0", "0") and settings[QUERY_BUFFER_LIMIT] == _query_buffer_for(own)
     if not (is_default and 0 < int(own) < spare):
         return dict(settings)

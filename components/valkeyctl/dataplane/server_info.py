@@ -106,7 +106,8 @@ class ServerInfo:
     @property
     def upstream(self) -> Address | None:
         """The address that a replica is configured to replicate. None for any other server."""
-        host, port = self.fields.get("master_host", ""), self.fields.get("master_port", "")
+        host = self.fields.get("master_host", "")
+        port = self.fields.get("master_port", "")
         return Address(host, int(port)) if self.is_replica and host and port.isdigit() else None
 
     @property
@@ -114,7 +115,8 @@ class ServerInfo:
         """The state of a replica's link. None for a primary."""
         if self.role is Role.PRIMARY:
             return None
-        up, down_s = self.fields["master_link_status"] == "up", self.link_down_s
+        up = self.fields["master_link_status"] == "up"
+        down_s = self.link_down_s
         return ReplicaLink(
             up,
             self.fields["master_sync_in_progress"] == "1",

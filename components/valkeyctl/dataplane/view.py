@@ -392,5 +392,6 @@ def not_ready(unhealthy: Sequence[Condition]) -> Condition:
 def join_truncated(texts: Iterable[str]) -> str:
     """Join the first five texts and count the rest, to keep the status short."""
     remaining = iter(texts)
-    first, more = "; ".join(islice(remaining, 5)), sum(1 for _ in remaining)
+    first = "; ".join(islice(remaining, 5))
+    more = sum(1 for _ in remaining)
     return f"{first}; and {more} more" if more else first

@@ -107,9 +107,11 @@ class CredentialWriter:
         With `addresses`, those replace all other keys. Without, no key is added or removed. The sources are read after
         `secret`, so a slow writer gets ApiConflictError instead of restoring an older password.
         """
-        stored, credentials = decode_data(secret), self.read(spec)
+        stored = decode_data(secret)
+        credentials = self.read(spec)
         if addresses is None:
-            addresses, credentials = stored, {key: credentials[key] for key in credentials.keys() & stored.keys()}
+            addresses = stored
+            credentials = {key: credentials[key] for key in credentials.keys() & stored.keys()}
         kept = {
             key: stored[key]
             for key in {PASSWORD_KEY, SENTINEL_PASSWORD_KEY} & credentials.keys() & stored.keys()

@@ -141,7 +141,8 @@ def ensure_endpoints(
 def read_endpoints(api: Api, namespace: str, instance: str) -> EndpointSlices:
     """Read the slices. Raises ApiNotFoundError without the base slice (`ensure_endpoints`), or another KubeError."""
     # Read in the reverse order of writing, so that the base slice is never newer than `-rw`.
-    rw, ro = primary_service_name(instance), replicas_service_name(instance)
+    rw = primary_service_name(instance)
+    ro = replicas_service_name(instance)
     base = api.get(slice_path(namespace, ro))
     listed = api.items(slice_path(namespace), {"labelSelector": f"{SERVICE_LABEL} in ({rw},{ro})"})
     names = set(slice_names(instance)) - {ro}
@@ -175,8 +176,10 @@ def update_slices(api: Api, current: EndpointSlices, desired: DesiredEndpoints) 
         ApiConflictError: A slice has changed since `current` was read. The caller must read and decide again.
         KubeError: A request failed otherwise.
     """
-    namespace, lines = str(current.base["metadata"]["namespace"]), list[str]()
-    rw, ro = primary_service_name(current.instance), replicas_service_name(current.instance)
+    namespace = str(current.base["metadata"]["namespace"])
+    lines = list[str]()
+    rw = primary_service_name(current.instance)
+    ro = replicas_service_name(current.instance)
     for service, endpoints in ((rw, desired.rw), (ro, desired.ro)):
         if endpoints is None or not (changes := changed_slices(current, service, endpoints)):
             continue

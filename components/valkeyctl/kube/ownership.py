@@ -110,7 +110,8 @@ def delete_owned(api: Api, namespace: str, wanted: Collection[ObjectRef], owners
 
 def metadata_patch(old: AddedMetadata | None, new: AddedMetadata | None) -> Object:
     """Return the merge patch for an object's `metadata` that replaces the `old` entries with the `new` ones."""
-    old, new = old or {}, new or {}
+    old = old or {}
+    new = new or {}
     return {key: {**dict.fromkeys(old.get(key, ())), **new.get(key, {})} for key in {*old, *new}}
 
 
@@ -242,7 +243,8 @@ def wait_for_deletion(
     """
     if not terminating_objects(found):
         return
-    poll, listing = Poll("terminating objects to be deleted", timeout_s, _POLL_S, operation), ""
+    poll = Poll("terminating objects to be deleted", timeout_s, _POLL_S, operation)
+    listing = ""
     for _ in poll:
         if not (remaining := terminating_objects(find_objects(api, namespace, list(found)))):
             return

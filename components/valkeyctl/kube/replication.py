@@ -84,10 +84,13 @@ def observe_replication_group(
         uses_lease: The group uses Lease failover.
         recorded: The ordinal of the last primary according to the status.
     """
-    api, namespace, instance = discovery.api, discovery.namespace, discovery.instance
+    api = discovery.api
+    namespace = discovery.namespace
+    instance = discovery.instance
     endpoints = discovery()
     view = observe(spec, endpoints, dialer, timeout_s=timeout_s)
-    decided, sentinels = replace(spec, last_primary=recorded), None
+    decided = replace(spec, last_primary=recorded)
+    sentinels = None
     if sentinel_access is not None:
         with closing(sentinel_access.reconciler(lambda: endpoints, dialer, timeout_s)) as work:
             sentinels = SentinelState(work.spec, work.observe())

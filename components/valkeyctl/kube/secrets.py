@@ -64,7 +64,8 @@ def read_credentials(
     """
     if reference is None:
         return Credentials()
-    name, key = str(reference.get("secretName") or ""), str(reference.get("key") or "password")
+    name = str(reference.get("secretName") or "")
+    key = str(reference.get("key") or "password")
     remedies = {secret_name(instance): _GENERATED_REMEDY, system_secret_name(instance): _SYSTEM_REMEDY}
     certificates = read_certificates(api, namespace, str(reference["tls"])) if reference.get("tls") else None
     try:

@@ -36,7 +36,8 @@ def advisory_warnings(versions: Iterable[str]) -> Iterator[str]:
     A version without a patch number, such as "9.1", and a minor version that is not in the table yield nothing.
     """
     for release in filter(None, map(_RELEASE.fullmatch, sorted(set(versions)))):
-        minor, patch = release[1], int(release[2])
+        minor = release[1]
+        patch = int(release[2])
         if unfixed := [advisory for advisory in ADVISORIES if patch < advisory.fixed_in.get(minor, 0)]:
             names = ", ".join(f"{advisory.name} ({advisory.summary})" for advisory in unfixed)
             fixed = max(advisory.fixed_in[minor] for advisory in unfixed)

@@ -204,7 +204,8 @@ def parse_preflight(props: Props) -> PreflightInputs:
     """Parse the inputs or outputs of `Preflight`, of this or an earlier release. Raises DecodeError."""
     unknown = frozenset(key for key, value in props.items() if is_unknown(value))
     known = {key: value for key, value in props.items() if value is not None and key not in unknown}
-    ref, sentinel_start = instance_ref_of(known), known.get("sentinel_start", {})
+    ref = instance_ref_of(known)
+    sentinel_start = known.get("sentinel_start", {})
     # `decode` cannot convert these, because they have another shape in Pulumi's state, or contain any JSON value.
     converted: dict[str, Any] = {
         "unknown": unknown,
@@ -264,7 +265,9 @@ class Change:
     @cached_property
     def found(self) -> Mapping[ObjectRef, Object]:
         """The metadata of the instance's existing objects. Raises OwnershipError if any has another owner."""
-        new, name, wanted = self.new, self.new.instance, list(self.new.objects)
+        new = self.new
+        name = self.new.instance
+        wanted = list(self.new.objects)
         if new.has_servers:
             wanted.append(ObjectRef("v1", "ConfigMap", status_name(name)))
             wanted.append(ObjectRef("v1", "ConfigMap", desired_state_name(name)))

@@ -38,8 +38,10 @@ def stop_and_resume(change: Change) -> None:
 
     Raises like `require_downtime` and `pause` before any Pod stops, and UpdateFailedError if one does not stop in time.
     """
-    new, engine = change.new, change.engine
-    pods, api = read_existing_pods(new), kube_client(new, retry_s=API_RETRY_S)
+    new = change.new
+    engine = change.engine
+    pods = read_existing_pods(new)
+    api = kube_client(new, retry_s=API_RETRY_S)
     discovery = MemberDiscovery(api, new.namespace, new.instance)
     if conflict := find_conflict(new, pods):
         # The Pods and Secrets may have changed since `Preflight` has checked them.
@@ -60,7 +62,8 @@ def stop_and_resume(change: Change) -> None:
 
 def _stop_pods(new: PreflightInputs, discovery: MemberDiscovery, engine: Engine) -> None:
     """Scale the StatefulSets to zero, and wait for the servers. The Sentinels stop meanwhile."""
-    api, sentinels = discovery.api, new.sentinels
+    api = discovery.api
+    sentinels = new.sentinels
     own_set = sentinels.set_name if sentinels and sentinels.own else None
     with hold_update_lease(api, new, engine) as lease:
         monitors = SentinelDiscovery(api, new.namespace, own_set).workloads() if own_set else ()

@@ -63,7 +63,8 @@ def _publish_paused(api: Api, ref: InstanceRef, *, paused: bool) -> None:
 
 def holds_data(api: Api, ref: InstanceRef) -> bool:
     """Return whether the instance has been Ready, per its status or published state, and is not being destroyed."""
-    status, published = read_status(api, ref.namespace, ref.instance), read_published_state(api, ref)
+    status = read_status(api, ref.namespace, ref.instance)
+    published = read_published_state(api, ref)
     formed = bool(status and status.formed) or bool(published and published.formed)
     return formed and not (status and status.destroying)
 
@@ -206,7 +207,8 @@ def _observe_until_synced(
     exactly: bool,
 ) -> SyncState:
     """Return the first observation in which nothing is `pending` for `members`, or the last one before the timeout."""
-    observed, poll = None, Poll("the replicas to catch up", timeout_s, _SYNC_POLL_S, operation)
+    observed = None
+    poll = Poll("the replicas to catch up", timeout_s, _SYNC_POLL_S, operation)
     for _ in poll:
         if not (pending := (observed := instance.observe()).pending(members, exactly=exactly)):
             break

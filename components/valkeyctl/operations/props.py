@@ -303,7 +303,8 @@ def parse_inputs(props: Props, olds: Props | None = None) -> AssignmentInputs:
     `olds` are the resource's previous outputs. Raises DecodeError if a property has the wrong type.
     """
     inputs = _normalize({key: props.get(key) for key in (*input_keys(), "layout") if key != "switchover"})
-    namespace, olds = instance_ref_of(props).namespace, olds or {}
+    namespace = instance_ref_of(props).namespace
+    olds = olds or {}
     # The properties are flat, so each section reads its fields from the same map.
     if inputs.get("architecture", CLUSTER) == CLUSTER:
         section = {"cluster": inputs}
@@ -347,7 +348,9 @@ def endpoint_outputs(desired: AssignmentInputs) -> dict[str, Any]:
     A replication group also has `primary`, the URI for writes, and `replicas`, the one for reads. `sentinels` and
     `primaryName` are for Sentinel-aware clients. `external` has an entry for each Service for outside clients.
     """
-    instance, port, credentials = desired.instance, desired.port, desired.credentials or {}
+    instance = desired.instance
+    port = desired.port
+    credentials = desired.credentials or {}
     scheme = "valkeys" if credentials.get("tls") else "valkey"
 
     def host(service: str) -> str:

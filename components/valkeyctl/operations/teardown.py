@@ -65,7 +65,8 @@ def _mark_deleting(ref: InstanceRef, urn: str) -> None:
     Raises ChangeRefusedError if another stack now owns the instance, because Pulumi deletes objects by name regardless
     of their owner. Raises KubeError if a request fails.
     """
-    api, other_owner = kube_client(ref), ""
+    api = kube_client(ref)
+    other_owner = ""
     for owner in dict.fromkeys((ref.owner, _current_owner(ref.owner, urn))):
         other_owner = mark_destroying(api, ref.namespace, ref.instance, owner)
         if not other_owner:
@@ -147,7 +148,8 @@ def leave_previous_sentinels(
 
     Raises UntrustedStatusError, SentinelRemoveFailedError or KubeError.
     """
-    recorded, new = recorded_sentinels(previous, desired.ref), desired.monitored_by
+    recorded = recorded_sentinels(previous, desired.ref)
+    new = desired.monitored_by
     former = [
         config
         for config in (desired.previous_sentinel_config, recorded)

@@ -95,7 +95,8 @@ def update(topology: Topology, engine: Engine, *, formed: bool = False) -> dict[
         UpdateFailedError: The desired state was not reached, or a load balancer has no usable address.
         KubeError: A Kubernetes request failed.
     """
-    desired, ref = topology.desired, topology.desired.ref
+    desired = topology.desired
+    ref = topology.desired.ref
     deadline = Deadline.after(desired.timeout_s)
     engine.check_interrupted()
     api = kube_client(ref, retry_s=API_RETRY_S)
@@ -182,7 +183,9 @@ def _pass_through_interim_spec(topology: Topology, context: UpdateContext, disco
 
 
 def _run_interim(topology: Topology, context: UpdateContext, *, rolls_out: bool) -> None:
-    desired, updater, reporter = topology.desired, topology.start_update(context), context.reporter
+    desired = topology.desired
+    updater = topology.start_update(context)
+    reporter = context.reporter
     _begin(updater, context)
     try:
         if rolls_out:
@@ -207,7 +210,9 @@ def _begin(updater: AnyUpdater, context: UpdateContext) -> None:
 
 def _roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateContext) -> str:
     """Publish the updater's spec, reconcile the servers and replace the outdated Pods. Return the recorded release."""
-    session, reporter, desired = updater.session, context.reporter, updater.session.desired
+    session = updater.session
+    reporter = context.reporter
+    desired = updater.session.desired
     if desired.backup_location:
         record_kubernetes_cluster(context.api, session.ref.namespace, session.ref.instance)
     updater.prepare()
@@ -237,8 +242,11 @@ def _roll_out(updater: AnyUpdater, bootstrap: BootstrapPhase, context: UpdateCon
 
 
 def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
-    updater, reporter, engine = topology.start_update(context), context.reporter, context.engine
-    session, bootstrap = updater.session, BootstrapPhase(topology.desired, context)
+    updater = topology.start_update(context)
+    reporter = context.reporter
+    engine = context.engine
+    session = updater.session
+    bootstrap = BootstrapPhase(topology.desired, context)
     _begin(updater, context)
     try:
         release = _roll_out(updater, bootstrap, context)
@@ -275,7 +283,8 @@ def _reconcile(topology: Topology, context: UpdateContext) -> dict[str, Any]:
 
 def _with_tolerance(health: Health, updater: AnyUpdater, context: UpdateContext) -> Health:
     """Add the condition `FaultTolerant`, and warn of a new risk."""
-    session, previous = updater.session, context.previous or InstanceStatus("")
+    session = updater.session
+    previous = context.previous or InstanceStatus("")
     check = ToleranceCheck(context.api, session.ref.namespace, session.desired)
     tolerance = check.conditions(health.phase, health.primaries, updater.watch.read_pods(session.members))
     if tolerance != tolerance_in(previous.conditions) and (risk := tolerance_warning(tolerance)):
@@ -289,7 +298,8 @@ def _await_ready_pod(updater: AnyUpdater, context: UpdateContext) -> None:
     The readiness probes of a new cluster pass only after its slots are assigned. A timeout is only a warning: the
     servers are reconciled, and a cause such as a full volume must not block the rest of the update.
     """
-    ref, pods = updater.session.ref, list[PodState]()
+    ref = updater.session.ref
+    pods = list[PodState]()
     for _ in Poll("a Pod to pass its readiness probe", READY_POD_TIMEOUT_S, _POLL_INTERVAL_S, context):
         pods = updater.watch.read_pods(updater.session.members)
         if not pods or any(pod.ready and not pod.terminating for pod in pods):
@@ -329,8 +339,11 @@ def _report_failure(error: ValkeyctlError, updater: AnyUpdater, reporter: Progre
 
 def _pause(topology: Topology, context: UpdateContext, discovery: MemberDiscovery) -> dict[str, Any]:
     """Publish the paused spec, wait until all Pods are gone, and return the outputs."""
-    api, previous, ref = context.api, context.previous, topology.desired.ref
-    recorder, spec = context.reporter.recorder, topology.desired.published(formed=False)
+    api = context.api
+    previous = context.previous
+    ref = topology.desired.ref
+    recorder = context.reporter.recorder
+    spec = topology.desired.published(formed=False)
     sentinels = spec.sentinel_config
     own_sentinels = [SentinelDiscovery(api, ref.namespace, sentinels.set_name)] if sentinels and sentinels.own else []
 
@@ -419,7 +432,8 @@ def check_first_contents(desired: AssignmentInputs, api: Api, engine: Engine, *,
         ChangeRefusedError: Earlier data would be abandoned, and `allowDataLoss` is not set.
         JobError, BackupNotConfiguredError, KubeError: The backups cannot be listed.
     """
-    spec, location = desired.bootstrap, desired.backup_location
+    spec = desired.bootstrap
+    location = desired.backup_location
     restores_own_latest = spec is not None and spec.backup == LATEST and spec.location == location
     if desired.source is not None or restores_own_latest:
         return

@@ -195,7 +195,9 @@ class Updater(Operation, ABC, Generic[SpecT]):
     def __init__(self, session: Session[SpecT], context: UpdateContext) -> None:
         self.session: Session[SpecT] = session
         self.watch = PodWatch(session.discovery, self)
-        self._context, self._reporter, self._desired = context, context.reporter, session.desired
+        self._context = context
+        self._reporter = context.reporter
+        self._desired = session.desired
         self._pods = PodReplacer(session, self, context.reporter, self.watch.start_deadline)
 
     @abstractmethod

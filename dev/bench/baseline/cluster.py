@@ -62,7 +62,8 @@ def rollout(kube: Kube, namespace: str) -> float:
     started = time.monotonic()
     for shard in range(SHARDS):
         nodes = probe.observe(kube, namespace, INSTANCE)
-        primary, replica = probe.primary_of(nodes, shard).pod, probe.replica_of(nodes, shard).pod
+        primary = probe.primary_of(nodes, shard).pod
+        replica = probe.replica_of(nodes, shard).pod
         _replace_pod(kube, namespace, replica, started)
         switchover(kube, namespace, shard)
         _replace_pod(kube, namespace, primary, started)
@@ -74,7 +75,8 @@ def scale_out(kube: Kube, namespace: str, manifests: Manifests) -> float:
     started = time.monotonic()
     apply(namespace, manifests)
     addresses = wait_for_pods(kube, namespace, (SHARDS + 1) * (REPLICAS + 1), started)
-    primary, replica = f"{INSTANCE}-s{NEW_SHARD}-0", f"{INSTANCE}-s{NEW_SHARD}-1"
+    primary = f"{INSTANCE}-s{NEW_SHARD}-0"
+    replica = f"{INSTANCE}-s{NEW_SHARD}-1"
     seed = addresses[_CLI_POD]
     _cluster_cli(kube, namespace, f"add-node {addresses[primary]} {seed}", started)
     primary_id = probe.command(kube, namespace, primary, "CLUSTER MYID").strip()
@@ -97,7 +99,8 @@ def scale_in(kube: Kube, namespace: str) -> float:
     """Drain the fourth shard with `rebalance`, run `del-node` for its nodes, and delete its StatefulSet."""
     started = time.monotonic()
     nodes = probe.observe(kube, namespace, INSTANCE)
-    primary, replica = probe.primary_of(nodes, NEW_SHARD), probe.replica_of(nodes, NEW_SHARD)
+    primary = probe.primary_of(nodes, NEW_SHARD)
+    replica = probe.replica_of(nodes, NEW_SHARD)
     seed = f"{nodes[_CLI_POD].ip}:{probe.PORT}"
     _cluster_cli(kube, namespace, f"rebalance {seed} --cluster-weight {primary.node_id}=0", started)
     for node in (replica, primary):

@@ -34,7 +34,8 @@ def bare_stack(sandbox: Sandbox, product: Stack, written: Manifests) -> Stack:
 
     `written` is a result of `written_objects`, from any namespace.
     """
-    program, namespace = render(product), product.namespace
+    program = render(product)
+    namespace = product.namespace
     typed = [_item(one.type, one.inputs, *one.ignore_changes) for one in program if one.type.startswith("kubernetes:")]
     workloads = [item for item in typed if item["inputs"]["kind"] == "StatefulSet"]
     prerequisites = [item for item in typed if item["inputs"]["kind"] != "StatefulSet"]

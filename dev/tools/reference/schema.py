@@ -195,7 +195,8 @@ def _only_of_an_architecture() -> Iterator[Schema]:
 
 
 def _without_others(architecture: str) -> Schema:
-    taken, model = keys_of(architecture), INSTANCE_MODELS[architecture]
+    taken = keys_of(architecture)
+    model = INSTANCE_MODELS[architecture]
     others = {key: False for other in INSTANCE_MODELS for key in keys_of(other) if key not in taken}
     refused: Schema = dict(others)
     if not model.cluster_mode:
@@ -286,7 +287,8 @@ def _or_null(made: Schema) -> Schema:
 
 
 def _type(annotation: Any, models: dict[str, type[BaseModel]]) -> Schema:
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    origin = typing.get_origin(annotation)
+    arguments = typing.get_args(annotation)
     if origin is typing.Annotated:
         return _validated(arguments[1:]) or _type(arguments[0], models)
     if origin is typing.Literal:

@@ -117,7 +117,8 @@ def _plain_paths(model: type[BaseModel]) -> Iterator[str]:
 
 def type_of(annotation: Any) -> str:
     """Return the YAML type name for a Python type annotation."""
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    origin = typing.get_origin(annotation)
+    arguments = typing.get_args(annotation)
     if origin is typing.Annotated:
         return type_of(arguments[0])
     if origin in (types.UnionType, typing.Union):

@@ -83,7 +83,8 @@ def _accepts_boolean(field: FieldInfo) -> bool:
 
 def _type(annotation: Any) -> str:
     """Return the source text of a type, in which the items of lists and maps are inputs."""
-    origin, arguments = typing.get_origin(annotation), typing.get_args(annotation)
+    origin = typing.get_origin(annotation)
+    arguments = typing.get_args(annotation)
     if origin is Annotated:
         return _type(arguments[0])
     if origin in (types.UnionType, typing.Union):

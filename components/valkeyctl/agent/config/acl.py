@@ -39,7 +39,8 @@ def desired_users(environment: Environment) -> dict[str, User]:
 
     `default` and the system users have the passwords of the `AppliedConfig`, also if the spec lists `default`.
     """
-    applied, stored = AppliedConfig(environment.run), AppliedUsers(environment)
+    applied = AppliedConfig(environment.run)
+    stored = AppliedUsers(environment)
     users = {
         name: User(name, tuple(map(password_hash, applied.passwords(name).accepted)), rules)
         for name, rules in server_rules(cluster=environment.architecture == CLUSTER).items()

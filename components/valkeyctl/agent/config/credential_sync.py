@@ -72,7 +72,8 @@ class ConnectionSecretSync:
         self._events = PodEvents(local, SOURCE)
         self._sources = Watches(local, "secrets")
         self._desired: DesiredState | None = None
-        self._due_at, self._retry_s = math.inf, MIN_RETRY_S
+        self._due_at = math.inf
+        self._retry_s = MIN_RETRY_S
         self._errors: dict[tuple[str, str], str] = {}  # The last one reported, by namespace and name.
 
     def set_desired(self, config_map: Object | None) -> None:
@@ -91,8 +92,10 @@ class ConnectionSecretSync:
         """Update the Secrets if a source has changed or a retry is due. Otherwise sends no request. Not thread-safe."""
         if self._sources.changed.is_set():
             self._sources.changed.clear()
-            self._due_at, self._retry_s = -math.inf, MIN_RETRY_S
-        desired, env = self._desired, self._environment
+            self._due_at = -math.inf
+            self._retry_s = MIN_RETRY_S
+        desired = self._desired
+        env = self._environment
         if desired is None or time.monotonic() < self._due_at:
             return
         specs = desired.connection_secrets if env.member in desired.members[:WRITERS] and not desired.paused else ()

@@ -89,7 +89,8 @@ def desired_config(
         awaits_volume: Whether only a new Pod has a PVC. Otherwise every member would fork at once, and fill the disk of
             its Kubernetes node.
     """
-    desired, before = read_directives(text), read_directives(applied)
+    desired = read_directives(text)
+    before = read_directives(applied)
     removed = {name: defaults[name] for name in before if name not in desired and name in defaults}
     without_default = tuple(sorted(name for name in before if name not in desired and name not in defaults))
     settings = {**removed, **desired}
@@ -114,7 +115,8 @@ def desired_config(
         if limit_grows:
             reason = "it is sized for the new memory limit; it applies when the Pod is replaced"
             postponed |= {name: reason for name in DIRECTIVES if name != MAXMEMORY and name in desired}
-    min_replicas, awaited = desired.get(MIN_REPLICAS, ""), 0
+    min_replicas = desired.get(MIN_REPLICAS, "")
+    awaited = 0
     if min_replicas.isdigit() and int(min_replicas) > max(in_sync, int(before.get(MIN_REPLICAS, "0"))):
         awaited = int(min_replicas)
         postponed[MIN_REPLICAS] = (

@@ -65,7 +65,9 @@ class Rotation:
 
     def __init__(self, user: str, applied: Passwords, servers: PasswordSync, log: Log) -> None:
         """Resume from the passwords that were last `applied` to the server."""
-        self._user, self._servers, self._log = user, servers, log
+        self._user = user
+        self._servers = servers
+        self._log = log
         self._timeouts = servers.timeouts
         self.applied = applied
         self._began_at = time.monotonic()
@@ -96,7 +98,8 @@ class Rotation:
         """Take the next step of the rotation if it is due. Call it about once a second while `in_progress`."""
         if not self.in_progress:
             return
-        applied, now = self.applied, time.monotonic()
+        applied = self.applied
+        now = time.monotonic()
         waited_s = now - self._began_at
         pending = self._pending_members(applied.current, now)
         if applied.outgoing != applied.current:
@@ -133,8 +136,10 @@ class PasswordSync:
     """The part of `ConfigSync` that applies the passwords in the Secrets to the local server. Not thread-safe."""
 
     def __init__(self, local: LocalMember, peers: Peers, timeouts: RotationTimeouts) -> None:
-        self._local, self._environment = local, local.environment
-        self._peers, self.timeouts = peers, timeouts
+        self._local = local
+        self._environment = local.environment
+        self._peers = peers
+        self.timeouts = timeouts
         self._applied = AppliedConfig(self._environment.run)
         self._rotations: dict[str, Rotation] = {}
         self._listed: dict[tuple[Member, str], frozenset[tuple[str, str]]] = {}  # By member and address.

@@ -116,7 +116,8 @@ class CertificateReloader:
         """
         files = {name: path for name, path in config_get(link, _TLS_FILES).items() if path}
         current = self._snapshot(files)
-        stable, self._previous = current == self._previous, current
+        stable = current == self._previous
+        self._previous = current
         if not current or not stable or current in (self._loaded, self._refused):
             return False
         # Setting the same paths again makes the server reload the files, all or none.
@@ -159,7 +160,9 @@ class ConfigSync:
         timeouts: RotationTimeouts = DEFAULT_TIMEOUTS,
         check_s: float = CHECK_S,
     ) -> None:
-        self._local, self._log, self._check_s = local, local.log, check_s
+        self._local = local
+        self._log = local.log
+        self._check_s = check_s
         self._api: Api | None = None
         self._environment = local.environment
         self._secret = variables.get("PASSWORD_SECRET", "")
@@ -220,7 +223,8 @@ class ConfigSync:
 
     def _read_config_maps(self) -> None:
         """Take the latest contents of the ConfigMaps. Deleting one, or one of its keys, keeps the previous values."""
-        instance, received = self._environment.instance, self._config_maps.objects
+        instance = self._environment.instance
+        received = self._config_maps.objects
         data: dict[str, str] = (received.get(config_name(instance)) or {}).get("data") or {}
         if LIVE in data:
             self._config_map, self._users.desired = data, data.get(USERS, self._users.desired)
@@ -246,7 +250,8 @@ class ConfigSync:
         now = time.monotonic()
         check_due = now - self._checked_at >= self._check_s
         info = self._local.monitor.state.fields
-        process, in_sync = (info.get("run_id", ""), self._applied.actual_memory_limit), count_in_sync_replicas(info)
+        process = (info.get("run_id", ""), self._applied.actual_memory_limit)
+        in_sync = count_in_sync_replicas(info)
         try:
             self._passwords.sync(self._password, self._system_secret)
             started = process != self._process
@@ -296,7 +301,8 @@ class ConfigSync:
         try:
             changed = config_set(link, self._applied.fit(desired.settings))
         except ConfigSetError as error:
-            self._tried, self._awaited_replicas = data, 0
+            self._tried = data
+            self._awaited_replicas = 0
             if str(error) != self._refusal:
                 self._refusal = str(error)
                 self._report_refusal(f"the server rejected the settings in the spec: {error}")

@@ -48,7 +48,9 @@ class UserSync:
 
     def __init__(self, local: LocalMember, events: PodEvents, changed: threading.Event) -> None:
         """Create the part. `changed` is set, from any thread, when the Secret of a user changes."""
-        self._environment, self._log, self._events = local.environment, local.log, events
+        self._environment = local.environment
+        self._log = local.log
+        self._events = events
         self._applied = AppliedUsers(local.environment)
         self._secrets = Watches(local, "secrets", changed)
         self.desired: str | None = None
@@ -130,7 +132,8 @@ class UserSync:
 
     def _load(self, link: ServerConnection) -> None:
         """Run `ACL LOAD` if the desired ACL or the server's has changed since the last one."""
-        env, loaded = self._environment, self._loaded
+        env = self._environment
+        loaded = self._loaded
         if loaded == _Loaded(acl.render_acl_file(env), _by_name(link.execute(_LIST)[0])):
             return
         previous_text = loaded.text if loaded else read_shared(env.run / acl.ACL_FILE).decode(errors="replace")
@@ -142,10 +145,12 @@ class UserSync:
                 self._events.warn(REFUSED_REASON, f"ACL LOAD failed: {reply.text}")
             self._load_error = reply.text
             return
-        before, after = _by_name(listed_before), _by_name(listed_after)
+        before = _by_name(listed_before)
+        after = _by_name(listed_after)
         # After an `ACL SAVE` between the write and the load, the server has kept its users, so the next call repeats.
         is_intact = read_shared(env.run / acl.ACL_FILE) == text.encode()
-        self._loaded, self._load_error = _Loaded(text, after if is_intact else {}), ""
+        self._loaded = _Loaded(text, after if is_intact else {})
+        self._load_error = ""
         if before == after:
             return
         # Disabling a user only prevents new authentications.

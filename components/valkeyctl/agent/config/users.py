@@ -49,7 +49,8 @@ class AppliedUsers:
     @property
     def specs(self) -> tuple[UserSpec, ...]:
         """Return the stored users. A new Pod has those of the mounted ConfigMap."""
-        stored, mounted = AppliedConfig(self.environment.run).kept / USERS, self.environment.config / USERS
+        stored = AppliedConfig(self.environment.run).kept / USERS
+        mounted = self.environment.config / USERS
         if stored.exists():
             return parse_users(read_shared(stored))
         return parse_users(read_consistent((mounted,))[mounted]) if mounted.exists() else ()

@@ -22,7 +22,8 @@ class Watches:
     """
 
     def __init__(self, local: LocalMember, plural: str, changed: threading.Event | None = None) -> None:
-        self._collection, self._log = path_of("v1", plural, local.environment.namespace), local.log
+        self._collection = path_of("v1", plural, local.environment.namespace)
+        self._log = local.log
         self._watches: dict[str, ObjectWatch] = {}
         self.objects: dict[str, Object | None] = {}
         self.changed = changed or threading.Event()

@@ -74,7 +74,9 @@ class FailoverMode(ABC):
     problems: tuple[str, ...] = ()
 
     def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
-        self._local, self._reporter, self._group = local, reporter, group
+        self._local = local
+        self._reporter = reporter
+        self._group = group
 
     @property
     def primary(self) -> Member | None:

@@ -35,7 +35,9 @@ class ShutdownSwitchover(ABC):
     """Seconds that must remain until the deadline to start another attempt."""
 
     def __init__(self, local: LocalMember) -> None:
-        self._local, self._monitor, self._log = local, local.monitor, local.log
+        self._local = local
+        self._monitor = local.monitor
+        self._log = local.log
 
     def switch_over(self, deadline: float) -> str:
         """Try the online replicas, best candidate first, until one is promoted. Return the outcome for the log.

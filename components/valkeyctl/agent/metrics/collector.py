@@ -41,7 +41,8 @@ class StatusWatch:
     def __init__(self, local: LocalMember) -> None:
         self._local = local
         self._names = status_name(local.environment.instance), job_status_name(local.environment.instance)
-        self._watches, self._lock = Watches(local, "configmaps"), threading.Lock()
+        self._watches = Watches(local, "configmaps")
+        self._lock = threading.Lock()
 
     def current(self) -> InstanceStatus | None:
         """Return the latest status, or None if none was received. Never blocks. Starts the watches unless they run."""
@@ -55,8 +56,11 @@ class AgentCollector(Collector):
     """The collector of all metrics. It waits for no request, so a hung server cannot delay a scrape."""
 
     def __init__(self, local: LocalMember, gate: StartupGate, status: StatusWatch, self_check: SelfCheck) -> None:
-        self._environment, self._monitor = local.environment, local.monitor
-        self._gate, self._status, self._self_check = gate, status, self_check
+        self._environment = local.environment
+        self._monitor = local.monitor
+        self._gate = gate
+        self._status = status
+        self._self_check = self_check
 
     def respond(self, request: Request) -> Response:
         """Respond to a scrape with the metrics of the process and of this collector."""
@@ -74,7 +78,8 @@ class AgentCollector(Collector):
             yield from _status_gauges(status)
 
     def _member_gauges(self) -> Iterator[GaugeMetricFamily]:
-        state, held_since = self._monitor.state, self._gate.held_since
+        state = self._monitor.state
+        held_since = self._gate.held_since
         role = _role_of(state, self._environment.member_name)
         yield GaugeMetricFamily("valkey_agent_server_up", "Whether the local server answers commands.", state.serving)
         yield _gauge(

@@ -34,7 +34,9 @@ class ExporterPasswordSync:
 
     def __init__(self, environment: Environment, file: Path, log: Log) -> None:
         """Create the loop. `file` is the exporter's password file."""
-        self._environment, self._file, self._log = environment, file, log
+        self._environment = environment
+        self._file = file
+        self._log = log
         self._applied = AppliedConfig(environment.run)
         self._delivered = b""
 

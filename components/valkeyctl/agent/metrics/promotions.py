@@ -46,7 +46,8 @@ class PromotionCounter:
     """
 
     def __init__(self, silence_s: Silence, group: ReplicationGroup | None = None) -> None:
-        self._silence_s, self._group = silence_s, group
+        self._silence_s = silence_s
+        self._group = group
         self._link_up = False
         self._run_id = ""
         self._contact_at: float | None = None
@@ -58,7 +59,8 @@ class PromotionCounter:
         if not state.serving:
             return
         if (run_id := state.run_id) != self._run_id:
-            self._run_id, self._contact_at = run_id, None
+            self._run_id = run_id
+            self._contact_at = None
         if state.is_replica:
             self._track_primary(state)
         elif self._contact_at is not None:

@@ -60,10 +60,14 @@ class SelfCheck:
     """The check, and its latest result. Thread-safe."""
 
     def __init__(self, local: LocalMember, peers: Peers, threads: Threads, mode: FailoverMode | None) -> None:
-        self._local, self._env = local.with_own_api(), local.environment
-        self._peers, self._threads, self._mode = peers, threads, mode
+        self._local = local.with_own_api()
+        self._env = local.environment
+        self._peers = peers
+        self._threads = threads
+        self._mode = mode
         self._lock = threading.Lock()
-        self._checked_at, self._failing_since = -math.inf, math.inf
+        self._checked_at = -math.inf
+        self._failing_since = math.inf
 
     def respond(self, request: Request) -> Response:
         """Respond with a JSON map from each `Problem` to its description. A request body is a token to adopt first.
@@ -138,7 +142,8 @@ class SelfCheck:
 
     def _unreachable_peers(self, api: Api) -> list[Member]:
         """Return the shard's members whose Pod is Ready, but whose agent gives no signed response. Raises KubeError."""
-        env, peers = self._env, self._peers
+        env = self._env
+        peers = self._peers
         state = read_desired_state(api, env.namespace, env.instance)
         shard = {member for member in (state.members if state else ()) if member.shard == env.member.shard}
         if not (silent := shard - {env.member, *peers.query(shard, PEER_TIMEOUT_S)}):

@@ -61,14 +61,16 @@ class Peers:
         table = _addresses(nodes, self._environment)
         with self._lock:
             self._known |= {member: address for member, address in table.items() if self._table.get(member) != address}
-            self._table, self._table_text = table, nodes
+            self._table = table
+            self._table_text = nodes
 
     def query(self, members: Iterable[Member], timeout_s: float) -> Mapping[Member, MemberStatus]:
         """Query the members concurrently, and return the statuses that arrive within `timeout_s` seconds.
 
         A response without a valid signature is dropped, because the address may now belong to another Pod.
         """
-        known, wanted = self.addresses(), frozenset(members) - {self._environment.member}
+        known = self.addresses()
+        wanted = frozenset(members) - {self._environment.member}
         statuses = self._send_requests(known, [member for member in wanted if member in known], timeout_s)
         with self._lock:
             now = time.monotonic()
@@ -89,7 +91,9 @@ class Peers:
     ) -> dict[Member, MemberStatus]:
         if not members:
             return {}
-        status, nonce, port = self._local_status(), new_nonce(), self._environment.agent_port
+        status = self._local_status()
+        nonce = new_nonce()
+        port = self._environment.agent_port
         statuses: dict[Member, MemberStatus] = {}
         try:
             requests = {

@@ -39,7 +39,8 @@ class DnsCache:
     def __init__(self, domain: str = "", ip_family: str = "IPv4") -> None:
         """Create an empty cache. The hosts of `domain` resolve only in `ip_family`, and all others in either family."""
         self.published: Mapping[str, str] = {}
-        self._domain, self._family = domain, socket.AF_INET6 if ip_family == "IPv6" else socket.AF_INET
+        self._domain = domain
+        self._family = socket.AF_INET6 if ip_family == "IPv6" else socket.AF_INET
         self._resolved: dict[str, str] = {}
         self._resolving: set[str] = set()
 

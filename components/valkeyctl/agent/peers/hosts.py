@@ -53,7 +53,9 @@ class HostSync:
     """
 
     def __init__(self, local: LocalMember, dns: DnsCache) -> None:
-        self._local, self._env, self._dns = local, local.environment, dns
+        self._local = local
+        self._env = local.environment
+        self._dns = dns
         domains = (self._env.domain, *(sentinel.host.partition(".")[2] for sentinel in self._env.sentinels))
         self._domains = {domain.partition(".")[0]: domain for domain in domains}
         self._selector = LabelSelector(f"{SERVICE_LABEL} in ({','.join(self._domains)})")
@@ -111,7 +113,9 @@ class HostSync:
         `sentinel_names.sh` reads that file. A Sentinel saves no arbitrary data, so the addresses are the key patterns
         of a disabled user (ADR 0016).
         """
-        env, addresses, expires = self._env, self._dns.published, int(time.time()) + 2 * DNS_CACHE_S
+        env = self._env
+        addresses = self._dns.published
+        expires = int(time.time()) + 2 * DNS_CACHE_S
         patterns = (f"~{host}={address}={expires}" for host, address in addresses.items())
         store = ("ACL", "SETUSER", f"_addresses.{env.sentinel_name}", "reset", *patterns)
         try:

@@ -39,7 +39,8 @@ class ClusterHealer:
     _view: View
 
     def __init__(self, reporter: ReconcileReporter) -> None:
-        self._reporter, self._dialer = reporter, reporter.dialer
+        self._reporter = reporter
+        self._dialer = reporter.dialer
         state = reporter.state
         # No operator has previewed an agent's plan, so an agent only finishes slot migrations that have already begun.
         self._spec = replace(state.spec, formed=state.spec.formed or reporter.status.formed, allow_migration=False)
@@ -110,12 +111,15 @@ class MajorityGuard:
     """One placement check under the reconcile Lease. It repairs nothing else, and makes at most one switchover."""
 
     def __init__(self, reporter: ReconcileReporter, check: PlacementCheck) -> None:
-        self._reporter, self._dialer, self._check = reporter, reporter.dialer, check
+        self._reporter = reporter
+        self._dialer = reporter.dialer
+        self._check = check
         self._spec = reporter.state.spec
 
     def run(self) -> ReconcileResult:
         """Switch over if that is necessary and safe, and update the status. Raises like `heal`."""
-        reporter, state = self._reporter, self._reporter.state
+        reporter = self._reporter
+        state = self._reporter.state
         for _ in Poll("the cluster to match the spec", _SETTLE_TIMEOUT_S, _POLL_S):
             reporter.check_interrupted()
             view = observe(self._spec, reporter.endpoints(), self._dialer)

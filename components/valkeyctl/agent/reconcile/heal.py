@@ -120,7 +120,8 @@ class ReconcileReporter(Operation):
             in_progress: Whether the reconcile has only started. The previous failure is then kept.
         """
         if (bootstrap := self.status.incomplete_bootstrap) and observed.phase == Phase.READY:
-            observed, not_ready_reason = replace(observed, phase=str(Phase.INITIALIZING)), bootstrap.condition.message
+            observed = replace(observed, phase=str(Phase.INITIALIZING))
+            not_ready_reason = bootstrap.condition.message
         failure = self.status.failure if in_progress else failure
         failed_process = self.status.failed_process if in_progress else self._observer
         status = replace(

@@ -104,7 +104,8 @@ def _peer_problems(peer: Peer, member: Member | None) -> Iterator[str]:
 
 
 def _membership_problems(known: Collection[Member], desired: Collection[Member]) -> Iterator[str]:
-    node_counts, in_spec = Counter(known), set(desired)
+    node_counts = Counter(known)
+    in_spec = set(desired)
     for member in sorted(member for member, count in node_counts.items() if count > 1):
         yield f"{member} has two node IDs"
     for member in sorted(node_counts.keys() - in_spec) if desired else ():
@@ -234,8 +235,10 @@ class HealthDebouncer:
         if health.role is None:
             return self._report_pending and now >= self._due_at
         if health.problems != self._problems:
-            had_none, self._problems = not self._problems, health.problems
-            self._backoff_s, self.first_attempt = MIN_BACKOFF_S, True
+            had_none = not self._problems
+            self._problems = health.problems
+            self._backoff_s = MIN_BACKOFF_S
+            self.first_attempt = True
             self._stagger_s = STAGGER_S * health.rank(member)
             due_at = now + DEBOUNCE_S + self._stagger_s
             # Problems that keep changing, as during another agent's reconcile, must not postpone this one forever.

@@ -62,13 +62,16 @@ class Leader:
     """The reconcile loop. Every agent runs it; the one that acquires the Lease leads that reconcile."""
 
     def __init__(self, local: LocalMember, peers: Peers, policy: ReconcilePolicy) -> None:
-        self._local, self._peers, self._policy = local, peers, policy
+        self._local = local
+        self._peers = peers
+        self._policy = policy
         self._cached_lock: ReconcileLock | None = None
         self._debouncer = HealthDebouncer()
         self._placement = PlacementCheck()
         self._label = ClusterRoleLabel(local) if policy.labels_own_pod else None
         self._missing_since: dict[Member, float] = {}
-        self._looked_up_at, self._lookup_backoff_s = float("-inf"), LOOKUP_MIN_BACKOFF_S
+        self._looked_up_at = float("-inf")
+        self._lookup_backoff_s = LOOKUP_MIN_BACKOFF_S
         self._changes = ChangeLog(local.log, SOURCE)
 
     def run(self, worker: Worker) -> None:
@@ -123,7 +126,8 @@ class Leader:
             self._debouncer.record_attempt(time.monotonic(), settled=False)
             self._changes.write(f"cannot reconcile: {error.problem}", warning=True)
             return
-        now, outcome = time.monotonic(), result.outcome
+        now = time.monotonic()
+        outcome = result.outcome
         _count(outcome)
         if outcome is Outcome.LEASE_HELD:
             self._debouncer.postpone(now, LEASE_RETRY_S)
@@ -150,7 +154,8 @@ class Leader:
         A recreated Pod has a new address. A server that is held until such a peer responds cannot learn that address
         from its own node table.
         """
-        missing, now = self._peers.unresponsive, time.monotonic()
+        missing = self._peers.unresponsive
+        now = time.monotonic()
         if not missing or (health.role is not None and not health.problems):
             self._lookup_backoff_s = LOOKUP_MIN_BACKOFF_S
             return

@@ -120,8 +120,11 @@ class ReconcileLock:
 
     def __init__(self, local: LocalMember, peers: Peers, policy: ReconcilePolicy) -> None:
         """Create the lock without acquiring it. Raises KubeError."""
-        self._local, self._peers, self._policy = local, peers, policy
-        env, api = local.environment, local.api()
+        self._local = local
+        self._peers = peers
+        self._policy = policy
+        env = local.environment
+        api = local.api()
         self._api = api.with_retries(API_RETRY_TIMEOUT_S)
         self._lease = AgentLock(api, env.namespace, env.instance, pod=env.pod)
         self.desired_state: DesiredState | None = None

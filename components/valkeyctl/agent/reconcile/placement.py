@@ -38,7 +38,9 @@ class PlacementCheck:
         All members of a healthy cluster are running, so the first one suffices.
         """
         if health.problems or health.primaries != self._primaries:
-            self._primaries, self._delay_s, self._due_at = health.primaries, COOLDOWN_S, now + COOLDOWN_S
+            self._primaries = health.primaries
+            self._delay_s = COOLDOWN_S
+            self._due_at = now + COOLDOWN_S
         return member == Member(0, 0) and len(self._primaries) > 1 and now >= self._due_at
 
     def record_attempt(self, now: float, *, settled: bool) -> None:

@@ -114,9 +114,14 @@ class ReplicationHealer:
     def __init__(
         self, reporter: ReconcileReporter, local_status: StatusReporter, group: ReplicationGroup, mode: FailoverMode
     ) -> None:
-        self._reporter, self._dialer = reporter, reporter.dialer
-        self._local_status, self._group, self._mode = local_status, group, mode
-        state, status, context = reporter.state, reporter.status, reporter.context
+        self._reporter = reporter
+        self._dialer = reporter.dialer
+        self._local_status = local_status
+        self._group = group
+        self._mode = mode
+        state = reporter.state
+        status = reporter.status
+        context = reporter.context
         spec = replication_spec(state, state.instance, status, formed=state.formed)
         recorded = recorded_primary(status)
         last_primary = recorded if recorded is not None and recorded <= state.replicas else None
@@ -165,7 +170,9 @@ class ReplicationHealer:
 
     def status(self, *, failed: bool) -> tuple[InstanceStatus, str]:
         """Return the combined status of the servers, the Sentinels and the EndpointSlices. See `Healer`."""
-        spec, view, previous = self._with_current_primary(self._spec), self._view, self._reporter.status
+        spec = self._with_current_primary(self._spec)
+        view = self._view
+        previous = self._reporter.status
         endpoints = self._endpoints_condition(spec, view)
         observed = combined_report(report(spec, view), self._sentinel_report, endpoints, formed=spec.formed)
         status = replace(
@@ -188,7 +195,8 @@ class ReplicationHealer:
 
     def _sentinel_reconciler(self, elected: Member | None) -> MonitorReconciler:
         """Return the Sentinels' reconciler. `elected` is the primary to monitor if the failover mode knows none."""
-        reporter, primary = self._reporter, self._mode.primary or elected
+        reporter = self._reporter
+        primary = self._mode.primary or elected
         return sentinel_reconciler(reporter.context.local, self._group.dns, reporter.state, reporter.endpoints, primary)
 
     def _plan(self, spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:

@@ -27,7 +27,8 @@ class ClusterRoleLabel:
     """The role label of a cluster member's Pod, and the schedule for writing it."""
 
     def __init__(self, local: LocalMember) -> None:
-        self._local, self._environment = local, local.environment
+        self._local = local
+        self._environment = local.environment
         self._written: Role | None = None
         self._first_seen_at: float | None = None
         self._healthy_since: float | None = None
@@ -40,7 +41,8 @@ class ClusterRoleLabel:
             return
         try:
             _patch_label(self._local, self._environment.pod, role)
-            self._written, self._backoff_s = role, LABEL_MIN_BACKOFF_S
+            self._written = role
+            self._backoff_s = LABEL_MIN_BACKOFF_S
         except ValkeyctlError as error:
             self._not_before = time.monotonic() + self._backoff_s
             self._backoff_s = min(LABEL_MAX_BACKOFF_S, 2 * self._backoff_s)
@@ -77,7 +79,8 @@ class RoleLabels:
     """
 
     def __init__(self, local: LocalMember, desired_state: DesiredStateCache) -> None:
-        self._local, self._environment = local, local.environment
+        self._local = local
+        self._environment = local.environment
         self._desired_state = desired_state
         self._role: Role | None = None
         self._due_at = float("-inf")
@@ -93,7 +96,8 @@ class RoleLabels:
     def update(self, role: Role, now: float) -> None:
         """Repair the local Pod's label if a check is due."""
         if role is not self._role:
-            self._role, self._due_at = role, now + LABEL_DELAY_S
+            self._role = role
+            self._due_at = now + LABEL_DELAY_S
         if now < self._due_at:
             return
         self._due_at = now + LABEL_CHECK_S

@@ -63,7 +63,8 @@ class KeyPresenceReporter:
     """
 
     def __init__(self, local: LocalMember, desired_state: DesiredStateCache) -> None:
-        self._local, self._desired_state = local, desired_state
+        self._local = local
+        self._desired_state = desired_state
         self._last_observed: tuple[str, bool] | None = None
         """The server's run ID, and whether it had keys, at the last poll."""
         self._changed = False
@@ -157,7 +158,9 @@ class ClientRouter(Routing):
     """The loop that routes clients to the primary and to the in-sync replicas."""
 
     def __init__(self, local: LocalMember, group: ReplicationGroup, mode: FailoverMode) -> None:
-        self._local, self._group, self._mode = local, group, mode
+        self._local = local
+        self._group = group
+        self._mode = mode
         self._manual = not mode.is_automatic
         """In manual mode, a primary counts as confirmed only if the EndpointSlices name it as the last one."""
         self._routed_replicas: tuple[Member, ...] | None = None
@@ -239,15 +242,18 @@ class ClientRouter(Routing):
             self._labels.label_all()
         self._labels.update(Role.PRIMARY, now)
         # Check a new slice soon: the garbage collector may just be deleting it because of its previous owner.
-        self._routed_replicas, self._due_at = replicas, now + (ENDPOINTS_CHECK_S if is_selected else RETRY_S)
+        self._routed_replicas = replicas
+        self._due_at = now + (ENDPOINTS_CHECK_S if is_selected else RETRY_S)
 
     def _route_to_copy(self, live: ServerState, now: float) -> None:
         """Route reads to the designated replica, which takes the place of the primary, and to its replicas."""
         if not (is_relay(live.upstream) and self._group.desired.has_source):
-            self._copy_routed, self.problems = None, ()
+            self._copy_routed = None
+            self.problems = ()
             return
         members = (self._group.desired.member_at(replica.at.host) for replica in live.online_replicas)
-        replicas, env = sorted(filter(None, members)), self._local.environment
+        replicas = sorted(filter(None, members))
+        env = self._local.environment
         if self._copy_routed is not None and self._copy_routed[0] == replicas and now < self._copy_routed[1]:
             return
         self._copy_routed = replicas, now + RETRY_S
@@ -261,7 +267,8 @@ class ClientRouter(Routing):
 
     def _write_readers(self, slices: EndpointSlices, replicas: Sequence[Member]) -> None:
         env = self._local.environment
-        readers, zones = desired_endpoints(env.endpoint, self._endpoints_of(replicas)).ro or (), read_mounted_zones(env)
+        readers = desired_endpoints(env.endpoint, self._endpoints_of(replicas)).ro or ()
+        zones = read_mounted_zones(env)
         self._write(slices, DesiredEndpoints(ro=tuple(endpoint.with_zone(zones) for endpoint in readers)))
 
     def _write(self, slices: EndpointSlices, desired: DesiredEndpoints) -> None:
@@ -329,7 +336,8 @@ class ClientRouter(Routing):
 
     def _endpoints_of(self, members: Sequence[Member]) -> list[Endpoint]:
         """Look up the members' endpoints in the API server. Skips Pods to which a scale-in has revoked access."""
-        env, endpoints = self._local.environment, list[Endpoint]()
+        env = self._local.environment
+        endpoints = list[Endpoint]()
         for member in members:
             try:
                 pod = self._local.api().find(path_of("v1", "pods", env.namespace, pod_name(env.instance, member)))

@@ -73,8 +73,10 @@ class BusyServerGuard(ABC):
     """The loop that ends a script after `BUSY_LIMIT_S`, and keeps an unresponsive only copy from being restarted."""
 
     def __init__(self, local: LocalMember, status: StatusReporter, peers: Peers) -> None:
-        self._local, self._log = local, local.log
-        self._status, self._peers = status, peers
+        self._local = local
+        self._log = local.log
+        self._status = status
+        self._peers = peers
         self._unresponsive = threading.Event()
         self._only_copy_file = local.environment.run / ONLY_COPY_FILE
         self._restart_loses_data = False
@@ -153,7 +155,8 @@ class ReplicationBusyGuard(BusyServerGuard):
 
     def __init__(self, local: LocalMember, status: StatusReporter, group: ReplicationGroup, mode: FailoverMode) -> None:
         super().__init__(local, status, group.peers)
-        self._group, self._mode = group, mode
+        self._group = group
+        self._mode = mode
 
     def _other_copy(self) -> Member | None:
         was_replica = self._group.last_upstream is not None

@@ -61,7 +61,8 @@ class EmptyRestartReporter:
             previous = since
 
     def _report(self, empty_since: float) -> None:
-        local, env = self._local.with_own_api(), self._local.environment
+        local = self._local.with_own_api()
+        env = self._local.environment
         status = read_status(local.api(), env.namespace, env.instance)
         if status is not None and _may_have_had_data(status, env.member.shard, empty_since):
             restart = BackupEvent(status.last_backup.name if status.last_backup else "", timestamp())

@@ -70,7 +70,8 @@ class FailedStarts:
 
     def reset(self) -> None:
         """Reset the counter, because the server is serving."""
-        self._in_progress, self._failed = False, 0
+        self._in_progress = False
+        self._failed = 0
 
     @property
     def description(self) -> str:

@@ -71,15 +71,19 @@ def _read_string(start: bytes, at: int) -> tuple[bytes, int]:
     Raises ValueError for an encoding that AUX fields do not use, and IndexError if the input is truncated.
     """
     first = start[at]
-    encoding, low = first >> 6, first & 0x3F
+    encoding = first >> 6
+    low = first & 0x3F
     if encoding == 3:
         return _read_integer(start, at, low)
     if encoding == 0:
-        length, at = low, at + 1
+        length = low
+        at = at + 1
     elif encoding == 1:
-        length, at = low << 8 | start[at + 1], at + 2
+        length = low << 8 | start[at + 1]
+        at = at + 2
     elif first == 0x80:
-        length, at = int.from_bytes(start[at + 1 : at + 5], "big"), at + 5
+        length = int.from_bytes(start[at + 1 : at + 5], "big")
+        at = at + 5
     else:
         raise ValueError("unsupported RDB string encoding")
     if at + length > len(start):
@@ -149,7 +153,8 @@ def read_data(folder: Path, role: Role = Role.REPLICA, *, appendonly: bool, alwa
 def status_in_table(text: str, member: Member, member_of: MemberNamed) -> MemberStatus:
     """Return the part of a status that `nodes.conf` and `CLUSTER NODES` both have. Raises ValueError or IndexError."""
     table = parse.node_table(text)
-    myself, others = table.myself, [peer for peer in table.peers.values() if not peer.handshake]
+    myself = table.myself
+    others = [peer for peer in table.peers.values() if not peer.handshake]
     return MemberStatus(
         member=member,
         node_id=myself.node_id,
@@ -178,7 +183,8 @@ def loads_aof(folder: Path, settings: Mapping[str, str]) -> bool:
     with stale data. So it is started with the newer file, and gets the configured `appendonly` once it runs. If both
     kinds of persistence are disabled, a leftover AOF is ignored. Raises OSError.
     """
-    appendonly, saves_rdb = settings.get("appendonly") == "yes", bool(settings.get("save"))
+    appendonly = settings.get("appendonly") == "yes"
+    saves_rdb = bool(settings.get("save"))
     aof_written_at = _aof_data(folder / AOF_DIRECTORY, Role.PRIMARY, DataKind.AOF).written_at
     try:
         header, written_at = _read_rdb_header(folder / RDB_FILE)

@@ -205,7 +205,8 @@ class ServerPoller:
         self._publish(replace(self._next_state(phase), detail=detail))
 
     def _next_state(self, phase: ServerPhase) -> ServerState:
-        now, last = time.monotonic(), self._state
+        now = time.monotonic()
+        last = self._state
         return ServerState(last.number + 1, phase, now, last.since if phase is last.phase else now)
 
     def _publish(self, state: ServerState) -> None:

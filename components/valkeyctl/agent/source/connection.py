@@ -25,7 +25,8 @@ def connect(api: Api, namespace: str, source: SourceConfig) -> ServerConnection:
 
     Raises a ValkeyctlError that contains no password.
     """
-    password, context = read_password(api, namespace, source), tls_context(api, namespace, source)
+    password = read_password(api, namespace, source)
+    context = tls_context(api, namespace, source)
     handshake = context and partial(context.wrap_socket, server_hostname=source.server_name or source.host)
     try:
         link = ServerConnection(source.host, source.port, TIMEOUT_S, handshake)

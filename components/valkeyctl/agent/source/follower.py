@@ -62,8 +62,12 @@ class SourceFollower:
     """The replication of the local server while there is a source. `run_pass` runs in one thread, `report` in any."""
 
     def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
-        self._local, self._reporter, self._group = local, reporter, group
-        self._env, self._monitor, self._log = local.environment, local.monitor, local.log
+        self._local = local
+        self._reporter = reporter
+        self._group = group
+        self._env = local.environment
+        self._monitor = local.monitor
+        self._log = local.log
         self._source: SourceConfig | None = None
         self._session: SourceSession | None = None
         self._latest: tuple[float, SourceReport] | None = None
@@ -80,7 +84,8 @@ class SourceFollower:
 
     def run_pass(self, *, refresh: bool) -> None:
         """Attach the server as needed, and observe the source. With `refresh`, the desired state is always read."""
-        began_at, cached = time.monotonic(), self._group.desired.current
+        began_at = time.monotonic()
+        cached = self._group.desired.current
         is_unsettled = _is_unsettled(self._monitor.state)
         is_outdated = self._source != (cached and cached.source) or self.is_active != self._group.desired.has_source
         if refresh or is_unsettled or is_outdated or self._session:
@@ -111,7 +116,8 @@ class SourceFollower:
         self._group.desired.store(state)
         if state is not None and state.source != self._source:
             self._close("the spec has changed")
-            self._source, self._latest = state.source, None
+            self._source = state.source
+            self._latest = None
 
     def _query_peers(self) -> Mapping[Member, MemberStatus]:
         """Return the peers' statuses, and look up the addresses of those that do not respond for the next pass."""
@@ -126,7 +132,8 @@ class SourceFollower:
         if self._session is not None:
             self._session.close()
             self._log.info(LOG_SOURCE, f"stopped replicating from {self._session.source.address}: {reason}")
-        self._session, counters.source = None, {}
+        self._session = None
+        counters.source = {}
 
     def _observe(self, source: SourceConfig | None, began_at: float) -> None:
         """Observe `source`, or close the relay if that is left to another member."""

@@ -59,7 +59,10 @@ class Relay:
             tls: Returns the server-side context if the local server replicates over TLS, and otherwise None.
             credit: While it is used up, the stream stays in the source's output buffer.
         """
-        self._connect, self._passwords, self._tls, self._credit = connect, passwords, tls, credit
+        self._connect = connect
+        self._passwords = passwords
+        self._tls = tls
+        self._credit = credit
         self._closed = threading.Event()
         self._streams: set[socket.socket] = set()
         self._listener = socket.create_server(("127.0.0.1", 0))
@@ -155,7 +158,8 @@ class Relay:
                     if not data:
                         return
                     count = receiver.send(data)
-                    unsent[receiver], progressed = data[count:], True
+                    unsent[receiver] = data[count:]
+                    progressed = True
                     if sender is source:
                         self.received_bytes += count
                         self._credit.remaining -= count
@@ -179,7 +183,8 @@ def _read_command(replica: socket.socket) -> list[bytes]:
     """Read one RESP array of bulk strings. Raises OSError, or ValueError if it is malformed."""
     command: list[bytes] = []
     for _ in range(int(_read_line(replica).removeprefix(b"*"))):
-        size, word = int(_read_line(replica).removeprefix(b"$")), b""
+        size = int(_read_line(replica).removeprefix(b"$"))
+        word = b""
         while len(word) < min(size, MAX_LINE_BYTES) + 2:
             word += _read_line(replica)
         command.append(word[:size])

@@ -103,7 +103,8 @@ def incompatibility(source: Mapping[str, str], local_version: str) -> SourceProb
             "an instance can replicate only one server, which has only a part of the keys",
             "Copy all shards once, with `bootstrap.source` and without `follow`.",
         )
-    version, local = minor_version_tuple(server_version(source)), minor_version_tuple(local_version)
+    version = minor_version_tuple(server_version(source))
+    local = minor_version_tuple(local_version)
     unreadable = f"Valkey {local_version} cannot read the RDB format of {describe_server(source)}"
     if "valkey_version" not in source and version and version >= FIRST_FOREIGN_REDIS:
         return SourceProblem(
@@ -140,7 +141,8 @@ def capacity_problem(source: Mapping[str, str], settings: Mapping[str, str]) -> 
     A replica does not evict keys, and it exits if an RDB has a database that it lacks. Raises KeyError or ValueError.
     """
     # `used_memory_dataset` omits the hash tables, which are half of the memory of small keys.
-    memory, maxmemory = parse_memory(source), int(settings.get("maxmemory", "0"))
+    memory = parse_memory(source)
+    maxmemory = int(settings.get("maxmemory", "0"))
     used = max(int(source.get("used_memory_dataset", "0")), memory.data if memory else 0)
     if 0 < maxmemory < used:
         return SourceProblem(

@@ -110,7 +110,8 @@ class Position:
 
     def advance(self, source: SourceSample, linked: History | None) -> None:
         """Accept a source that continues the data. `linked` is the position of the local server if its link is up."""
-        stream, record = source.history.replication_id, self.record
+        stream = source.history.replication_id
+        record = self.record
         has_stream = linked is not None and linked.replication_id == stream
         if record is None and not has_stream:
             return
@@ -118,7 +119,8 @@ class Position:
         if self._pending and source.history.offset < self._pending[-1].history.offset:
             self._pending.clear()
         self._pending.append(source)
-        offset, current_at = record.offset if record.replication_id == stream else 0, record.current_at
+        offset = record.offset if record.replication_id == stream else 0
+        current_at = record.current_at
         if linked is not None and has_stream:
             offset = linked.offset
             while self._pending and self._pending[0].history.offset <= offset:
@@ -128,7 +130,8 @@ class Position:
 
 def may_replicate(local: LocalMember, source: SourceConfig) -> bool:
     """Return whether the desired state has `source` now, and no member holds the primary Lease. Raises KubeError."""
-    api, env = local.api(), local.environment
+    api = local.api()
+    env = local.environment
     state = read_desired_state(api, env.namespace, env.instance)
     lease = read_primary_lease(api, env.namespace, env.instance)
     return state is not None and state.source == source and (lease is None or lease.holder is None)
@@ -149,11 +152,13 @@ class RetryLimit:
 
     def problem(self) -> SourceProblem | None:
         """Return why attempts are delayed, or None. When the delay has passed, allow one more attempt."""
-        relay, now = self._relay, time.monotonic()
+        relay = self._relay
+        now = time.monotonic()
         if self.is_reached:
             self._retry_at = self._retry_at or now + (REFUSAL_RETRY_S if relay.refusal else FULL_SYNC_RETRY_S)
             if now < self._retry_at:
-                what, remedy = "the source refused to replicate", connection.PERMISSIONS_REMEDY
+                what = "the source refused to replicate"
+                remedy = connection.PERMISSIONS_REMEDY
                 return SourceProblem(what, one_line(relay.refusal), remedy) if relay.refusal else _FAILED_SYNCS
             relay.refusal, relay.full_syncs = "", min(relay.full_syncs, MAX_FULL_SYNCS - 1)
         self._retry_at = None
@@ -164,11 +169,14 @@ class SourceSession:
     """The relay to one source, and the connection that observes it. Only `_open` runs in other threads."""
 
     def __init__(self, local: LocalMember, source: SourceConfig) -> None:
-        self._local, self._env, self.source = local, local.environment, source
+        self._local = local
+        self._env = local.environment
+        self.source = source
         passwords = AppliedConfig(self._env.run).passwords
         self.relay = Relay(self._open, lambda: passwords(REPLICATION).accepted, self._tls_context, local.stream_credit)
         self._retries = RetryLimit(self.relay)
-        self._position, self._lock = Position(), threading.Lock()
+        self._position = Position()
+        self._lock = threading.Lock()
         self._stored: SourceRecord | None = None
         self._is_usable = False
         self._link = KeptConnection(lambda: connection.connect(local.api(), self._env.namespace, source))
@@ -220,7 +228,8 @@ class SourceSession:
         problem = incompatibility(info, version)
         if "role" not in info or info.get("cluster_enabled") == "1":
             return SourceReport(server=describe_server(info), problem=problem)
-        sample, local = _sample(info), self._linked_server()
+        sample = _sample(info)
+        local = self._linked_server()
         with self._lock:
             if (server := self._server()) is not None:
                 self._position.record_local(server.history)
@@ -258,7 +267,8 @@ class SourceSession:
 
     def _admission(self, info: Mapping[str, str]) -> SourceReport:
         """Return `continues`, `diverged` and `problem` for the server with these `INFO` fields."""
-        record, sample = self._position.record, _sample(info)
+        record = self._position.record
+        sample = _sample(info)
         was_primary = record is not None and record.was_primary
         if was_primary and info["role"] != "master":
             return SourceReport()  # It may still be linked to this instance, and the two would replicate each other.
@@ -286,7 +296,9 @@ class SourceSession:
 
     def _store_record(self) -> None:
         """Write the record if its stream has changed, or it is due. A primary leaves it to `pulumi up`."""
-        record, stored, server = self._position.record, self._stored or SourceRecord(), self._server()
+        record = self._position.record
+        stored = self._stored or SourceRecord()
+        server = self._server()
         if record is None or (server is not None and server.upstream is None):
             return
         has_changed = (record.replication_id, record.awaits_promotion) != (

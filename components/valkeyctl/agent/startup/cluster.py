@@ -39,7 +39,8 @@ class ClusterStartPolicy(StartPolicy):
 
     def __init__(self, local: LocalMember, status: StatusReporter, peers: Peers, upstream: UpstreamVerifier) -> None:
         super().__init__(local, status)
-        self._peers, self._upstream = peers, upstream
+        self._peers = peers
+        self._upstream = upstream
         self._received: dict[Member, tuple[float, MemberStatus]] = {}
         """The peers' statuses since the last start request, each with the monotonic time of the query."""
 
@@ -129,7 +130,8 @@ class ClusterStartPolicy(StartPolicy):
         has_no_claim = me.role is Role.REPLICA or not me.may_hold_keys
         if has_no_claim and not knows_other_shards(me) and not self._failed_starts.may_set_aside:
             return {}
-        requested_at, received = time.monotonic(), self._received
+        requested_at = time.monotonic()
+        received = self._received
         replicas = {node.member for node in me.shard_replicas}
         claimants = {node.member for _, status in received.values() for node in status.claims if node.slots & me.slots}
         others = {node.member for node in me.owners} | claimants - {me.member}

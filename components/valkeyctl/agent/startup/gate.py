@@ -55,7 +55,10 @@ class StartPolicy(ABC):
     """The topology-specific part of the gate. All methods but `on_serving` run in the gate's thread."""
 
     def __init__(self, local: LocalMember, status: StatusReporter) -> None:
-        self._local, self._environment, self._log, self._status = local, local.environment, local.log, status
+        self._local = local
+        self._environment = local.environment
+        self._log = local.log
+        self._status = status
         self._failed_starts = FailedStarts(local.environment, local.log)
         self._recent = RecentStatusCache[MemberStatus]()
 
@@ -80,8 +83,11 @@ class StartupGate:
     """The handler of start requests. Call `on_poll` with every poll, and `run` in its own thread."""
 
     def __init__(self, local: LocalMember, policy: StartPolicy) -> None:
-        self._local, self._monitor, self._log = local, local.monitor, local.log
-        self._channel, self._failsafe = local.start_channel, local.failsafe
+        self._local = local
+        self._monitor = local.monitor
+        self._log = local.log
+        self._channel = local.start_channel
+        self._failsafe = local.failsafe
         self._policy = policy
         self._server_seen = False
         self._exit_poll: int | None = None

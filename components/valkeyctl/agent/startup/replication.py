@@ -26,7 +26,9 @@ class ReplicationStartPolicy(StartPolicy):
 
     def __init__(self, local: LocalMember, status: StatusReporter, group: ReplicationGroup, mode: FailoverMode) -> None:
         super().__init__(local, status)
-        self._group, self._desired, self._mode = group, group.desired, mode
+        self._group = group
+        self._desired = group.desired
+        self._mode = mode
 
     def decide(self, waited_s: float) -> StartDecision:
         """Query the peers and apply the failover mode's startup rules.

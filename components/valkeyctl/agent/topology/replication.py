@@ -45,7 +45,9 @@ class SourceLoop:
     """
 
     def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
-        self._local, self._reporter, self._group = local, reporter, group
+        self._local = local
+        self._reporter = reporter
+        self._group = group
         self._follower: SourceFollower | None = None
         self._requested = False
 
@@ -129,7 +131,9 @@ class ReplicationTopology:
         from valkeyctl.agent.reconcile.leader import Leader, ReplicationReconcilePolicy
         from valkeyctl.agent.reconcile.routing import ClientRouter
 
-        local, group, mode = self.local, self._group, self.mode
+        local = self.local
+        group = self._group
+        mode = self.mode
         group.routing = router = ClientRouter(local, group, mode)
         policy = ReplicationReconcilePolicy(local.environment, self._status, group, mode, router)
         threads.start("routing", API_HEARTBEAT_S, router.run)

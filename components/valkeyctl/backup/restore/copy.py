@@ -122,7 +122,8 @@ def _retrying(attempt: Callable[[], T], report: Reporter) -> T:
 
 def require_empty(primaries: Sequence[Info]) -> None:
     """Raise PermanentError if the `INFO` fields of a server show a key or a function."""
-    keys, libraries = sum(map(key_count, primaries)), max(map(library_count, primaries))
+    keys = sum(map(key_count, primaries))
+    libraries = max(map(library_count, primaries))
     if keys or libraries:
         raise not_empty(f"it has {pluralize(keys, 'key')}" if keys else "it has functions")
 
@@ -133,7 +134,8 @@ def _check_capacity(
     with instance.connect(primaries := instance.discover()) as target:
         target.select(max(dataset.databases, default=0))
         info = target.info()[0]
-    maxmemory, policy = int(info["maxmemory"]), info["maxmemory_policy"]
+    maxmemory = int(info["maxmemory"])
+    policy = info["maxmemory_policy"]
     capacity = Capacity(shards=len(primaries), maxmemory=maxmemory, policy=policy, encoding=instance.encoding)
     if warning := check_fit(dataset, capacity, max_ratio):
         report.warn(warning)

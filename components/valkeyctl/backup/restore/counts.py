@@ -45,7 +45,8 @@ class Keyspace:
         """Add up the `keyspace` sections of servers."""
         keyspace = cls(volatile_hashes=sum(map(volatile_hash_count, servers)))
         for name, value in (item for info in servers for item in info.items() if is_database(item[0])):
-            database, counts = int(name.removeprefix("db")), parse_subfields(value)
+            database = int(name.removeprefix("db"))
+            counts = parse_subfields(value)
             keyspace.persistent[database] += int(counts["keys"]) - int(counts["expires"])
             keyspace.expiring[database] += int(counts["expires"])
         return keyspace

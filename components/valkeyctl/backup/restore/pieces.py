@@ -28,7 +28,8 @@ _WORDS_PER_ELEMENT = {b"RPUSH": 1, b"SADD": 1, b"ZADD": 2, b"HMSET": 2}
 def read_pieces(aof: BinaryIO) -> Iterator[list[bytes]]:
     """Yield the commands that create the only key of a rewritten AOF, provided that the key does not exist."""
     while header := aof.readline():
-        words, command = int(header[1:]) - 2, [_word(aof), _word(aof)]
+        words = int(header[1:]) - 2
+        command = [_word(aof), _word(aof)]
         if command[0] == b"SET":
             yield from _string_pieces(aof, command[1])
         elif step := _WORDS_PER_ELEMENT.get(command[0]):
@@ -38,7 +39,8 @@ def read_pieces(aof: BinaryIO) -> Iterator[list[bytes]]:
                 size += len(command[-1])
                 if not remaining or (size >= PIECE_BYTES and not remaining % step):
                     yield command
-                    command, size = command[:2], 0
+                    command = command[:2]
+                    size = 0
         else:
             command += [_word(aof) for _ in range(words)]
             if command[0] not in {b"SELECT", b"FUNCTION"}:

@@ -54,12 +54,14 @@ class Pipeline:
 
     def send(self, *, replies_are_ok: bool = True) -> None:
         """Send the queued commands, and confirm the earlier ones. Replies other than `OK` are awaited at once."""
-        free, large = self._free_bytes, large_key_bytes(self._info)
+        free = self._free_bytes
+        large = large_key_bytes(self._info)
         if free < 8 * large and not self._info["maxmemory_policy"].startswith("allkeys-"):
             self._require_overdraft()
             # Lua copies its arguments.
             self.queued[:] = [_allowing_oom(each) if len(each) < 2 * large else each for each in self.queued]
-        commands, count = b"".join(self.queued), len(self.queued)
+        commands = b"".join(self.queued)
+        count = len(self.queued)
         self.queued.clear()
         with explaining_rejections("a key"):
             self.connection.send(commands)
@@ -83,7 +85,8 @@ class Pipeline:
     def require_buffers(self, size: int) -> None:
         """Raise PermanentError if a `RESTORE` of `size` bytes could get the server and its replicas OOM-killed."""
         resident = max(int(self._info["used_memory_rss"]), int(self._info["used_memory"]))
-        maxmemory, peak = int(self._info["maxmemory"]), resident + (_COPIES + int(self._info["aof_enabled"])) * size
+        maxmemory = int(self._info["maxmemory"])
+        peak = resident + (_COPIES + int(self._info["aof_enabled"])) * size
         if maxmemory and size > 2 * large_key_bytes(self._info) and peak > limit_for(maxmemory):
             raise PermanentError(
                 f"a key of {format_bytes(size)} is too large to copy to {self.connection.name}",

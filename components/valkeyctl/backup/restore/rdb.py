@@ -34,7 +34,9 @@ _TEXT, _NUMBER = "string", "length"
 
 
 def _stream(*, counters: int, group_counters: int, consumer_bytes: int) -> Shape:
-    nodes, pending, consumers = (_TEXT, _TEXT), (24, _NUMBER), (_TEXT, consumer_bytes, (16,))
+    nodes = (_TEXT, _TEXT)
+    pending = (24, _NUMBER)
+    consumers = (_TEXT, consumer_bytes, (16,))
     return nodes, *[_NUMBER] * counters, (_TEXT, *[_NUMBER] * group_counters, pending, consumers)
 
 
@@ -105,13 +107,17 @@ class RdbFile:
 
     def batches(self, large_bytes: int) -> Iterator[Batch]:
         """Yield the keys that have not expired, except those that need more than `large_bytes` of memory."""
-        data, at = self._data, self._head_end
-        database, selection = 0, (at, at)
+        data = self._data
+        at = self._head_end
+        database = 0
+        selection = (at, at)
         while data[at] != _EOF:
             if data[at] == _SELECT:
                 database, end = self._number(at + 1)
-                selection, at = (at, end), end
-            start, batch = at, Batch(database)
+                selection = (at, end)
+                at = end
+            start = at
+            batch = Batch(database)
             at = self._fill(batch, at, large_bytes)
             if at == start and data[at] not in {_SELECT, _EOF}:
                 self.rest = [selection, (at, len(data) - 1 - _CHECKSUM_BYTES)]
@@ -120,10 +126,14 @@ class RdbFile:
 
     def _fill(self, batch: Batch, at: int, large_bytes: int) -> int:
         """Add the keys from the offset `at` on to the batch, and return the offset of the first that remains."""
-        data, shapes, text, now_ms = self._data, self._shapes, self._text, int(time.time() * 1000)
+        data = self._data
+        shapes = self._shapes
+        text = self._text
+        now_ms = int(time.time() * 1000)
         room = BATCH_BYTES
         for _ in range(MAX_BATCH_KEYS):
-            start, expires_at = at, 0
+            start = at
+            expires_at = 0
             if data[at] >= _FUNCTION:
                 start = at = self._skip_metadata(at)
                 if data[at] == _EXPIRY_MS:
@@ -135,7 +145,8 @@ class RdbFile:
             # The most common lengths are decoded here, because this loop limits the speed of a restore.
             at = start + 2 + data[start + 1]
             key, at = (data[start + 2 : at], at) if data[start + 1] < _14_BITS else text(start + 1)
-            value, first = None, data[at]
+            value = None
+            first = data[at]
             if kind == _STRING and first < _32_BITS:
                 size, at = (first, at + 1) if first < _14_BITS else ((first - _14_BITS) << 8 | data[at + 1], at + 2)
                 value = data[at : (at := at + size)]
@@ -184,7 +195,9 @@ class RdbFile:
 
     def _skip(self, shape: Shape, at: int, count: int = 1) -> tuple[int, int]:
         """Return the offset after `count` repetitions of a shape, and roughly the bytes that they need in memory."""
-        data, number, memory = self._data, self._number, count * _ELEMENT_OVERHEAD
+        data = self._data
+        number = self._number
+        memory = count * _ELEMENT_OVERHEAD
         for _ in range(count):
             for part in shape:
                 size = 0
@@ -210,7 +223,8 @@ class RdbFile:
 
     def _skip_module(self, at: int) -> tuple[int, int]:
         """Like `_skip`, for the ID of a module type and its data."""
-        (_, at), memory = self._number(at), 0
+        (_, at) = self._number(at)
+        memory = 0
         while tag := self._data[at]:
             at, size = self._skip(_MODULE_ITEMS[tag], at + 1)
             memory += size
@@ -224,7 +238,9 @@ class RdbFile:
 
 def _decompress(data: bytes) -> bytes:
     """Expand LZF, in which a server also stores the names of keys. Too slow for values."""
-    result, at, long_match = bytearray(), 0, 7
+    result = bytearray()
+    at = 0
+    long_match = 7
     while at < len(data):
         length, low = divmod(data[at], 32)
         if not length:
@@ -234,7 +250,8 @@ def _decompress(data: bytes) -> bytes:
         if length == long_match:
             at += 1
             length += data[at]
-        length, distance = length + 2, (low << 8 | data[at + 1]) + 1
+        length = length + 2
+        distance = (low << 8 | data[at + 1]) + 1
         # A match that is longer than its distance repeats itself.
         result += (result[-distance:] * (length // distance + 1))[:length]
         at += 2

@@ -43,7 +43,8 @@ def read_database(server: Connection, expiry: Expiry) -> Iterator[list[Entry]]:
 
     def request() -> tuple[bool, list[bytes]]:
         """Request the values of a batch, preceded by a `SCAN` if few keys are left. Return what was requested."""
-        keys, waiting[:] = waiting[:count], waiting[count:]
+        keys = waiting[:count]
+        waiting[:] = waiting[count:]
         scans = cursor != _END and len(waiting) < count
         scan = encode(("SCAN", cursor, "COUNT", count)) if scans else b""
         server.send(scan + b"".join([template % (len(key), key, len(key), key) for key in keys]))
@@ -52,7 +53,8 @@ def read_database(server: Connection, expiry: Expiry) -> Iterator[list[Entry]]:
     scans, keys = request()
     while scans or keys:
         if scans:
-            previous, (cursor, scanned) = scanned, server.read()
+            previous = scanned
+            (cursor, scanned) = server.read()
             # When its hash table shrinks, the server returns the most recent keys again. They must be counted once.
             waiting.extend(set(scanned).difference(previous))
         # Request the next batch before reading this one, so that the server works while this process does.

@@ -157,7 +157,8 @@ class Source:
 
 
 def _tls_context(secrets: Path) -> ssl.SSLContext:
-    ca_file, certificate = secrets / CA_FILE, secrets / CERT_FILE
+    ca_file = secrets / CA_FILE
+    certificate = secrets / CERT_FILE
     # Unlike `create_default_context`, this accepts the CAs without key usage that many Helm charts generate.
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_PARTIAL_CHAIN  # An intermediate CA is sufficient.

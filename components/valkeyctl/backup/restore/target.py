@@ -146,7 +146,8 @@ class Target:
 
     def write(self, *, strings: Iterable[Entry] = (), dumped: Iterable[Entry] = ()) -> None:
         """Send keys with string values or `DUMP` payloads to the primaries of their slots, replacing existing ones."""
-        sharded, pipelines = len(self._pipelines) > 1, self._pipeline_of_slot
+        sharded = len(self._pipelines) > 1
+        pipelines = self._pipeline_of_slot
         for key, expires_at, value in strings:
             if expires_at:
                 expiry = b"%d" % expires_at
@@ -155,7 +156,8 @@ class Target:
                 command = _SET % (len(key), key, len(value), value)
             pipelines[key_slot(key) if sharded else 0].queued.append(command)
         for key, expires_at, payload in dumped:
-            pipeline, expiry = pipelines[key_slot(key) if sharded else 0], b"%d" % expires_at
+            pipeline = pipelines[key_slot(key) if sharded else 0]
+            expiry = b"%d" % expires_at
             if len(payload) > BATCH_BYTES:
                 pipeline.require_buffers(len(payload))
             pipeline.queued.append(_RESTORE % (len(key), key, len(expiry), expiry, len(payload), payload))
@@ -170,8 +172,10 @@ class Target:
 
         `length` is a command such as `LLEN`, and its reply for the complete key.
         """
-        pipeline, size = self._pipeline_of_slot[key_slot(key)], 0
-        server, (measure, expected) = pipeline.connection, length
+        pipeline = self._pipeline_of_slot[key_slot(key)]
+        size = 0
+        server = pipeline.connection
+        (measure, expected) = length
         evicted = server.info()["evicted_keys"]
         server.call(("DEL", key))
         for piece in map(encode, pieces):

@@ -60,7 +60,9 @@ class Transfer:
 
     def copy_file(self, file: OriginFile) -> None:
         """Copy what a file has. The scratch server holds one batch or one large key at a time."""
-        scratch, rdb, copied_before = file.scratch, file.rdb, self.tally.keys
+        scratch = file.scratch
+        rdb = file.rdb
+        copied_before = self.tally.keys
         self.copy_server(scratch.server)  # It has the functions, and no key.
         with self.instance.connect(self.primaries) as target:
             for batch, dumped in _decoded(scratch, rdb, min(map(large_key_bytes, target.info()))):
@@ -76,7 +78,8 @@ class Transfer:
         self.tally.expired += found - (self.tally.keys - copied_before)
 
     def _copy_large_key(self, file: OriginFile, database: int, record: Record) -> None:
-        (key, expires_at, span), server = record, file.scratch.server
+        (key, expires_at, span) = record
+        server = file.scratch.server
         file.scratch.load(file.rdb.excerpt([span]))
         if (measure := LENGTH_COMMANDS.get(server.call(("TYPE", key)))) is None:
             return  # It is a hash whose fields have all expired.
@@ -100,7 +103,8 @@ def check_file(file: OriginFile, report: Reporter, *, count_expiring: bool) -> d
 
     Returns the fraction of the file's memory that each slot will need. Keys with a TTL need `count_expiring` to count.
     """
-    by_slot, total = Counter[int](), 0
+    by_slot = Counter[int]()
+    total = 0
     for key, expires_at, size in _measured_keys(file, report):
         total += size
         if count_expiring or not expires_at:
@@ -114,7 +118,9 @@ def check_file(file: OriginFile, report: Reporter, *, count_expiring: bool) -> d
 
 def _measured_keys(file: OriginFile, report: Reporter) -> Iterator[tuple[bytes, int, int]]:
     """Yield the name, the expiration time and the bytes of memory of each key."""
-    scratch, rdb, throttle = file.scratch, file.rdb, Throttle(report)
+    scratch = file.scratch
+    rdb = file.rdb
+    throttle = Throttle(report)
     large = (Batch(database, encoded=[record]) for database, record in rdb.large)
     for number, batch in enumerate(chain(rdb.batches(BATCH_BYTES), large), start=1):
         queries = b"".join(encode(("MEMORY", "USAGE", key, "SAMPLES", 0)) for key, _, _ in batch.encoded)

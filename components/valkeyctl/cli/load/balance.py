@@ -63,7 +63,8 @@ def balance(usage: Usage, shards: int) -> Layout | None:
         planner = _Planner(usage, shards)
         packed = planner.spread() if planner.place_heavy_slots() else None
         if packed and max(totals(packed, usage.load)) < peak / (1 + TOLERANCE):
-            direct, peak = packed, max(totals(packed, usage.load))
+            direct = packed
+            peak = max(totals(packed, usage.load))
     is_small = shards == len(usage.layout) and peak >= (1 - MIN_GAIN) * max(totals(usage.layout, usage.load))
     return usage.layout if is_small else direct
 
@@ -72,7 +73,8 @@ class _Planner:
     """A layout under construction, with the load and the remaining room of each shard."""
 
     def __init__(self, usage: Usage, shards: int) -> None:
-        self.usage, self.shards = usage, shards
+        self.usage = usage
+        self.shards = shards
         # Integers keep sums exact. Idle slots get a little weight, so that a removed shard gives them away too.
         scale = SLOTS * 1000 / (sum(usage.load) or 1)
         self.weight = [1 + round(load * scale) for load in usage.load]
@@ -82,9 +84,11 @@ class _Planner:
         self.load = [sum(self.weight[slot] for slot in slots) for slots in self.owned]
         self.room = [[room] * len(self.sizes) for room in usage.room]
         data = sum(self.sizes[0]) or 1
-        self.range_cost, self.slot_cost = _RANGE_COST * data / shards, _SLOT_COST * data / SLOTS
+        self.range_cost = _RANGE_COST * data / shards
+        self.slot_cost = _SLOT_COST * data / SLOTS
         # A slot above the mean fills a shard by itself. `level` is the even load of the other shards.
-        rest, heaviest = sum(self.weight), heapq.nlargest(shards, self.weight)
+        rest = sum(self.weight)
+        heaviest = heapq.nlargest(shards, self.weight)
         for taken, weight in enumerate(heaviest):
             self.level = rest / (shards - taken)
             if weight <= self.level:
@@ -133,10 +137,14 @@ class _Planner:
 
     def _pack(self, heavy: Sequence[tuple[int, int]]) -> list[tuple[int, int, int]] | None:
         """Return the slot, source and target of each move that keeps `heavy` under the ceiling, or None."""
-        placed, load, room = [0] * self.shards, list(self.load), [min(room) for room in self.room]
+        placed = [0] * self.shards
+        load = list(self.load)
+        room = [min(room) for room in self.room]
         moves: list[tuple[int, int, int]] = []
         for slot, source in heavy:
-            weight, size, target = self.weight[slot], max(sizes[slot] for sizes in self.sizes), source
+            weight = self.weight[slot]
+            size = max(sizes[slot] for sizes in self.sizes)
+            target = source
             if source >= self.shards or (placed[source] + weight > self.ceiling and slot not in self.pinned):
                 fitting = [s for s in range(self.shards) if placed[s] + weight <= self.ceiling and size <= room[s]]
                 if not fitting:

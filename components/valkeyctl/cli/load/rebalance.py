@@ -101,7 +101,9 @@ def measure(
         if _layout(last, instance, len(layout)) != layout:
             raise ValkeyctlError("slots migrated during the sample", where=instance, remedy="Wait for `pulumi up`.")
     servers = {member: last.servers[member] for member in primaries}
-    keys, cores, sizes = [0] * SLOTS, [0.0] * SLOTS, dict[int, SlotSize]()
+    keys = [0] * SLOTS
+    cores = [0.0] * SLOTS
+    sizes = dict[int, SlotSize]()
     slow_pool = pool.slow_pool(_SIZES_TIMEOUT_S)
     results = slow_pool.each(primaries, lambda one: measure_sizes(one, servers[one.endpoint.member].keys))
     for member, server in servers.items():
@@ -186,7 +188,8 @@ def _sizes(measured: Measurement) -> tuple[list[float], list[float]]:
 
     Each adds up to the data that a server reports, which includes hash tables and whatever the sample has missed.
     """
-    sizes, by_count = [0.0] * SLOTS, [0.0] * SLOTS
+    sizes = [0.0] * SLOTS
+    by_count = [0.0] * SLOTS
     for slots, memory in zip(measured.layout, measured.memory, strict=True):
         keys = sum(measured.keys[slot] for slot in slots) or 1
         sampled = {slot: measured.sizes[slot].total for slot in slots if slot in measured.sizes}
@@ -206,7 +209,8 @@ def _room(memory: Memory) -> float:
 
 def _limits(usage: Usage, after: Layout, large: Mapping[int, int], instance: str, by: str) -> Iterator[str]:
     """Yield why the busiest shard stays above the mean, if it does."""
-    loads, mean = totals(after, usage.load), sum(usage.load) / len(after)
+    loads = totals(after, usage.load)
+    mean = sum(usage.load) / len(after)
     if max(loads) * (1 - MIN_GAIN) <= (1 + TOLERANCE) * mean:
         return
     busiest = after[loads.index(max(loads))]
@@ -267,7 +271,8 @@ def print_proposal(proposal: Proposal, instance: str) -> None:
 
 def _print_shares(console: Console, proposal: Proposal, instance: str) -> None:
     columns = {"now": proposal.before, **({"after": proposal.after} if proposal.slots else {})}
-    width, highest = max(5, min(30, console.width // 2 - 14)), max(*proposal.before, *proposal.after)
+    width = max(5, min(30, console.width // 2 - 14))
+    highest = max(*proposal.before, *proposal.after)
     block = "#" if console.options.ascii_only else "█"
     console.print(f"{instance}: each shard's share of the {_NAMES[proposal.by]}{_CAVEATS[proposal.by]}", style="bold")
     console.print("shard" + "".join(f"  {name:>6} {'':{width}}" for name in columns).rstrip(), style="bold")

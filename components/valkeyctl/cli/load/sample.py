@@ -124,9 +124,11 @@ def take_sample(pool: ConnectionPool, endpoints: Mapping[Member, Endpoint]) -> S
 def _query_server(client: Client) -> ServerSample:
     *replies, log = client.execute([("INFO",), ("CONFIG", "GET", "io-threads"), ("SLOWLOG", "GET", _SLOW_COMMANDS)])
     fields, config = raise_errors(replies)
-    info, slow = parse_info(fields), None
+    info = parse_info(fields)
+    slow = None
     if isinstance(log, list):  # The ACL rules of release 0.2 deny the command.
-        pod, now = client.endpoint.pod, int(info["server_time_usec"]) // 10**6
+        pod = client.endpoint.pod
+        now = int(info["server_time_usec"]) // 10**6
         slow = [
             SlowCommand(pod, used / 1e6, now - at, repr(b" ".join(words))[2:-1])
             for _, at, used, words, *_ in cast("list[list[Any]]", log)
@@ -165,7 +167,9 @@ def measure_sizes(client: Client, keys: Mapping[int, int]) -> dict[int, SlotSize
 
 def _batches(keys: Mapping[int, int]) -> Iterable[list[int]]:
     """Return the arguments of the scripts that together measure the same share of the `keys` in each slot."""
-    batches, total, share = dict[int, list[int]](), 0, _KEYS_PER_SERVER / (sum(keys.values()) or 1)
+    batches = dict[int, list[int]]()
+    total = 0
+    share = _KEYS_PER_SERVER / (sum(keys.values()) or 1)
     for slot, stored in keys.items():
         if count := min(stored, _KEYS_PER_REQUEST, max(_MIN_KEYS_PER_SLOT, int(stored * share))):
             batches.setdefault(total // _KEYS_PER_REQUEST, []).extend((slot, count))

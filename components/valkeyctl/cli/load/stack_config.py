@@ -27,7 +27,8 @@ def set_slots(stack: str, instance: str, slots: Mapping[str, str]) -> None:
     `stack` is `<organization>/<project>/<stack>`. Old entries are removed last. An interruption then leaves a map that
     the preview rejects, whereas a missing map would make `pulumi up` migrate to an even layout.
     """
-    path, stale = f"valkey:instances.{instance}", sorted(configured_slots(stack, instance) - set(slots))
+    path = f"valkey:instances.{instance}"
+    stale = sorted(configured_slots(stack, instance) - set(slots))
     values = {"shards": len(slots), **{f'slots["{shard}"]': owned for shard, owned in slots.items()}}
     _pulumi(stack, "set-all", *(f"--plaintext={path}.{key}={value}" for key, value in values.items()))
     if stale:

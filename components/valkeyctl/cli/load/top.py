@@ -90,7 +90,8 @@ class Top:
 
     def refresh(self) -> Load:
         """Take a sample, and return the load since the previous one. The first has no rates. Raises KubeError."""
-        before, name = self._last, self.found.instance
+        before = self._last
+        name = self.found.instance
         now = self._last = take_sample(self.pool, self.found.discovery())
         members = [
             _member_load(pod_name(name, member), member, before, now)
@@ -112,7 +113,8 @@ class Top:
             for member, server in now.servers.items()
             if (earlier := before.servers.get(member)) and (_main_thread(earlier, server) or 0) >= SATURATED
         }
-        discovery, pods_by_advice = self.found.discovery, dict[str, list[str]]()
+        discovery = self.found.discovery
+        pods_by_advice = dict[str, list[str]]()
         for pod in discovery.pods() if saturated else ():
             if (member := discovery.member_of(pod)) and member in saturated:
                 advice = saturation_advice(*saturated[member], _cpu_request(pod))
@@ -158,11 +160,13 @@ def saturation_advice(earlier: ServerSample, server: ServerSample, cpu_request: 
 
 
 def _member_load(pod: str, member: Member, before: Sample, now: Sample) -> MemberLoad:
-    server, error = now.servers.get(member), now.errors.get(member)
+    server = now.servers.get(member)
+    error = now.errors.get(member)
     if server is None:
         return MemberLoad(pod, "unreachable", problem=error.problem if error else "its server is not running")
     earlier = before.servers.get(member, server)
-    hits, lookups = server.rate(earlier, "keyspace_hits"), server.rate(earlier, "keyspace_hits", "keyspace_misses")
+    hits = server.rate(earlier, "keyspace_hits")
+    lookups = server.rate(earlier, "keyspace_hits", "keyspace_misses")
     return MemberLoad(
         pod,
         "primary" if server.info["role"] == "master" else "replica",
@@ -181,7 +185,8 @@ def _member_load(pod: str, member: Member, before: Sample, now: Sample) -> Membe
 
 def _slot_loads(instance: str, before: Sample, now: Sample) -> Iterator[SlotLoad]:
     for member, server in now.servers.items():
-        pod, earlier = pod_name(instance, member), before.servers.get(member, server)
+        pod = pod_name(instance, member)
+        earlier = before.servers.get(member, server)
         for slot, keys in server.keys.items():
             if (cores := server.cores(earlier, slot)) or keys:
                 yield SlotLoad(slot, pod, keys, cores)

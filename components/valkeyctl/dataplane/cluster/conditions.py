@@ -68,7 +68,8 @@ def report(spec: Spec, view: View) -> Report:
     )
     phase = _phase(state, current_plan)
     if phase is Phase.READY and spec.persistent and not disks.is_healthy:
-        phase, conditions = Phase.DEGRADED, (not_ready([disks]), *conditions[1:])
+        phase = Phase.DEGRADED
+        conditions = (not_ready([disks]), *conditions[1:])
     return Report(
         phase=phase,
         conditions=conditions,

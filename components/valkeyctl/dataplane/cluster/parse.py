@@ -66,7 +66,8 @@ def node_view(endpoint: Endpoint, replies: Sequence[bytes], settings: object = N
     Raises StillLoadingError if the server is loading, and ValueError, KeyError or IndexError for a malformed reply.
     """
     nodes = node_table(replies[0].decode())
-    cluster, info = parse_info(replies[1]), parse_info(replies[2])
+    cluster = parse_info(replies[1])
+    info = parse_info(replies[2])
     myself = nodes.myself
     if is_loading(info):
         raise StillLoadingError(info, myself.node_id)
@@ -153,7 +154,8 @@ def bytes_per_key(reply: object) -> float:
     Raises ValueError or LookupError for a malformed reply.
     """
     info = parse_info(reply)
-    dataset, keys = int(info["used_memory_dataset"]), key_count(info)
+    dataset = int(info["used_memory_dataset"])
+    keys = key_count(info)
     return max(0, dataset - EMPTY_DATASET_BYTES) / keys if keys else 0.0
 
 

@@ -68,7 +68,8 @@ def reconcile_cluster(
         members = MemberTracker[NodeView](
             discovery, lambda at: observe_over(pool, spec, at).outcomes, missing_since=missing_since
         )
-        new_nodes, large_keys = NewNodeTracker(ping_cycle_s(spec)), LargeKeyCheck(spec, pool)
+        new_nodes = NewNodeTracker(ping_cycle_s(spec))
+        large_keys = LargeKeyCheck(spec, pool)
         work = _ClusterReconciler(spec, pool, members, new_nodes, clients, large_keys, planner, deadline)
         try:
             return run(work, deadline_s=deadline_s, deadline=deadline, operation=operation)

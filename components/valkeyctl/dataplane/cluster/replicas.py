@@ -205,7 +205,8 @@ def plan_switchovers(state: ClusterState, shards: Sequence[Shard], builder: Plan
     """
     busy = bool(builder.actions)
     for shard in shards:
-        ordinal, primary = state.spec.primaries.get(shard.index), owner_of(state, shard)
+        ordinal = state.spec.primaries.get(shard.index)
+        primary = owner_of(state, shard)
         if ordinal is None or primary is None or primary.member.ordinal == ordinal:
             continue
         wanted = Member(shard.index, ordinal)

@@ -302,7 +302,8 @@ def recovery_hint(state: ClusterState) -> str:
 
 
 def _data_gone(state: ClusterState, stale: StaleNode) -> Blocked:
-    shard, undeclared = state.shard_of_stale[stale.node_id], _setting_to_restore(state, stale)
+    shard = state.shard_of_stale[stale.node_id]
+    undeclared = _setting_to_restore(state, stale)
     where = "" if undeclared else f"shard {shard}: "
     remedy = f"Set {undeclared} again to restore it from its volume, or set" if undeclared else recovery_hint(state)
     return Blocked(

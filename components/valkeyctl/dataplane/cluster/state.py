@@ -87,7 +87,8 @@ class ClusterState:
         """Return the slots that each reachable primary claims. As in Valkey, the higher epoch wins a conflict."""
         claimants = [n for n in self.view.nodes.values() if n.role is Role.PRIMARY and n.slots]
         claimants.sort(key=lambda n: (n.config_epoch, n.node_id), reverse=True)
-        taken, owned = 0, dict[Member, SlotSet]()
+        taken = 0
+        owned = dict[Member, SlotSet]()
         for node in claimants:
             slots = SlotSet(node.slots.bits & ~taken)
             taken |= slots.bits
@@ -118,7 +119,8 @@ class ClusterState:
     @cached_property
     def lost(self) -> Mapping[str, SlotSet]:
         """Return the slots that no reachable primary owns and that are attributed to a stale node, by its ID."""
-        taken, lost = union(self.owned.values()).bits, dict[str, SlotSet]()
+        taken = union(self.owned.values()).bits
+        lost = dict[str, SlotSet]()
         for stale in sorted(self.stale_nodes, key=lambda g: (g.config_epoch, g.node_id), reverse=True):
             slots = SlotSet(stale.claims.bits & ~taken)
             taken |= slots.bits
@@ -145,7 +147,8 @@ class ClusterState:
             newer = EMPTY
             for job in node.jobs:
                 # Servers keep old jobs, newest first. Only the latest job of each slot counts.
-                last, newer = job.slots - newer, newer | job.slots
+                last = job.slots - newer
+                newer = newer | job.slots
                 if job.state is JobState.FAILED:
                     continue
                 source_id, target_id = (node.node_id, job.other_id) if job.is_source else (job.other_id, node.node_id)

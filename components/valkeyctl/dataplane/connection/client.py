@@ -91,7 +91,8 @@ def translate_reply(error: Exception, endpoint: Endpoint) -> errors.ValkeyctlErr
     Checks the exception class as well as the text, because valkey-py strips the error code from replies that it maps to
     a class.
     """
-    location, text = describe_endpoint(endpoint), _short(error)
+    location = describe_endpoint(endpoint)
+    text = _short(error)
     if isinstance(error, valkey_errors.NoPermissionError) or text.startswith("NOPERM"):
         return errors.NoPermissionError(
             "permission denied",

@@ -41,7 +41,9 @@ def fan_out(
     `on_timeout` should unblock that thread, e.g. by closing its connection.
     """
     wanted = list(keys)
-    waiting, started, done = deque(wanted), dict[Key, float](), dict[Key, Result]()
+    waiting = deque(wanted)
+    started = dict[Key, float]()
+    done = dict[Key, Result]()
     lock = threading.Condition()
 
     def worker() -> None:
@@ -329,7 +331,8 @@ class MemberTracker(Generic[NodeT]):
         """Observe all members once and set `for_s` on the missing ones. Raises what `discovery` raises."""
         now = time.monotonic()
         if now - self._discovered_at >= (DISCOVERY_TTL_WHEN_MISSING_S if self._missing_since else DISCOVERY_TTL_S):
-            self.endpoints, self._discovered_at = self.discovery(), now
+            self.endpoints = self.discovery()
+            self._discovered_at = now
         skipped = {
             member: outcome
             for member, (outcome, until) in self._timed_out.items()

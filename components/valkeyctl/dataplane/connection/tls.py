@@ -146,7 +146,8 @@ def _handshake(certificates: Certificates, flags: ssl.VerifyFlags) -> dict[str, 
         load_pair(access, certificates.certificate, certificates.key)
     client.check_hostname, server.verify_mode = False, ssl.CERT_REQUIRED
     client.verify_flags |= flags
-    to_server, to_client = ssl.MemoryBIO(), ssl.MemoryBIO()
+    to_server = ssl.MemoryBIO()
+    to_client = ssl.MemoryBIO()
     client_ssl = client.wrap_bio(to_client, to_server)
     server_ssl = server.wrap_bio(to_server, to_client, server_side=True)
     waiting = [client_ssl, server_ssl]

@@ -31,7 +31,8 @@ def read_replies(reader: BinaryIO, count: int, on_error: Callable[[str], object]
         line = reader.readline()
         if line[-1:] != b"\n":
             raise EOFError("end of stream")
-        kind, value = line[0], line[1:-2]
+        kind = line[0]
+        value = line[1:-2]
         if kind == _INTEGER:
             replies.append(int(value))
         elif value == b"-1" and kind in (_BULK, _ARRAY):

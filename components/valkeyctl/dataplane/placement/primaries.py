@@ -70,7 +70,8 @@ def majority_switchovers(roles: ShardRoles, placement: Placement, axes: Sequence
         critical = placement.critical_domains([Member(shard, ordinal) for shard, ordinal in primaries.items()])
         return len(critical), sum(count for _, count in critical)
 
-    current, targets = dict(roles.primaries), list[Member]()
+    current = dict(roles.primaries)
+    targets = list[Member]()
     if not exposure(current)[0]:
         return targets
     pinned = {

@@ -78,7 +78,8 @@ class _Choice:
 
 
 def _choices(roles: ShardRoles, placement: Placement, shard: int) -> list[_Choice]:
-    current, pinned = roles.primaries[shard], roles.pinned.get(shard)
+    current = roles.primaries[shard]
+    pinned = roles.pinned.get(shard)
     if pinned is not None:
         return [_choice(roles, placement, Member(shard, pinned), current)]
     placed = {ordinal for ordinal in roles.eligible.get(shard, ()) if Member(shard, ordinal) in placement.nodes}
@@ -140,12 +141,15 @@ class _Network:
     def _add_arc(self, tail: str, head: str, capacity: int, cost: int = 0) -> None:
         """Add an arc and its residual arc, unless they exist. Of a shard's members on one node, the first counts."""
         if head not in self._capacity[tail]:
-            self._capacity[tail][head], self._capacity[head][tail] = capacity, 0
-            self._cost[tail][head], self._cost[head][tail] = cost, -cost
+            self._capacity[tail][head] = capacity
+            self._capacity[head][tail] = 0
+            self._cost[tail][head] = cost
+            self._cost[head][tail] = -cost
 
     def _augment(self, source: str) -> bool:
         """Send one unit along the cheapest path to the sink. If there is no path, change nothing and return False."""
-        previous, head = self._shortest_paths(source), _SINK
+        previous = self._shortest_paths(source)
+        head = _SINK
         while tail := previous.get(head):
             self._capacity[tail][head] -= 1
             self._capacity[head][tail] += 1
@@ -154,7 +158,8 @@ class _Network:
 
     def _shortest_paths(self, source: str) -> dict[str, str]:
         """Return the predecessor of each reachable vertex on its cheapest path. Uses Bellman-Ford with a queue."""
-        distance, previous = {source: 0}, dict[str, str]()
+        distance = {source: 0}
+        previous = dict[str, str]()
         queue = deque([(source, 0)])
         while queue:
             tail, so_far = queue.popleft()
@@ -162,6 +167,7 @@ class _Network:
                 continue  # A cheaper path to this vertex is in the queue.
             for head, cost in self._cost[tail].items():
                 if self._capacity[tail][head] and so_far + cost < distance.get(head, inf):
-                    distance[head], previous[head] = so_far + cost, tail
+                    distance[head] = so_far + cost
+                    previous[head] = tail
                     queue.append((head, so_far + cost))
         return previous

@@ -75,7 +75,8 @@ def _risks(
     placement: Placement, voters: Collection[Member], quorum: int, min_replicas: int
 ) -> Iterator[tuple[Risk, str]]:
     """Yield the risks with their descriptions, that of data loss first. A node's risk implies that of its zone."""
-    shards, sentinels = defaultdict[int, list[Member]](list), list[Member]()
+    shards = defaultdict[int, list[Member]](list)
+    sentinels = list[Member]()
     for member in placement.nodes:
         (sentinels if isinstance(member, Sentinel) else shards[member.shard]).append(member)
     for shard, copies in sorted(shards.items()):
@@ -89,7 +90,8 @@ def _risks(
         for domain, count in placement.critical_domains(members, needed)[:1]:
             yield risk, f"{domain} has {count} of {len(members)} {name}, and a failover needs {needed} elsewhere"
     if min_replicas:
-        members, needed = shards[0], 1 + min_replicas
+        members = shards[0]
+        needed = 1 + min_replicas
         for domain, count in placement.critical_domains(members, needed)[:1]:
             share = f"{domain} has {count} of {len(members)} members"
             yield Risk.MIN_REPLICAS, f"{share}, and minReplicasToWrite needs {needed} elsewhere"

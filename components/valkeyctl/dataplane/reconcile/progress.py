@@ -60,7 +60,9 @@ class MigrationProgress:
     def update(self, left: SlotSet, *, moving: bool) -> None:
         """Record the slots that are `left` to migrate. `moving` is true if a migration is running."""
         if not left.issubset(self.all) and not self._left:
-            self.all, self.sizes, self._began = EMPTY, None, None
+            self.all = EMPTY
+            self.sizes = None
+            self._began = None
         self.all |= left
         if not left or not self._left:
             self._reported_at = float("-inf")
@@ -85,7 +87,8 @@ class MigrationProgress:
             return ""
         now = time.monotonic()
         if now - self._reported_at >= REPORT_INTERVAL_S:
-            self._line, self._reported_at = format_migration(self.all, self._left, self.sizes, now - self._began), now
+            self._line = format_migration(self.all, self._left, self.sizes, now - self._began)
+            self._reported_at = now
         return self._line
 
 

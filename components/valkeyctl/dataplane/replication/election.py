@@ -64,7 +64,8 @@ def settled_primary(state: ReplicationState) -> Member | None:
     primary may be only briefly unresponsive. Afterwards it counts as the former primary, even if it returns with the
     primary role. If the primary is elected externally, only the recorded one is settled.
     """
-    primary, recorded = decide_primary(state).primary, state.spec.last_primary
+    primary = decide_primary(state).primary
+    recorded = state.spec.last_primary
     if primary is not None and state.spec.has_source:
         return primary.member
     if primary is None or recorded is None or _is_fenced(primary):

@@ -261,7 +261,8 @@ def server_view(endpoint: Endpoint, fields: Mapping[str, str], settings: Mapping
     """
     if is_loading(fields):
         raise StillLoadingError(fields)
-    server, settings = ServerInfo(fields), settings or {}
+    server = ServerInfo(fields)
+    settings = settings or {}
     switchover = _SWITCHOVER_STATES[fields.get("master_failover_state", "no-failover")]
     return ServerView(
         endpoint=endpoint,
@@ -292,7 +293,8 @@ def server_view(endpoint: Endpoint, fields: Mapping[str, str], settings: Mapping
 
 def history_of(info: Mapping[str, str]) -> History:
     """Return a server's position according to its `INFO` fields. Raises KeyError or ValueError."""
-    server, second = ServerInfo(info), info["master_replid2"]
+    server = ServerInfo(info)
+    second = info["master_replid2"]
     return History(
         replication_id=info["master_replid"],
         offset=0 if server.is_replica and server.offset <= _NO_OFFSET else max(0, server.offset),

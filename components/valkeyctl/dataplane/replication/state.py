@@ -236,14 +236,16 @@ class Lineage:
 
     def diverged_bytes(self, one: History, other: History) -> int | None:
         """Return the bytes of the stream that `one` has and `other` lacks, or None without a common history."""
-        own_offsets, other_offsets = self._offsets_by_id(one), self._offsets_by_id(other)
+        own_offsets = self._offsets_by_id(one)
+        other_offsets = self._offsets_by_id(other)
         common = [min(offset, other_offsets[name]) for name, offset in own_offsets.items() if name in other_offsets]
         return max(0, one.offset - max(common)) if common else None
 
     def _offsets_by_id(self, history: History) -> Mapping[str, int]:
         """Return the offset up to which a history contains its own stream and each ancestor, by replication ID."""
         offsets: dict[str, int] = {}
-        name, offset = history.replication_id, history.offset
+        name = history.replication_id
+        offset = history.offset
         while name and name not in offsets:
             offsets[name] = offset
             name, end = self._parents.get(name, ("", 0))

@@ -91,7 +91,8 @@ class SwitchoverDriver:
         self._stream = first.fields["master_replid"]
         min_replicas = int(cast("list[bytes]", old.call(GET_MIN_REPLICAS)[0])[1])
         restore: Command = ("CONFIG", "SET", "min-replicas-to-write", min_replicas)
-        offset, upstream = self._catch_up(first, min(catch_up_s, CATCH_UP_S)), NO_PRIMARY
+        offset = self._catch_up(first, min(catch_up_s, CATCH_UP_S))
+        upstream = NO_PRIMARY
         try:
             self._fence(offset)
             self.may_have_promoted = True
@@ -143,7 +144,8 @@ class SwitchoverDriver:
             ("CONFIG", "SET", "min-replicas-to-write", 0),
             _INFO,
         )
-        fenced, self._owns_fence = ServerInfo(parse_info(replies[-1])), replies[0] == b"OK"
+        fenced = ServerInfo(parse_info(replies[-1]))
+        self._owns_fence = replies[0] == b"OK"
         if not self._owns_fence:
             raise ReplyError(f"{self.primary} rejected FAILOVER TO {self.target}", cause=str(replies[0]))
         # A server with I/O threads may disconnect the target only after the transaction, or even after the `FAILOVER`.
@@ -182,7 +184,8 @@ class SwitchoverDriver:
             attaching = Poll("the replicas", ATTACH_S, POLL_S, clock=self.clock)
             attaching.until(lambda: not self._needs_replica(offset, min_replicas))
         self.routing.route_to(self.target, min(ROUTE_S, self._remaining_s))
-        routed_at, rounds = self.clock.now(), ROUNDS_S
+        routed_at = self.clock.now()
+        rounds = ROUNDS_S
         self._await_discovery()
         for _ in Poll("the clients to move", self._remaining_s, WATCH_S, clock=self.clock):
             if (elapsed_s := self.clock.now() - routed_at) < ROUNDS_S[0]:

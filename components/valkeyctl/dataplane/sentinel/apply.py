@@ -175,7 +175,8 @@ class MonitorReconciler(Reconciler[SentinelsView, Action]):
         return failed
 
     def _switch_over(self, step: steps.SentinelFailover) -> None:
-        members, voters = (step.member, step.to, *step.followers), (step.sentinel, *step.witnesses)
+        members = (step.member, step.to, *step.followers)
+        voters = (step.sentinel, *step.witnesses)
         SentinelSwitchoverDriver(
             step.member,
             step.to,

@@ -66,7 +66,8 @@ def _sentinels_agree(state: SentinelState) -> Condition:
 
 def _disagreements(state: SentinelState, primary: Member) -> dict[str, list[str]]:
     """Return the problems of the Sentinels by reason, the most important reason first."""
-    agreeing, monitoring = state.agreeing, state.monitoring
+    agreeing = state.agreeing
+    monitoring = state.monitoring
     undiscovered = {m: ", ".join(state.undiscovered(m)) for m in agreeing}
     stale = {m: ", ".join(stale_entries(state, state.sentinels[m])) for m in agreeing}
     differing = [m for m in agreeing if not _matches_spec(state, monitoring[m])]

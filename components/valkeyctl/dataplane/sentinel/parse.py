@@ -35,7 +35,8 @@ def reply_commands(name: str) -> list[tuple[str, ...]]:
 
 def sentinel_reply(primary: object, replicas: object, others: object) -> SentinelReply:
     """Parse the replies to `SENTINEL MASTER`, `SENTINEL REPLICAS` and `SENTINEL SENTINELS`."""
-    listed, known = _Entry(primary), _entries(replicas)
+    listed = _Entry(primary)
+    known = _entries(replicas)
     return SentinelReply(
         monitored=_monitored(listed, known),
         replicas=tuple(map(_replica, known)),
@@ -58,7 +59,8 @@ class _Entry:
 
     @property
     def rejects(self) -> bool:
-        fields, down = self.fields, "s_down" in self.flags
+        fields = self.fields
+        down = "s_down" in self.flags
         return down and int(fields["last-ping-reply"]) <= SILENT_MS < int(fields["last-ok-ping-reply"])
 
 

@@ -96,7 +96,8 @@ def await_reachable_replicas(state: SentinelState) -> Sequence[Wait]:
 def await_discovery(state: SentinelState, builder: PlanBuilder[Action]) -> None:
     """Wait until the Sentinels know each other and all replicas, and are able to fail over."""
     for member in state.agreeing:
-        view, monitored = state.sentinels[member], state.monitoring[member]
+        view = state.sentinels[member]
+        monitored = state.monitoring[member]
         lacking = state.undiscovered(member)
         if lacking:
             builder.symptom(member, f"it discovers {', '.join(lacking)}")
@@ -210,7 +211,9 @@ def may_set_quorum(state: SentinelState, member: Sentinel) -> bool:
     quorum that is below their majority waits until the surplus Sentinels are forgotten, unless the old quorum can no
     longer be reached.
     """
-    voters, old, new = len(state.sentinels[member].others) + 1, state.monitoring[member].quorum, state.spec.quorum
+    voters = len(state.sentinels[member].others) + 1
+    old = state.monitoring[member].quorum
+    new = state.spec.quorum
     if new > old:
         return new <= majority(voters) or voters >= state.spec.sentinels
     return new >= majority(voters) or voters <= state.spec.sentinels or old > state.voters

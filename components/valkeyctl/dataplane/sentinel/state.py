@@ -168,14 +168,16 @@ class SentinelState:
     @cached_property
     def leaving_disagreeing(self) -> tuple[Sentinel, ...]:
         """Return the leaving Sentinels that monitor another server than the primary, and would propagate it."""
-        live, views = self.primary, self.view.sentinels
+        live = self.primary
+        views = self.view.sentinels
         entries = {member: views[member].monitored for member in self.spec.leaving if member in views}
         return tuple(m for m, entry in entries.items() if live and entry and not self.is_at(entry.address, live))
 
     @cached_property
     def voters(self) -> int:
         """Return the number of Sentinels, including leaving ones, that monitor the current primary and can vote."""
-        live, entries = self.primary, [entries.monitored for entries in self.view.sentinels.values()]
+        live = self.primary
+        entries = [entries.monitored for entries in self.view.sentinels.values()]
         return sum(1 for monitored in entries if live and monitored and self.is_at(monitored.address, live))
 
     @cached_property

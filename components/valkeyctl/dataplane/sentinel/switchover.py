@@ -75,7 +75,8 @@ def plan_switchover(state: SentinelState, builder: PlanBuilder[Action]) -> Prefe
 
     Return the member that the priorities should favor, or None.
     """
-    primary, wanted = state.primary, state.spec.requested_primary
+    primary = state.primary
+    wanted = state.spec.requested_primary
     if primary is None or wanted is None or primary.member == wanted:
         return None
     preference = Preference(wanted, DEFAULT_PRIORITY)

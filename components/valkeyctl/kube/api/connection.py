@@ -99,7 +99,8 @@ def _proxy_from_environment(server: str) -> str | None:
     from urllib.request import getproxies, proxy_bypass  # noqa: PLC0415 - slow, and agents rarely have a proxy
 
     parts = urlsplit(server)
-    host, proxies = parts.hostname or "", getproxies()
+    host = parts.hostname or ""
+    proxies = getproxies()
     proxy = proxies.get(parts.scheme)
     if not proxy or _needs_no_proxy(host, proxies.get("no", "").split(",")) or proxy_bypass(host):
         return None
@@ -176,7 +177,8 @@ def _pool(target: ApiTarget, credential: Credential) -> urllib3.PoolManager:
     if not (proxy := proxy_of(target)):
         return urllib3.PoolManager(**settings)
     url = urlsplit(proxy)
-    username, password = unquote(url.username or ""), unquote(url.password or "")
+    username = unquote(url.username or "")
+    password = unquote(url.password or "")
     if url.scheme in _SOCKS_SCHEMES:
         from urllib3.contrib.socks import SOCKSProxyManager  # noqa: PLC0415 - agents do not have PySocks
 

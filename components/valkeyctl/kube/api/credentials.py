@@ -68,7 +68,8 @@ class CredentialCache:
 
 def credentials_of(target: ApiTarget) -> CredentialCache:
     """Return the credentials of the target's user entry. An empty entry means anonymous access."""
-    user, where = target.user, target.origin
+    user = target.user
+    where = target.origin
     if user.get("auth-provider"):
         return CredentialCache(lambda: _from_auth_provider(target))
     # As in kubectl, the file takes precedence, because it may be rotated.
@@ -192,14 +193,16 @@ def _from_auth_provider(target: ApiTarget) -> Credential:
     import certifi  # noqa: PLC0415 - agents do not have these packages
     from kubernetes import client, config  # noqa: PLC0415
 
-    provider, system = target.user["auth-provider"], ssl.get_default_verify_paths()
+    provider = target.user["auth-provider"]
+    system = ssl.get_default_verify_paths()
     # The package gets nothing but the provider, because it would copy a client key to a temporary file.
     document = {
         "contexts": [{"name": "only", "context": {"cluster": "only", "user": "only"}}],
         "clusters": [{"name": "only", "cluster": {}}],
         "users": [{"name": "only", "user": {"auth-provider": provider}}],
     }
-    settings, remedy = client.Configuration(), "Log in again with kubectl, or use an exec credential plugin instead."
+    settings = client.Configuration()
+    remedy = "Log in again with kubectl, or use an exec credential plugin instead."
     try:
         # Without a CA, the package would not verify the OIDC issuer, which says where to send the refresh token.
         provider.setdefault("config", {}).setdefault("idp-certificate-authority", system.cafile or certifi.where())

@@ -103,7 +103,8 @@ def resolve(kubeconfig: str | None, context: str | None) -> ApiTarget:
 def in_cluster() -> ApiTarget:
     """Return the target for this Pod's ServiceAccount. Raises KubeconfigError outside a Pod."""
     folder = SERVICE_ACCOUNT
-    host, port = os.environ.get("KUBERNETES_SERVICE_HOST"), os.environ.get("KUBERNETES_SERVICE_PORT", "443")
+    host = os.environ.get("KUBERNETES_SERVICE_HOST")
+    port = os.environ.get("KUBERNETES_SERVICE_PORT", "443")
     if not host:
         raise KubeconfigError("cannot load the in-cluster configuration", cause="KUBERNETES_SERVICE_HOST is not set")
     namespace = folder / "namespace"

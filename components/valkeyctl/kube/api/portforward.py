@@ -130,7 +130,8 @@ class Tunnel:
         payload: bytes = frame.data
         if not payload:
             return True
-        channel, body = payload[0], payload[1:]
+        channel = payload[0]
+        body = payload[1:]
         if channel not in self._opened_channels and len(body) == 2:
             self._opened_channels.add(channel)
         elif channel == _DATA:

@@ -16,7 +16,9 @@ def quantity(text: str) -> Fraction:
     match = _QUANTITY.fullmatch(text)
     if not match:
         raise ValueError("must be a Kubernetes quantity, such as 100m, 0.5, 128Mi or 1Gi")
-    number, exponent, suffix = Fraction(match[1]), match[2], match[3]
+    number = Fraction(match[1])
+    exponent = match[2]
+    suffix = match[3]
     if exponent:
         if abs(int(exponent[1:])) > 30:
             raise ValueError("is out of range for a Kubernetes quantity")

@@ -61,11 +61,15 @@ class ObjectWatch:
         backoff_s: tuple[float, float] = WATCH_BACKOFF_S,
         access_pending: bool = False,
     ) -> None:
-        self._api, self._collection, self._name = api, collection, name
+        self._api = api
+        self._collection = collection
+        self._name = name
         by_label = isinstance(name, LabelSelector)
         self._selector = {"labelSelector": name} if by_label else {"fieldSelector": f"metadata.name={name}"}
         self._access_pending = access_pending
-        self._on_change, self._on_error, self._on_recovery = on_change, on_error, on_recovery
+        self._on_change = on_change
+        self._on_error = on_error
+        self._on_recovery = on_recovery
         self._backoff_range_s = backoff_s
         self._version = ""
         self._stopped = threading.Event()
@@ -122,7 +126,8 @@ class ObjectWatch:
 
     def _handle_event(self, event: Object) -> bool:
         """Handle one watch event, and return whether to keep reading this request."""
-        kind, payload = event.get("type"), event.get("object") or {}
+        kind = event.get("type")
+        payload = event.get("object") or {}
         if kind == "ERROR":
             # After any error, the resourceVersion is unreliable. Without one, the next request sends the current state.
             self._version = ""

@@ -181,7 +181,8 @@ def primary_lease_path(namespace: str, instance: str | None = None) -> str:
 
 def parse_primary_lease(body: Object, instance: str) -> PrimaryLease:
     """Parse a Lease object. Unrecognized identities and annotations are treated as absent."""
-    metadata, spec = body.get("metadata") or {}, body.get("spec") or {}
+    metadata = body.get("metadata") or {}
+    spec = body.get("spec") or {}
     requested = annotation_of(body, SWITCHOVER_REQUEST_ANNOTATION)
     ordinals = annotation_of(body, CANDIDATES_ANNOTATION).split(",")
     return PrimaryLease(

@@ -96,7 +96,9 @@ class Lease:
 
     def __init__(self, api: Api, claim: LeaseRequest, body: Object, valid_from: float) -> None:
         self.holder = claim.holder
-        self._path, self._body, self._timing = claim.path, body, claim.timing
+        self._path = claim.path
+        self._body = body
+        self._timing = claim.timing
         self._api = api.with_timeout(_RENEWAL_TIMEOUT_FRACTION * claim.timing.duration_s)
         self._valid_until = valid_from + claim.timing.duration_s
         self._lost_reason = ""
@@ -145,7 +147,8 @@ class Lease:
     def _renew_loop(self) -> None:
         pause_s = self._timing.heartbeat_s
         while not self._stop.wait(pause_s):
-            sent_at, pause_s = time.monotonic(), self._timing.heartbeat_s
+            sent_at = time.monotonic()
+            pause_s = self._timing.heartbeat_s
             try:
                 self._body = self._api.replace(self._path, _renewed(self._body))
             except (ApiConflictError, ApiNotFoundError):
@@ -248,7 +251,8 @@ class AgentLock:
         self._api = api
         self._claim = LeaseRequest(namespace, instance, "", this_process(f"agent {pod}"), timing, by_agent=True)
         self._observer = _LeaseObserver(timing)
-        self._requester, self._requested_at = "", 0.0
+        self._requester = ""
+        self._requested_at = 0.0
         self._last_transitions: int | None = None
 
     def try_acquire(self, *, after_others: bool) -> Lease | None:
@@ -282,7 +286,8 @@ class AgentLock:
     def _is_requested(self, current: Object, now: float) -> bool:
         requester = _requester_of(current)
         if requester != self._requester:
-            self._requester, self._requested_at = requester, now
+            self._requester = requester
+            self._requested_at = now
         return bool(requester) and now - self._requested_at < RELEASE_REQUEST_TTL_S
 
 
@@ -371,7 +376,8 @@ class _LeaseObserver:
     def wait(self, lease: Object, instance: str, operation: Operation) -> None:
         """Sleep for one poll interval. Raises LeaseHeldError after the timeout if the holder was seen to renew."""
         spec: dict[str, Any] = lease.get("spec") or {}
-        holder, since = _describe_holder(lease), spec.get("acquireTime")
+        holder = _describe_holder(lease)
+        since = spec.get("acquireTime")
         now = time.monotonic()
         timeout_s = self._timing.agent_wait_s if is_held_by_agent(lease) else self._timing.wait_s
         if self._renewals > 0 and now - self._started_at >= timeout_s:
@@ -395,7 +401,8 @@ def _new_lease(namespace: str, instance: str, owner: str, architecture: str = CL
 
 def _acquired(current: Object, claim: LeaseRequest, *, is_new: bool = False) -> Object:
     """Return the Lease with the claim's holder. An agent leaves the owner annotation unchanged."""
-    stale, now = (RELEASE_REQUEST_ANNOTATION, AGENT_ANNOTATION), timestamp(microseconds=True)
+    stale = (RELEASE_REQUEST_ANNOTATION, AGENT_ANNOTATION)
+    now = timestamp(microseconds=True)
     kept: dict[str, str] = {k: v for k, v in (current["metadata"].get("annotations") or {}).items() if k not in stale}
     owner = {OWNER_ANNOTATION: claim.owner} if claim.owner else {}
     agent = {AGENT_ANNOTATION: claim.holder.identity} if claim.by_agent else {}

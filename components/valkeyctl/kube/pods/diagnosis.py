@@ -272,7 +272,8 @@ def _advice(group: Sequence[PodState]) -> Iterator[str]:
     elif state.reason in (SCALED_DOWN, *NO_WORKLOAD_REASONS):
         yield from _workload_advice(state)
     elif state.reason == NOT_SELECTED:
-        labels, pods = " ".join(state.missing_labels), " ".join(pod.pod for pod in group)
+        labels = " ".join(state.missing_labels)
+        pods = " ".join(pod.pod for pod in group)
         command = f"kubectl -n {state.namespace} label --overwrite pod {pods} {labels}"
         yield f"restore the labels: `{command}`; `pulumi up` also does this if it may `patch` Pods"
     elif state.reason == "PodUnschedulable":

@@ -49,7 +49,9 @@ class PodDiscovery(ABC, Generic[M]):
     """
 
     def __init__(self, api: Api, namespace: str, port: int) -> None:
-        self.api, self.namespace, self.port = api, namespace, port
+        self.api = api
+        self.namespace = namespace
+        self.port = port
 
     def __call__(self) -> Mapping[Member, Endpoint]:
         """Return the endpoints of the members that may be reachable."""
@@ -185,7 +187,8 @@ def endpoint_of(pod: Object, namespace: str, instance: str, port: int) -> Endpoi
     A terminating Pod with `STILL_SERVING_ANNOTATION` keeps its endpoint while its server runs, so that a replica can
     still be attached to it. So does any terminating Pod of a Deployment, whose agent may not annotate it.
     """
-    member, address = member_of(pod, instance), (pod.get("status") or {}).get("podIP")
+    member = member_of(pod, instance)
+    address = (pod.get("status") or {}).get("podIP")
     leaving = terminating(pod)
     if member is None or not address or (leaving and not _still_serving(pod)):
         return None
@@ -277,8 +280,10 @@ class NamedMemberDiscovery(MemberDiscovery):
         now: Callable[[], float] = time.monotonic,
     ) -> None:
         super().__init__(api, namespace, instance, port)
-        self.members, self._kind = members, kind
-        self._allow_partial, self._now = skip_forbidden, now
+        self.members = members
+        self._kind = kind
+        self._allow_partial = skip_forbidden
+        self._now = now
         self._forbidden: dict[str, ApiForbiddenError] = {}
         self._pods: dict[Member, Object | None] = {}
         self._addressed: set[Member] = set()
@@ -287,7 +292,8 @@ class NamedMemberDiscovery(MemberDiscovery):
 
     def pods(self) -> list[Object]:
         """Read each Pod that is not cached or whose cache entry has expired, and return the Pods in any state."""
-        now, never = self._now(), float("-inf")
+        now = self._now()
+        never = float("-inf")
         missing = len(self.members) - len(self._addressed)
         found_ttl_s = max(FOUND_TTL_S, len(self._addressed) / MAX_READS_PER_S)
         missing_ttl_s = max(MISSING_TTL_S, missing / MAX_READS_PER_S)
@@ -416,7 +422,8 @@ class SentinelDiscovery(PodDiscovery[Sentinel]):
         return sentinel(int(ordinal)) if ordinal.isdecimal() else None
 
     def _endpoint(self, pod: Object) -> Endpoint | None:
-        member, status = self.member_of(pod), pod.get("status") or {}
+        member = self.member_of(pod)
+        status = pod.get("status") or {}
         address = status.get("podIP")
         if member is None or not address or not is_server_running(status) or terminating(pod):
             return None

@@ -42,7 +42,8 @@ class ToleranceCheck:
         Returns () if the spec has no redundancy, a Pod cannot be read, or the instance is not Ready. In the last case,
         other conditions report what it has already lost.
         """
-        desired, config = self.desired, self.desired.sentinel_config
+        desired = self.desired
+        config = self.desired.sentinel_config
         if phase != Phase.READY or not desired.is_redundant or not pods or not all(pod.node for pod in pods):
             return ()
         pods = [pod for pod in pods if pod.member.shard < desired.shards]

@@ -198,7 +198,8 @@ def read_pod_states(discovery: PodDiscovery[M], members: Iterable[M]) -> list[Po
     states: list[PodState] = []
     for member in members:
         name = discovery.workload_of(member, kind)
-        workload, pod = workloads.get(name), pods.get(member)
+        workload = workloads.get(name)
+        pod = pods.get(member)
         state = pod_state_of(member, pod, workload) if pod else _absent(discovery, member, members, kind, workload)
         states.append(replace(state, workload=name, workload_storage=storage_of(workload)) if workload else state)
     return states
@@ -206,18 +207,21 @@ def read_pod_states(discovery: PodDiscovery[M], members: Iterable[M]) -> list[Po
 
 def pod_state_of(member: Member, pod: Object, workload: Object | None) -> PodState:
     """Derive the state of an existing Pod from the Pod and its workload. Sends no request."""
-    metadata, status = pod["metadata"], pod.get("status") or {}
+    metadata = pod["metadata"]
+    status = pod.get("status") or {}
     containers = list(status.get("containerStatuses") or [])
     every = [*(status.get("initContainerStatuses") or []), *containers]
     sidecars = [container for container in every if container.get("name") not in CORE_CONTAINERS]
     # A failing sidecar must not hide a problem of the server.
     problem = _find_problem(pod, [*(c for c in every if c not in sidecars), *sidecars])
     node = str((pod.get("spec") or {}).get("nodeName") or "")
-    reason, message = problem.reason, problem.message
+    reason = problem.reason
+    message = problem.message
     if terminating(pod):
         reason = TERMINATING
     if _is_on_lost_node(pod):
-        reason, message = NODE_LOST, f"node {node} is unreachable"
+        reason = NODE_LOST
+        message = f"node {node} is unreachable"
     kind = WorkloadKind.DEPLOYMENT if is_deployment_pod(pod) else WorkloadKind.STATEFULSET
     outdated = workload is not None and is_outdated(pod, workload)
     changed = tuple(changed_images(pod, workload)) if workload and not outdated else ()
@@ -312,7 +316,8 @@ def mark_lost_nodes(states: Iterable[PodState], nodes: Iterable[Object]) -> list
     for node in nodes:
         # A node without a Ready condition does not count as lost.
         if (ready := condition_of(node, "Ready")) and ready.get("status") != "True":
-            name, since = name_of(node), ready.get("lastTransitionTime")
+            name = name_of(node)
+            since = ready.get("lastTransitionTime")
             message = _one_line(ready.get("message")).rstrip(".")
             lost[name] = f"node {name} is NotReady{f' since {since}' if since else ''}{message and f': {message}'}"
     return [
@@ -345,8 +350,11 @@ def _absent(
     discovery: PodDiscovery[M], member: M, desired_members: Sequence[M], kind: WorkloadKind, workload: Object | None
 ) -> PodState:
     """Return the state of a member without a Pod. `workload` is None if the member's workload does not exist."""
-    api, namespace, name = discovery.api, discovery.namespace, discovery.workload_of(member, kind)
-    pod, is_deployment = kind.member_name(name, member.ordinal), kind is WorkloadKind.DEPLOYMENT
+    api = discovery.api
+    namespace = discovery.namespace
+    name = discovery.workload_of(member, kind)
+    pod = kind.member_name(name, member.ordinal)
+    is_deployment = kind is WorkloadKind.DEPLOYMENT
     absent = PodState(member, pod, "Absent", namespace=namespace, workload_kind=kind)
     if workload is None:
         reason = NO_DEPLOYMENT if is_deployment else NO_STATEFULSET
@@ -413,7 +421,8 @@ class _PodProblem:
 
 
 def _find_problem(pod: Object, containers: Sequence[Object]) -> _PodProblem:
-    status, scheduled = pod.get("status") or {}, condition_of(pod, "PodScheduled")
+    status = pod.get("status") or {}
+    scheduled = condition_of(pod, "PodScheduled")
     if scheduled.get("status") == "False":
         reason = str(scheduled.get("reason") or "Unschedulable")
         return _PodProblem(
@@ -429,7 +438,8 @@ def _find_problem(pod: Object, containers: Sequence[Object]) -> _PodProblem:
 
 def _container_problem(container: Object) -> _PodProblem | None:
     """Return the kubelet's reason why a container is not running, unless it is only starting or has succeeded."""
-    state, name = container.get("state") or {}, str(container.get("name") or "")
+    state = container.get("state") or {}
+    name = str(container.get("name") or "")
     last = (container.get("lastState") or {}).get("terminated")
     waiting = state.get("waiting")
     if waiting and waiting.get("reason") not in (None, "ContainerCreating", "PodInitializing"):
@@ -449,7 +459,8 @@ def _container_problem(container: Object) -> _PodProblem | None:
 
 def _failed_start(container: Object) -> _PodProblem | None:
     """Return the problem of a server container that is down because of damaged data, or whose start is held."""
-    state, held = container.get("state") or {}, _is_start_held(container)
+    state = container.get("state") or {}
+    held = _is_start_held(container)
     last: Object = state.get("terminated") or (container.get("lastState") or {}).get("terminated") or {}
     if container.get("name") != SERVER_CONTAINER or ("running" in state and not held):
         return None
@@ -467,7 +478,8 @@ def _recent_oom_kills(containers: Iterable[Object]) -> Iterator[_PodProblem]:
     """Yield a problem without a reason for each container whose previous run recently ended in an OOM kill."""
     for container in containers:
         last: Object = (container.get("lastState") or {}).get("terminated") or {}
-        finished_at, restarts = last.get("finishedAt"), int(container.get("restartCount") or 0)
+        finished_at = last.get("finishedAt")
+        restarts = int(container.get("restartCount") or 0)
         if last.get("reason") == OUT_OF_MEMORY and age_s(finished_at) < _RECENT_OOM_S:
             restart_note = f", {restarts} restarts" if restarts > 1 else ""
             yield _PodProblem(container=container["name"], killed=f"{OUT_OF_MEMORY} at {finished_at}{restart_note}")

@@ -76,7 +76,8 @@ def read_claims(api: Api, namespace: str) -> dict[str, Claim]:
 
 
 def _claim_of(item: Object, namespace: str) -> Claim:
-    metadata, spec = item["metadata"], item.get("spec") or {}
+    metadata = item["metadata"]
+    spec = item.get("spec") or {}
     return Claim(
         name=str(metadata["name"]),
         path=f"{claims_path(namespace)}/{metadata['name']}",
@@ -120,7 +121,8 @@ def set_claim_template(api: Api, namespace: str, name: str, storage: Storage) ->
     old = api.get(path)
     if is_same_template(storage_of(old), storage, size=True):
         return
-    uid, new = str(old["metadata"]["uid"]), _with_claim_template(old, storage)
+    uid = str(old["metadata"]["uid"])
+    new = _with_claim_template(old, storage)
     _check_admission(api, collection, new)
     time.sleep(min(_MIN_AGE_S, max(0.0, _MIN_AGE_S - age_s(old["metadata"].get("creationTimestamp")))))
     api.delete(path, uid=uid, orphan=True)

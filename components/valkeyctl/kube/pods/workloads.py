@@ -72,7 +72,8 @@ def shard_of(workload: str, instance: str) -> int | None:
 
 def requested_members(workload: Object) -> list[str]:
     """Return the names of the members that a workload requests. Further Pods of a Deployment are not members."""
-    name, replicas = name_of(workload), replicas_of(workload)
+    name = name_of(workload)
+    replicas = replicas_of(workload)
     return list(dict.fromkeys(kind_of(workload).member_name(name, ordinal) for ordinal in range(replicas)))
 
 
@@ -106,7 +107,8 @@ def storage_of(workload: Object) -> Storage:
 
 def is_outdated(pod: Object, workload: Object) -> bool:
     """Return whether the Pod was created from another template than its workload's current one."""
-    status, template = workload.get("status") or {}, template_of(workload)
+    status = workload.get("status") or {}
+    template = template_of(workload)
     if annotation_of(pod, ONLY_COPY_ANNOTATION) != annotation_of(template, ONLY_COPY_ANNOTATION):
         return revision_of(pod) != revision_of(template)  # The controller also counts that annotation.
     if kind_of(workload) is WorkloadKind.STATEFULSET:
@@ -149,7 +151,8 @@ def changed_images(pod: Object, workload: Object) -> Iterator[ChangedImage]:
     for field in _CONTAINER_FIELDS:
         expected = {container["name"]: container.get("image") for container in template.get(field) or []}
         for container in (pod.get("spec") or {}).get(field) or []:
-            name, image = str(container["name"]), container.get("image")
+            name = str(container["name"])
+            image = container.get("image")
             if expected.get(name, image) != image and _changed_after_creation(pod, field, name):
                 yield ChangedImage(name, str(image), str(expected[name]))
 
@@ -189,7 +192,8 @@ def identity_of(pod: Object) -> PodIdentity | None:
 
     Labels or a name alone are not enough, because a foreign Pod may have the same ones.
     """
-    metadata, labels = pod["metadata"], pod["metadata"].get("labels") or {}
+    metadata = pod["metadata"]
+    labels = pod["metadata"].get("labels") or {}
     owner: Object = next((owner for owner in metadata.get("ownerReferences") or [] if owner.get("controller")), {})
     if owner.get("kind") == WorkloadKind.STATEFULSET:
         return PodIdentity(str(metadata["name"]), WorkloadKind.STATEFULSET, str(owner.get("name")))
@@ -231,7 +235,8 @@ def sync_paused(api: Api, namespace: str, workloads: Iterable[Object], without_p
     for workload in workloads:
         if kind_of(workload) is not WorkloadKind.DEPLOYMENT or terminating(workload):
             continue
-        name, is_current = name_of(workload), (workload.get("status") or {}).get("updatedReplicas")
+        name = name_of(workload)
+        is_current = (workload.get("status") or {}).get("updatedReplicas")
         if not replicas_of(workload) or (is_current and is_observed(workload)):
             paused = True
         else:

@@ -533,7 +533,8 @@ def read_desired_state(api: Api, namespace: str, instance: str) -> DesiredState 
 
 def write_desired_state(api: Api, namespace: str, state: DesiredState) -> None:
     """Write the desired state. The caller must hold the reconcile Lease."""
-    labels, data = instance_labels(state.instance, state.architecture), {KEY: render_desired_state(state)}
+    labels = instance_labels(state.instance, state.architecture)
+    data = {KEY: render_desired_state(state)}
     upsert_config_map(api, namespace, desired_state_name(state.instance), state.owner, labels=labels, data=data)
 
 

@@ -68,7 +68,8 @@ def decode(kind: type[T], value: object) -> T:
 def _decode(kind: Any, value: Any, path: str) -> Any:
     if isinstance(kind, type):
         return _decode_class(kind, value, path)
-    origin, arguments = get_origin(kind), get_args(kind)
+    origin = get_origin(kind)
+    arguments = get_args(kind)
     if origin in (UnionType, Union):
         (inner,) = (argument for argument in arguments if argument is not NoneType)
         return None if value is None else _decode(inner, value, path)

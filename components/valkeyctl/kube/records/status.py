@@ -219,7 +219,8 @@ class InstanceStatus:
 
         It ends with the next backup, which detects a drop in size, or after a day if there is no backup to restore.
         """
-        restart, last = self.empty_restart, self.last_backup
+        restart = self.empty_restart
+        last = self.last_backup
         if restart is None or restart.name != (last.name if last else ""):
             return ""
         problem = f"DATA LOSS: a primary restarted empty at {restart.time}."
@@ -395,7 +396,8 @@ def mark_destroying(api: Api, namespace: str, instance: str, owner: str) -> str:
     if config_map is not None and (other := owner_of(config_map)) not in ("", owner):
         return other
     delete_desired_state(api, namespace, instance, owner)
-    labels, data = instance_labels(instance, None), {"destroying": "true", "observedAt": timestamp()}
+    labels = instance_labels(instance, None)
+    data = {"destroying": "true", "observedAt": timestamp()}
     with suppress(ApiNotFoundError):
         upsert_config_map(api, namespace, status_name(instance), owner, labels=labels, data=data)
     return ""

@@ -40,7 +40,8 @@ def list_hashes(api: Api, transport: str, pods: Iterable[Object]) -> Mapping[str
     targets: dict[str, tuple[Endpoint, Dialer]] = {}
     failed: dict[str, ValkeyctlError] = {}
     for pod in pods:
-        namespace, instance = str(pod["metadata"]["namespace"]), str(pod["metadata"]["labels"][INSTANCE_LABEL])
+        namespace = str(pod["metadata"]["namespace"])
+        instance = str(pod["metadata"]["labels"][INSTANCE_LABEL])
         endpoint = endpoint_of(pod, namespace, instance, _client_port(pod))
         if endpoint is None or not is_server_running(pod["status"]):
             continue

@@ -187,7 +187,8 @@ class PasswordRotation:
     def _on_sentinels(self, action: Callable[[Client], None]) -> Problems:
         """Run `action` on all running Sentinels, and return the ready ones on which it failed."""
         discovery = self._discovery
-        pods, endpoints = discovery.pods(), discovery()
+        pods = discovery.pods()
+        endpoints = discovery()
         if not pods:
             return {}
         credentials = read_credentials(self.api, self.namespace, operator_credentials(pods[0], self.target), "sentinel")

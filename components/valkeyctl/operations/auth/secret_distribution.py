@@ -82,7 +82,9 @@ def _targets_of(inputs: PreflightInputs | AssignmentInputs) -> list[Target]:
 
     The agents do not get `create`, with which they could request the token of any ServiceAccount there.
     """
-    own, specs, name = inputs.namespace, inputs.connection_secrets, connection_secret_name(inputs.instance)
+    own = inputs.namespace
+    specs = inputs.connection_secrets
+    name = connection_secret_name(inputs.instance)
     targets = [Target("Secret", place, spec.name, spec) for spec in specs for place in spec.locations(own)]
     binding = {
         "roleRef": {"apiGroup": _RBAC, "kind": "Role", "name": name},
@@ -125,10 +127,14 @@ def check(change: Change) -> None:
 
     In `check`, log the changes, and only warn of a missing namespace, because the run may still create it.
     """
-    old, new, engine = change.old, change.new, change.engine
+    old = change.old
+    new = change.new
+    engine = change.engine
     if old.connection_secrets == new.connection_secrets:
         return
-    api, before, after = new.api, _targets_of(old), _targets_of(new)
+    api = new.api
+    before = _targets_of(old)
+    after = _targets_of(new)
     for namespace in sorted({target.namespace for target in after} - {new.namespace}):
         with suppress(ApiForbiddenError):  # The deployer need not be allowed to read the namespace itself.
             if api.find(path_of("v1", "namespaces", None, namespace)) is None:
@@ -152,8 +158,10 @@ def check(change: Change) -> None:
 
 def release(change: Change) -> None:
     """Delete the objects that `new` no longer has, and update the metadata of the others. Idempotent."""
-    old, new = change.old, change.new
-    api, owner_ids = new.retrying_api, new.owners
+    old = change.old
+    new = change.new
+    api = new.retrying_api
+    owner_ids = new.owners
     targets = _targets_of(new)
     _delete(api, [target for target in _targets_of(old) if target not in targets], owner_ids, change.engine)
     patch = metadata_patch(old.added_metadata, new.added_metadata)
@@ -205,7 +213,8 @@ class PodAcls:
 def _addresses(desired: AssignmentInputs, spec: ConnectionSecretSpec) -> Mapping[str, bytes]:
     """Return the keys of a connection Secret that only `pulumi up` changes."""
     endpoints = endpoint_outputs(desired)["endpoints"]
-    host, port = endpoints["host"], endpoints["port"]
+    host = endpoints["host"]
+    port = endpoints["port"]
     values = {"type": BINDING_TYPE, "provider": "valkey", "host": host, "port": str(port), "username": spec.user}
     values["ssl"] = "true" if (desired.credentials or {}).get("tls") else "false"
     if desired.replication is None:
@@ -223,7 +232,8 @@ def _writer(desired: AssignmentInputs, api: Api) -> CredentialWriter:
 
 def describe_drift(desired: AssignmentInputs, api: Api) -> list[str]:
     """Return a line for each object that `write` would change, or for the error that it would raise. Read-only."""
-    writer, lines = _writer(desired, api), list[str]()
+    writer = _writer(desired, api)
+    lines = list[str]()
     try:
         for target in _targets_of(desired):
             fields = _fields_of(writer, desired, target)
@@ -251,7 +261,8 @@ def write(desired: AssignmentInputs, api: Api, engine: Engine) -> None:
     Warns if a Secret keeps its previous password, or if a copy cannot be written: an application's namespace must not
     block the update of the instance. Raises KubeError or ReconcileInterruptedError.
     """
-    pending, failed = _targets_of(desired), set[str]()
+    pending = _targets_of(desired)
+    failed = set[str]()
     for _ in Poll("the servers to accept the passwords", ACCEPT_TIMEOUT_S, _POLL_S, engine):
         writer = _writer(desired, api)
         for target in list(pending):
@@ -302,7 +313,8 @@ def _write_target(writer: CredentialWriter, desired: AssignmentInputs, target: T
 
 def _find_and_label(api: Api, desired: AssignmentInputs, target: Target) -> Object | None:
     """Return the object like `Target.find`, after updating its labels, one of which names the topology."""
-    found, labels = target.find(api, [desired.owner]), instance_labels(desired.instance, desired.architecture)
+    found = target.find(api, [desired.owner])
+    labels = instance_labels(desired.instance, desired.architecture)
     if found is None or _has_fields(found["metadata"].get("labels"), labels):
         return found
     return api.merge(target.path, {"metadata": {"labels": labels}})

@@ -15,7 +15,8 @@ def bucket_access(service: Service, spec: Mapping[str, Any], namespace: str, ins
     """Return the access to the bucket that `spec` describes, in the format of the stack config."""
     root = service.scheme + "/".join(str(spec[key]) for key in service.root_keys)
     url = storage_url(root, spec.get("path"), namespace, instance)
-    secret, ca = spec.get("credentialsSecret"), spec.get("caSecret")
+    secret = spec.get("credentialsSecret")
+    ca = spec.get("caSecret")
     return BucketAccess(
         variables={URL_VARIABLE: url, **server_variables(service, spec)},
         secret_variables={

@@ -39,7 +39,8 @@ class Backups:
 
         The series `adopt` becomes a part of the instance's own, so the retention applies to it too.
         """
-        cron_job, args = backup_name(self.instance), None
+        cron_job = backup_name(self.instance)
+        args = None
         if adopt:
             template = require_template(self.api, self.namespace, self.instance, cron_job)
             args = [*main_container(template["spec"]["jobTemplate"])["args"], f"--adopt={adopt}"]

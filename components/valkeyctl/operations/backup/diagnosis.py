@@ -94,7 +94,9 @@ def failure_of(job: Object, pod: Object | None, action: str, spec_key: str) -> J
 
     `action` names the Job's work, such as "the backup".
     """
-    namespace, name, what = job["metadata"]["namespace"], job["metadata"]["name"], f"{action} failed"
+    namespace = job["metadata"]["namespace"]
+    name = job["metadata"]["name"]
+    what = f"{action} failed"
     condition = job_condition(job, JobState.FAILED) or {}
     if condition.get("reason") == "DeadlineExceeded":
         cause = f"Job {name} did not finish within {job['spec'].get('activeDeadlineSeconds')} s"
@@ -107,7 +109,8 @@ def failure_of(job: Object, pod: Object | None, action: str, spec_key: str) -> J
         error = record.error
         cause = f"{error.where}: {error.problem}" if error.where else error.problem
         return JobFailedError(what, cause=cause, remedy=error.remedy)
-    state, status = _state_of(pod), pod.get("status") or {}
+    state = _state_of(pod)
+    status = pod.get("status") or {}
     if status.get("reason"):  # Such as an eviction, which also kills the containers.
         cause = f"Pod {state.pod}: {status['reason']}: {_one_line(status.get('message'))}"
         return JobFailedError(what, cause=cause, remedy=f"See `kubectl -n {namespace} describe pod {state.pod}`.")

@@ -202,7 +202,8 @@ class _Run:
 
     def _check_start(self, job: Object, pod: Object | None) -> None:
         """Raise JobStartError if the Pod has been unable to run for too long."""
-        problem, now = start_problem(self.api, job, pod, self.spec_key), time.monotonic()
+        problem = start_problem(self.api, job, pod, self.spec_key)
+        now = time.monotonic()
         if problem is None:
             # A crash-looping sidecar runs from time to time, so only the main container resets the timer.
             if pod is None or "running" in container_state(job, pod):
@@ -238,7 +239,8 @@ class _RecordLog:
     """
 
     def __init__(self, api: Api, namespace: str, pod: str, container: str) -> None:
-        self._api, self._container = api, container
+        self._api = api
+        self._container = container
         self._path = f"{path_of('v1', 'pods', namespace, pod)}/log"
         self._read_until = ""
         self.last: Record | None = None
@@ -247,7 +249,8 @@ class _RecordLog:
     def read_new(self) -> list[Record]:
         """Return the records since the previous call. Raises only ApiForbiddenError: a kubelet may be down briefly."""
         records: list[Record] = []
-        since, self.problem = self._read_until, ""
+        since = self._read_until
+        self.problem = ""
         try:
             for timestamp, text in self._lines(since):
                 record = parse_record(text)

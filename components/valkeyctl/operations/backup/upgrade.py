@@ -73,7 +73,8 @@ def pending_upgrade(api: Api, ref: InstanceRef, target: UpgradeTarget) -> Pendin
     workloads = discovery.workloads()
     if not workloads or any(target.is_run_by(template_of(workload)) for workload in workloads):
         return None
-    pods, status = discovery.pods(), read_status(api, ref.namespace, ref.instance)
+    pods = discovery.pods()
+    status = read_status(api, ref.namespace, ref.instance)
     if any(map(target.is_run_by, pods)) or status is None or not status.formed:
         return None
     # Pods can write the record of a bootstrap, but not the lockout.

@@ -83,7 +83,8 @@ def _read(spec: BootstrapSpec, forwarder: Forwarder, creator: Creator) -> Estima
 
 
 def _source(source: SourceConfig, forwarder: Forwarder) -> Source:
-    api, namespace = forwarder.api, forwarder.namespace
+    api = forwarder.api
+    namespace = forwarder.namespace
     return Source(
         address=source.address,
         user=source.username or "",

@@ -135,9 +135,11 @@ class BootstrapPhase:
         `timeout_s` limits the time for which each Job makes no progress. Raises a ValkeyctlError whose remedy gives the
         state of the data, or the errors of `UpdateContext.check_interrupted`, after which a Job keeps running.
         """
-        lockout, started_at = Lockout(updater.session, self.context), time.monotonic()
+        lockout = Lockout(updater.session, self.context)
+        started_at = time.monotonic()
         # Not the stored record: any Job can report progress, and the preview has shown the planned steps.
-        record, duration = self._record or self._read(), "in an earlier run"
+        record = self._record or self._read()
+        duration = "in an earlier run"
         if record.state is BootstrapState.VERIFIED:
             delete_job(self.context.api, self.desired.namespace, self._job)
         else:
@@ -162,8 +164,10 @@ class BootstrapPhase:
 
     def _restore(self, planned: BootstrapRecord, lockout: Lockout) -> BootstrapRecord:
         """Run the request for which `prepare` has checked the consent. The stored record may have changed since."""
-        desired, state = self.desired, read_lockout(*self._scope)
-        is_resumed, has_consent = state is LockoutState.DISCARDABLE, discards_data(desired, planned, state)
+        desired = self.desired
+        state = read_lockout(*self._scope)
+        is_resumed = state is LockoutState.DISCARDABLE
+        has_consent = discards_data(desired, planned, state)
         require_consent(desired, planned, state)
         if has_consent and planned.state is BootstrapState.PENDING:
             backup = self._run_job("the check before the restore", "--check")["backup"]
@@ -179,12 +183,15 @@ class BootstrapPhase:
                 self._write(planned := replace(planned, safety_backup=self._back_up()))
             write_lockout(*self._scope, locked=True, discardable=True)
         result = self._run_job("the bootstrap")
-        backup, keys, warnings = result["backup"] or "", result["copiedKeys"], tuple(result["warnings"])
+        backup = result["backup"] or ""
+        keys = result["copiedKeys"]
+        warnings = tuple(result["warnings"])
         return replace(planned, state=BootstrapState.VERIFIED, backup=backup, keys=keys, warnings=warnings)
 
     def _run_job(self, action: str, *flags: str) -> Mapping[str, Any]:
         """Run the Job, or re-attach to that of a killed update. Return its result, which no other Job can forge."""
-        desired, context = self.desired, self.context
+        desired = self.desired
+        context = self.context
         template = read_template(context.api, desired.namespace, self._job)
         if template is None:
             raise ValkeyctlError(

@@ -80,7 +80,8 @@ class Lockout:
 
     def _on_all_members(self, action: str, request: Callable[[Client], T]) -> dict[Member, T]:
         """Repeat `request` until it succeeds on all members in one pass, and return the results."""
-        session, problems = self.session, list[str]()
+        session = self.session
+        problems = list[str]()
         with ConnectionPool(session.dialer, timeout_s=TIMEOUT_S) as pool:
             for _ in Poll(f"the servers to {action}", CONFIRM_TIMEOUT_S, _POLL_S, self.operation):
                 replies = pool.each(session.discovery(), request)

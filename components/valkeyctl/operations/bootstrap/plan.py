@@ -24,7 +24,9 @@ def plan_bootstrap(
 
     Raises ChangeRefusedError if the spec would admit clients to a partial dataset without consent.
     """
-    spec, record, formed = desired.bootstrap, status and status.bootstrap, bool(status and status.formed)
+    spec = desired.bootstrap
+    record = status and status.bootstrap
+    formed = bool(status and status.formed)
     if record is not None and record.state is BootstrapState.STARTED and lockout is LockoutState.ENDED:
         record = replace(record, state=BootstrapState.COMPLETE)  # Clients are admitted only after a restore has ended.
     may_be_deleted = not (status and status.original)

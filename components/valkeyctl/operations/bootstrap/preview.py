@@ -38,7 +38,9 @@ def preview_bootstrap(desired: AssignmentInputs, log: Engine, *, is_changed: boo
 
     `is_changed` is whether the key differs from that of the last successful update.
     """
-    spec, status, lockout = desired.bootstrap, None, LockoutState.UNKNOWN
+    spec = desired.bootstrap
+    status = None
+    lockout = LockoutState.UNKNOWN
     if spec is None or desired.paused:
         return
     with suppress(ValkeyctlError):  # Preflight reports an unreachable API server.

@@ -47,7 +47,8 @@ def dry_run_config(change: Change) -> None:
 
     If the dry-run Job cannot run, that is logged and the update continues.
     """
-    old, new = change.old, change.as_pause
+    old = change.old
+    new = change.as_pause
     settings = new.settings if new.settings != old.settings else {}
     restarts = new.start is not None and new.start != old.start
     users = [user for user in new.users if restarts or user not in old.users]
@@ -222,7 +223,8 @@ def outcome_of(pod: Object) -> DryRunResult | None:
     for container in (pod.get("status") or {}).get("containerStatuses") or []:
         terminated = (container.get("state") or {}).get("terminated")
         if container.get("name") == "dry-run" and terminated:
-            code, output = int(terminated.get("exitCode") or 0), exit_message_of(str(terminated.get("message") or ""))
+            code = int(terminated.get("exitCode") or 0)
+            output = exit_message_of(str(terminated.get("message") or ""))
             if code == _UNSUPPORTED_IMAGE_EXIT_CODE:
                 return DryRunResult(image_problem=output or "it has no supported valkey-server")
             if _NO_SHELL in str(terminated.get("message")):

@@ -51,7 +51,8 @@ def prepare_lower_limit(session: AnySession, context: UpdateContext) -> None:
     }
     if not shrinking:
         return
-    deadline, pending = context.reporter.deadline, ""
+    deadline = context.reporter.deadline
+    pending = ""
     with ConnectionPool(session.dialer, timeout_s=STATUS_TIMEOUT_S) as pool:
         step = _Preparation(session, context, pool, limit, shrinking)
         for _ in Poll("the data to fit the lower limit", deadline, _POLL_INTERVAL_S):
@@ -73,7 +74,9 @@ class _Preparation:
         self, session: AnySession, context: UpdateContext, pool: ConnectionPool, limit: int, shrinking: set[Member]
     ) -> None:
         self.failure = f"cannot replace Pods with a memory limit of {format_limit(limit)}"
-        self._session, self._pool, self._shrinking = session, pool, shrinking
+        self._session = session
+        self._pool = pool
+        self._shrinking = shrinking
         self._deadline = context.reporter.deadline
         self._loadable = MemoryBudget(limit).throttle_at
         maxmemory = maxmemory_of(session.desired.live_settings) or limit

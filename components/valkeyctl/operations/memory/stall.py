@@ -49,7 +49,8 @@ class WriteLoad:
 
     def stall_s(self, limit: int) -> float:
         """Return the seconds for which writes would wait: from when the memory or the buffer is full, to the end."""
-        duration_s, (copied, buffered) = self.memory.data / SYNC_BYTES_PER_S, self._growth
+        duration_s = self.memory.data / SYNC_BYTES_PER_S
+        (copied, buffered) = self._growth
         room = max(0, MemoryBudget(limit).throttle_at - self.memory.resident)
         # Copy-on-write ends when every page has been copied.
         rate = self.bytes_per_s + self.writes_per_s * COPIED_PER_WRITE
@@ -78,7 +79,8 @@ def describe_stall(loads: Mapping[Member, WriteLoad], limits: Mapping[Member, in
     if not (long := sorted(one for one in stalls if one[0] > TOLERATED_STALL_S)):
         return ""
     stall_s, member = long[-1]
-    load, needed = loads[member], max(loads[one].sufficient_limit for _, one in long)
+    load = loads[member]
+    needed = max(loads[one].sufficient_limit for _, one in long)
     return (
         f"a full sync from {member} would stall its writes for about {stall_s:.0f} s, at "
         f"{format_bytes(load.memory.data)} and {load.writes_per_s:,.0f} writes a second. To avoid that, set "

@@ -31,7 +31,8 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
     or after, because the servers then read the directives at startup. Values of restart-only directives are hidden,
     because one may be a secret such as `hash-seed`. Live values contain no password: the stack config rejects those.
     """
-    before, after = olds.get("settings"), news.get("settings")
+    before = olds.get("settings")
+    after = news.get("settings")
     if not before or not after or is_unknown([before, after]) or olds.get("paused") or news.get("paused"):
         return
     yield from _describe_module_changes(olds.get("modules") or (), news.get("modules") or ())
@@ -39,7 +40,8 @@ def describe_config_changes(olds: Props, news: Props) -> Iterator[str]:
     changed = sorted(name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
     # A removed directive is classified by the old properties.
     live = {name for name in changed if name in ((after if name in new else before).get("live") or {})}
-    hidden, limit = {_VERSION_DEPENDENT_DIRECTIVE}, news.get("memory_limit")
+    hidden = {_VERSION_DEPENDENT_DIRECTIVE}
+    limit = news.get("memory_limit")
     # The state of release 0.2 has no limit, so only a directive that follows it shows whether it changes.
     limit_changes = olds.get("memory_limit") != limit and (olds.get("memory_limit") or MAXMEMORY_CLIENTS in live)
     if limit_changes:
@@ -84,7 +86,8 @@ def describe_sentinel_changes(olds: Props, news: Props) -> Iterator[str]:
     Takes the properties of a `PrimaryAssignment`. Yields nothing if the instance is paused before or after. `Preflight`
     reports changes to the number of Sentinels.
     """
-    before, after = olds.get("sentinel"), news.get("sentinel")
+    before = olds.get("sentinel")
+    after = news.get("sentinel")
     if not before or not after or is_unknown([before, after]) or olds.get("paused") or news.get("paused"):
         return
     numbers = ((config_key, before.get(key), after.get(key)) for key, config_key in _SENTINEL_CONFIG_KEYS.items())
@@ -100,7 +103,8 @@ def describe_access_changes(olds: Props, news: Props) -> Iterator[str]:
 
     Pulumi itself lists the changes to the Services.
     """
-    before, after = _announced_addresses(olds), _announced_addresses(news)
+    before = _announced_addresses(olds)
+    after = _announced_addresses(news)
     if before == after or news.get("paused"):
         return
     if news.get("sentinel") and olds.get("sentinel"):

@@ -139,7 +139,8 @@ class PhaseLog:
 
     def close(self, *, rollout_continues: bool = False) -> list[str]:
         """End the open phases, except a rollout that continues, and return their lines."""
-        now, lines = self._clock(), list[str]()
+        now = self._clock()
+        lines = list[str]()
         for phase in sorted(self._open):
             if phase is not UpdatePhase.REPLACE_PODS or not rollout_continues:
                 closed = self._open.pop(phase)
@@ -148,7 +149,9 @@ class PhaseLog:
         if not rollout_continues:
             self._replaced.clear()
         self._isolated -= self._joined
-        self._joined, self._initial_slots, self._gained_slots = set(), {}, {}
+        self._joined = set()
+        self._initial_slots = {}
+        self._gained_slots = {}
         return lines
 
     def _enter(self, phase: UpdatePhase) -> _OpenPhase:

@@ -140,8 +140,11 @@ def replace_rejected_tokens(discovery: MemberDiscovery, operation: Operation) ->
 
     Raises BlockedError, KubeError, or the errors of `operation`.
     """
-    api, namespace = discovery.api, discovery.namespace
-    replaced, pending, checks = set[str](), set[str](), AgentChecks({})
+    api = discovery.api
+    namespace = discovery.namespace
+    replaced = set[str]()
+    pending = set[str]()
+    checks = AgentChecks({})
     for _ in Poll("the agents to use their new tokens", REPLACE_TIMEOUT_S, CONFIRM_AFTER_S, operation):
         found = [pod for pod in discovery.pods() if pod.get("status", {}).get("podIP") and not terminating(pod)]
         pods = set(map(name_of, found))

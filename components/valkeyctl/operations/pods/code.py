@@ -110,7 +110,8 @@ def code_conditions(api: Api, namespace: str, instance: str) -> list[Condition]:
 
     Objects that cannot be listed are skipped.
     """
-    query, needed = {"labelSelector": f"{INSTANCE_LABEL}={instance}"}, set[str]()
+    query = {"labelSelector": f"{INSTANCE_LABEL}={instance}"}
+    needed = set[str]()
     for api_version, resource in (("apps/v1", "statefulsets"), ("apps/v1", "deployments"), ("batch/v1", "cronjobs")):
         with suppress(KubeError):
             for workload in api.items(path_of(api_version, resource, namespace), query):

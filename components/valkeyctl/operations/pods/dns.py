@@ -24,7 +24,8 @@ class DnsExpiry:
 
     def pending(self, pods: Iterable[PodState]) -> str:
         """Return what to wait for before clients can find all these Pods by name, or ""."""
-        now, reason = time.monotonic(), ""
+        now = time.monotonic()
+        reason = ""
         for pod in pods:
             # The local clock bounds the wait, in case the Kubernetes node's is ahead.
             known_s = now - self._first_checked_at.setdefault(pod.uid, now)

@@ -45,7 +45,9 @@ class EgressWatch:
 
     def __init__(self, discovery: MemberDiscovery, members: Collection[Member], *, formed: bool) -> None:
         """Watch the Pods of `members`: all of them in a new instance, and otherwise those that are not ready."""
-        self._discovery, self._members, self._formed = discovery, members, formed
+        self._discovery = discovery
+        self._members = members
+        self._formed = formed
         self._stopped = threading.Event()
         self._passed: set[str] = set()
         self._failing_since: dict[tuple[str, Destination], float] = {}
@@ -65,7 +67,8 @@ class EgressWatch:
 
     def test_once(self, now: float) -> None:
         """Test the connections of one Pod that has not passed yet. `now` is a monotonic time in seconds."""
-        pod, unreachable = None, None
+        pod = None
+        unreachable = None
         with suppress(KubeError):
             pod, unreachable = self._test_next_pod()
         if pod is None or unreachable is None:
@@ -113,7 +116,8 @@ def request_connectivity_test(api: Api, pod: Object, peer_address: str = "") -> 
 
 
 def _egress_error(pod: Object, unreachable: Collection[Destination]) -> BlockedError:
-    name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
+    name = pod["metadata"]["name"]
+    namespace = pod["metadata"]["namespace"]
     remedy = (
         f"If a NetworkPolicy denies egress (`kubectl -n {namespace} get networkpolicies`), set "
         "`networking.policy.egress: true`, and run `pulumi up` again."

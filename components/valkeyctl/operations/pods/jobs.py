@@ -61,7 +61,8 @@ def job_from(
         args: The subcommand and its arguments, or None to keep those of the template.
         annotations: Additional annotations of the Job. They count for `is_same_job`.
     """
-    owner, template = cron_job["metadata"], copy.deepcopy(cron_job["spec"]["jobTemplate"])
+    owner = cron_job["metadata"]
+    template = copy.deepcopy(cron_job["spec"]["jobTemplate"])
     if args is not None:
         main_container(template)["args"] = list(args)
     inherited = {key: value for key, value in (owner.get("annotations") or {}).items() if key == OWNER_ANNOTATION}
@@ -123,7 +124,8 @@ def phase_of(pod: Object) -> str:
 
 def container_state(job: Object, pod: Object) -> Object:
     """Return the state of the main container in a Pod of `job`: `waiting`, `running`, `terminated`, or nothing."""
-    name, statuses = main_container(job)["name"], (pod.get("status") or {}).get("containerStatuses") or []
+    name = main_container(job)["name"]
+    statuses = (pod.get("status") or {}).get("containerStatuses") or []
     return next((status.get("state") or {} for status in statuses if status.get("name") == name), {})
 
 

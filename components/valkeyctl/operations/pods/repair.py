@@ -61,7 +61,8 @@ def update_autoscaler_annotations(discovery: MemberDiscovery, *, only_copies: bo
     Pods that have a replica, which must be in sync by then. Returns whether a Pod still has other annotations.
     """
     templates = {name_of(workload): template_of(workload) for workload in discovery.workloads()}
-    keys, is_pending = (EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION), False
+    keys = (EVICTABLE_VOLUMES_ANNOTATION, NO_DISRUPTION_ANNOTATION)
+    is_pending = False
     for pod in discovery.pods():
         template = templates.get(identity.workload, pod) if (identity := identity_of(pod)) else pod
         is_only_copy = bool(annotation_of(template, ONLY_COPY_ANNOTATION))
@@ -88,7 +89,9 @@ def restore_replica_counts(
     """
     steps: list[CompletedStep] = []
     for workload in discovery.workloads():
-        kind, name, current = kind_of(workload), name_of(workload), replicas_of(workload)
+        kind = kind_of(workload)
+        name = name_of(workload)
+        current = replicas_of(workload)
         in_shard = [member for member in members if member.shard == shard_of(name, discovery.instance)]
         desired = sum(discovery.workload_of(member, kind) == name for member in in_shard)
         if current < desired or (in_shard and current > desired and (kind is WorkloadKind.DEPLOYMENT or desired == 1)):

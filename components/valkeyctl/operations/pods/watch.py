@@ -149,7 +149,8 @@ def wait_for_sidecars(pods: PodWatch, members: Collection[Member], deadline: Dea
 
     Raises BlockedError if a sidecar is stuck, DeadlineExceededError, or the errors of `operation`.
     """
-    sidecars, reason = SidecarWatch(), ""
+    sidecars = SidecarWatch()
+    reason = ""
     for _ in Poll("the sidecars", deadline, _POLL_S):
         if not (reason := sidecars.pending(pods.read_pods(members))):
             return
@@ -263,7 +264,8 @@ def await_pods_gone(
 ) -> None:
     """Wait for the Pods of the desired shards. Pulumi deletes leftover Pods of removed shards only after this step."""
     if left := pods_left_after(deadline, discovery, operation, shards):
-        names, states = sorted(left.values()), read_pod_states(discovery, sorted(left))
+        names = sorted(left.values())
+        states = read_pod_states(discovery, sorted(left))
         problems = describe_pod_problems([pod for pod in states if pod.reason != TERMINATING])
         raise UpdateFailedError(
             f"{instance} is not paused",

@@ -40,7 +40,8 @@ def record_zones(session: AnySession, recorded: Mapping[str, str]) -> Mapping[st
 
 def _read_zones(session: AnySession, recorded: Mapping[str, str], *, all_nodes: bool) -> Mapping[str, str]:
     """Read the Nodes, or return the `recorded` zones if no Pod depends on them. Raises KubeError."""
-    pods, sentinels = session.discovery.pods(), session.desired.sentinel_config
+    pods = session.discovery.pods()
+    sentinels = session.desired.sentinel_config
     if sentinels is not None:
         pods += SentinelDiscovery(session.api, session.ref.namespace, sentinels.set_name).pods()
     unlabeled = (pod for pod in pods if ZONE_LABEL not in (pod["metadata"].get("labels") or {}))

@@ -97,7 +97,8 @@ class LeaseStrategy(SwitchoverStrategy):
 
     def switch_over(self, to: Member, current: Member, loop: GroupLoop) -> None:
         """Request the switchover on the Lease, and wait for the holder's agent to perform it."""
-        ref, lease = self.ref, self._read_lease()
+        ref = self.ref
+        lease = self._read_lease()
         if lease is not None and self._ignores_leases(current):
             clear_holder(self.api, ref.namespace, lease)
             self._read_lease()
@@ -113,7 +114,8 @@ class LeaseStrategy(SwitchoverStrategy):
             loop.reconcile(until_switched(to, current), SWITCHOVER_TIMEOUT_S)
 
     def _switch_over_through_agent(self, to: Member, current: Member, loop: GroupLoop) -> None:
-        ref, requested_of = self.ref, current
+        ref = self.ref
+        requested_of = current
         for _ in Poll("the switchover", loop.remaining_s(SWITCHOVER_TIMEOUT_S), _POLL_S):
             lease = self._read_lease()
             # The former holder may accept writes until it has finished yielding.
@@ -235,7 +237,8 @@ def vacate_stale_lease(api: Api, desired: AssignmentInputs, before: InstanceStat
 
     Call this before the agents receive the new failover mode. Raises KubeError.
     """
-    previous_spec, primary = before.desired if before else None, recorded_primary(before)
+    previous_spec = before.desired if before else None
+    primary = recorded_primary(before)
     lease_reenabled = (
         desired.automatic_failover_s is not None
         and previous_spec is not None

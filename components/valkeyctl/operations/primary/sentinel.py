@@ -114,7 +114,8 @@ class SentinelStrategy(SwitchoverStrategy):
     def _stop_stalled_sentinels(self) -> Sequence[StopMonitoring]:
         """Execute the `StopMonitoring` steps that were planned for `confirm_after_s`. Return all planned ones."""
         work = replace(self.work)
-        planned, now = work.plan(work.observe()), time.monotonic()
+        planned = work.plan(work.observe())
+        now = time.monotonic()
         steps = (
             [step for step in planned.actions if isinstance(step, StopMonitoring)] if isinstance(planned, Steps) else []
         )

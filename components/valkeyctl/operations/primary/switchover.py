@@ -69,7 +69,8 @@ class GroupLoop(Routing):
 
     def on_primary_changed(self, primary: Member) -> None:
         """Point the primary Service at a confirmed new primary. A failure is ignored: the agents write it too."""
-        group, self.mode.last_primary = self.group, primary.ordinal
+        group = self.group
+        self.mode.last_primary = primary.ordinal
         with suppress(KubeError):
             if (endpoint := group.discovery().get(primary)) is not None:
                 write_endpoints(group.api, group.ref.namespace, group.ref.instance, DesiredEndpoints(rw=(endpoint,)))
@@ -141,7 +142,8 @@ def until_switched(to: Member, previous: Member) -> GroupPlanner:
     """
 
     def decide(spec: ReplicationSpec, view: ReplicationView) -> Plan[Action]:
-        target, source = view.nodes.get(to), view.nodes.get(previous)
+        target = view.nodes.get(to)
+        source = view.nodes.get(previous)
         settled = target is not None and target.role is Role.PRIMARY and target.switchover is SwitchoverState.NONE
         if settled and (source is None or source.role is Role.REPLICA):
             return Done()

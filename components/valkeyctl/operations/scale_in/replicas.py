@@ -101,7 +101,8 @@ def prepare_scale_in(change: Change) -> None:
     Raises BlockedError if no remaining member can take over in time, and LeaseHeldError, ReconcileInterruptedError or
     KubeError.
     """
-    new, engine = change.new, change.engine
+    new = change.new
+    engine = change.engine
     if new.paused:  # `replicas` cannot change in a pause; surplus members belong to shards being deleted.
         return
     if departing_members(new, new.replicas, api_retry_s=WRITE_RETRY_S):

@@ -184,7 +184,8 @@ def require_shard_drained(
     requests are retried for at most `WRITE_RETRY_S` seconds. Raises ShardStillNeededError, KubeError, or the errors of
     `operation`.
     """
-    api, reason = kube_client(ref, retry_s=min(timeout_s, WRITE_RETRY_S)), ""
+    api = kube_client(ref, retry_s=min(timeout_s, WRITE_RETRY_S))
+    reason = ""
     poll = Poll("the members to respond", timeout_s, _RETRY_INTERVAL_S, operation)
     for _ in poll:
         if status_permits_deletion(status := read_status(api, ref.namespace, ref.instance)):

@@ -220,7 +220,8 @@ def _measure_slots(
     session: ClusterSession, state: ClusterState, endpoints: Mapping[Member, Endpoint], moving: SlotSet
 ) -> tuple[SlotSizes, SlotSet]:
     """Return the size of the slots that remain to migrate, and the part of `moving` that has already migrated."""
-    outgoing, owned = outgoing_slots(state), union(state.owned.values())
+    outgoing = outgoing_slots(state)
+    owned = union(state.owned.values())
     with ConnectionPool(session.dialer, timeout_s=REPLY_TIMEOUT_S, max_parallel=MAX_SHARDS) as pool:
         size = measure_slots(pool, outgoing, endpoints)
     remaining = union(outgoing.values())
@@ -273,7 +274,8 @@ class ClusterUpdater(Updater[Spec]):
 
     def finish(self) -> UpdateResult:
         """Scale down leftover shards, and return the final state."""
-        spec, view = self.session.spec, self._final_view or self._observe()
+        spec = self.session.spec
+        view = self._final_view or self._observe()
         self._final_view = None
         if spec.leaving and not self._desired.layout_changed:
             # Pulumi never deletes workloads that are missing from its state, as after a scale-out that was killed
@@ -283,7 +285,8 @@ class ClusterUpdater(Updater[Spec]):
                 self._reporter.record_steps(
                     scale_down_drained_shards(self.session.discovery, state, unreachable_after_s=0.0)
                 )
-        health, pods = report(spec, view), self.watch.read_pods(spec.members)
+        health = report(spec, view)
+        pods = self.watch.read_pods(spec.members)
         covered = len(union(health.layout))
         summary = (
             f"{pluralize(spec.shards, 'shard')}, {pluralize(len(spec.members), 'node')}, {covered:,} slots covered"
@@ -292,7 +295,8 @@ class ClusterUpdater(Updater[Spec]):
 
     def diagnose(self, error: ValkeyctlError) -> tuple[Health, str]:
         """Return the health in the error's last observation, or in a new one if it has none."""
-        spec, pods = self.session.spec, self.watch.read_pods(self.session.spec.members)
+        spec = self.session.spec
+        pods = self.watch.read_pods(self.session.spec.members)
         view = getattr(error, "view", None)
         if not isinstance(view, View):
             view = self._observe()

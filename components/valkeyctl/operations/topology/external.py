@@ -37,7 +37,8 @@ def await_external_addresses(topology: Topology, api: Api, engine: Engine, deadl
 
     Raises UpdateFailedError if the deadline passes or a member cannot announce its address, and KubeError.
     """
-    desired, access = topology.desired, topology.desired.access
+    desired = topology.desired
+    access = topology.desired.access
     if access is None:
         return topology
     pending: list[str] = []

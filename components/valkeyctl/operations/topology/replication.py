@@ -157,7 +157,8 @@ class ReplicationTopology(Topology):
         Other Pods may reuse the old addresses, and the Sentinels would then fail over a server of another monitored
         instance. Resuming registers the group with the Sentinels again.
         """
-        api, ref = context.api, self.desired.ref
+        api = context.api
+        ref = self.desired.ref
         try:
             leave_shared_sentinels(recorded_sentinels(status, ref), self.desired, api)
         except ValkeyctlError as error:
@@ -212,7 +213,8 @@ def group_outputs(desired: AssignmentInputs, health: GroupReport, pods: list[Pod
 
 def pending_switchover(desired: AssignmentInputs, status: InstanceStatus | None) -> SwitchoverSpec | None:
     """Return the requested switchover, unless Pulumi's state or the status shows that it is already done."""
-    request, done = desired.switchover, (desired.previous_switchover, status and status.switchover_id)
+    request = desired.switchover
+    done = (desired.previous_switchover, status and status.switchover_id)
     return None if request is None or request.token in done else request
 
 
@@ -257,7 +259,8 @@ def best_replica(spec: ReplicationSpec, view: ReplicationView) -> Member | None:
 
 def target_disk_problem(view: ReplicationView, primary: Member, target: Member) -> str:
     """Return the disk problem that would make `target` reject writes that `primary` accepts, or "". Pure."""
-    candidate, current = view.nodes.get(target), view.nodes.get(primary)
+    candidate = view.nodes.get(target)
+    current = view.nodes.get(primary)
     return (
         ""
         if candidate is None
@@ -280,7 +283,9 @@ class _UpdateLoop(GroupLoop):
         self.source = SourceUpdate(session, context, self)
         self.last_view: ReplicationView | None = None
         self.primary_moved = False
-        self._desired, self._reporter, self._pods = session.desired, context.reporter, pods
+        self._desired = session.desired
+        self._reporter = context.reporter
+        self._pods = pods
         self._endpoints = EndpointUpdater(session.api, session.ref.namespace, session.ref.instance, context)
 
     def on_primary_changed(self, primary: Member) -> None:
@@ -345,8 +350,12 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         self.is_fenced = bool(self._loop.source.promotion_token)
         spec = replace(self.session.spec, awaits_promotion=self.is_fenced)
         self._loop.group = self.session = replace(self.session, spec=spec)
-        desired, previous, api = self._desired, self._context.previous, self.session.api
-        namespace, instance, owner = self._ref.namespace, self._ref.instance, self._ref.owner
+        desired = self._desired
+        previous = self._context.previous
+        api = self.session.api
+        namespace = self._ref.namespace
+        instance = self._ref.instance
+        owner = self._ref.owner
         self._reporter.record_steps(leave_previous_sentinels(desired, previous, api, self.session.dialer.credentials))
         vacate_stale_lease(api, desired, previous)
         ensure_endpoints(api, namespace, instance, owner, architecture=desired.architecture)
@@ -379,7 +388,8 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
 
         After the timeout, the update continues, and the agents remove the Sentinels' entries later.
         """
-        discovery, leaving = self.session.discovery, self.session.spec.leaving
+        discovery = self.session.discovery
+        leaving = self.session.spec.leaving
         if leaving:
             poll = Poll("the removed Pods to stop", REMOVED_PODS_TIMEOUT_S, 0.25, self._context)
             poll.until(lambda: all(pod.reason != TERMINATING for pod in read_pod_states(discovery, leaving)))
@@ -424,8 +434,10 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
             for _ in Poll("the instance to be Ready", FINAL_OBSERVATION_TIMEOUT_S, _RETRY_INTERVAL_S):
                 if (observed := self._observe()).report.phase is Phase.READY:
                     break
-        spec, pods = self.session.spec, self.watch.read_pods(self.session.spec.members)
-        role, token = "primary", self._loop.source.promotion_token
+        spec = self.session.spec
+        pods = self.watch.read_pods(self.session.spec.members)
+        role = "primary"
+        token = self._loop.source.promotion_token
         if (source := self._desired.source) is not None:
             role = f"{'standby' if source.standby else 'read-only copy'} of {source.address} on"
         summary = f"{role} {observed.report.primary}, {pluralize(spec.replicas, 'replica')}"
@@ -440,7 +452,8 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         has_source = current_source(self.session.api, self._ref, self._desired.source) is not None
         self.session = replace(self.session, spec=replace(self.session.spec, has_source=has_source))
         self._sentinels = None if has_source else self._sentinels
-        pods, observed = self.watch.read_pods(self.session.spec.members), self._observe()
+        pods = self.watch.read_pods(self.session.spec.members)
+        observed = self._observe()
         health = replace(self._health(observed, pods), phase=observed.report.phase_after_failure)
         return health, restart_warning(ObservedGroup(observed.spec, observed.view), rollout_pods(pods))
 
@@ -448,7 +461,8 @@ class ReplicationUpdater(Updater[ReplicationSpec]):
         return observe_group(self.session, self._sentinels, self._reporter.status, TIMEOUT_S)
 
     def _health(self, observed: ReplicationObservation, pods: list[PodState]) -> Health:
-        health, status = observed.report, self._reporter.status
+        health = observed.report
+        status = self._reporter.status
         has_keys = any(node.keys for node in observed.view.nodes.values())
         return Health(
             health.phase,

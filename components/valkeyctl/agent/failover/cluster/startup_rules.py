@@ -113,7 +113,8 @@ def _decide_from_peers(
     own_data = f"the local data ({_describe(me)})"
     newer = [*_offline_owners(me, peers, timeouts), *_replicas_ahead(me, peers, own_data, timeouts)]
     replicas = [entry.member for entry in me.shard_replicas if entry.primary_id == me.node_id]
-    silent, unnamed = sorted({*filter(None, replicas)} - {me.member, *peers}), replicas.count(None)
+    silent = sorted({*filter(None, replicas)} - {me.member, *peers})
+    unnamed = replicas.count(None)
     missing = ", ".join([*map(str, silent), *(["a replica with an unknown hostname"] * unnamed)])
     timeout_s = timeouts.with_aof_s if _was_not_failed_over(me, peers) else timeouts.absent_s
     if silent and me.data.kind not in AOF_KINDS:

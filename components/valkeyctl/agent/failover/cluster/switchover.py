@@ -41,7 +41,8 @@ class ClusterShutdown(ShutdownSwitchover):
                 link.execute(("CONFIG", "SET", "shutdown-on-sigterm", "default"))
 
     def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
-        host, version = replica.at.host, self._monitor.state.fields.get("valkey_version", "")
+        host = replica.at.host
+        version = self._monitor.state.fields.get("valkey_version", "")
         attempt_deadline = min(deadline, time.monotonic() + self._ATTEMPT_S)
         try:
             with self._local.connect_to(host, replica.at.port) as link, closing(ServerLink(self._local.connect)) as own:

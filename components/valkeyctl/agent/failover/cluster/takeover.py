@@ -41,7 +41,9 @@ class TakeoverLoop:
     """The loop that queries the peers when the replication link breaks, and runs the forced failover."""
 
     def __init__(self, local: LocalMember, reporter: StatusReporter, peers: Peers) -> None:
-        self._local, self._monitor, self._log = local, local.monitor, local.log
+        self._local = local
+        self._monitor = local.monitor
+        self._log = local.log
         self._reporter = reporter
         self._peers = peers
         self._hint = threading.Event()
@@ -93,7 +95,8 @@ class TakeoverLoop:
         down_s = queried_at - (self._down_at or queried_at)
         forced_s = None if self._forced_at is None else queried_at - self._forced_at
         self._monitor.refresh(PEER_TIMEOUT_S)
-        me, rules = self._reporter.current_or_placeholder(), self._local.files.startup_rules()
+        me = self._reporter.current_or_placeholder()
+        rules = self._local.files.startup_rules()
         with_silent = self._recent.with_cached(statuses)
         decision = decide_takeover(me, statuses, down_s, forced_s=forced_s, timeouts=rules)
         if isinstance(decision, PromoteNow) and len(with_silent) > len(statuses):

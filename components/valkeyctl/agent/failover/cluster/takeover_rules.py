@@ -105,7 +105,10 @@ class _Takeover:
     """The inputs of one takeover decision: a replica, its primary's node table entry, and the peers' statuses."""
 
     def __init__(self, me: MemberStatus, primary_entry: SlotOwner, peers: PeerStatuses, timeouts: Timeouts) -> None:
-        self.me, self.primary_entry, self.peers, self.timeouts = me, primary_entry, peers, timeouts
+        self.me = me
+        self.primary_entry = primary_entry
+        self.peers = peers
+        self.timeouts = timeouts
         others = [
             status
             for status in peers.values()
@@ -121,7 +124,8 @@ class _Takeover:
 
     def why_primary_stays(self) -> str:
         """Return why the primary must not be replaced, or "" if it should be."""
-        entry, primary = self.primary_entry, self.primary
+        entry = self.primary_entry
+        primary = self.primary
         new_owners = newer_owners(entry.node_id, entry.slots, entry.config_epoch, self.peers)
         if entry.slots and entry.slots.issubset(union(owner.slots for owner in new_owners)):
             return "the primary's slots already have a new owner"
@@ -205,7 +209,8 @@ class _Takeover:
 
     def _why_slots_stale(self) -> str:
         """Return why this replica's slot map may be stale, or "". With a stale map, `TAKEOVER` could claim too much."""
-        entry, primary = self.primary_entry, self.primary
+        entry = self.primary_entry
+        primary = self.primary
         if any(newer_owners(entry.node_id, entry.slots, entry.config_epoch, self.peers)):
             return "another node now owns some of the primary's slots"
         if primary is None or primary.node_id != entry.node_id:

@@ -29,7 +29,9 @@ class UpstreamVerifier:
     """The loop that sets `primaryuser` and `primaryauth` to allow replication only from the expected node."""
 
     def __init__(self, local: LocalMember) -> None:
-        self._local, self._monitor, self._log = local, local.monitor, local.log
+        self._local = local
+        self._monitor = local.monitor
+        self._log = local.log
         self._config = AppliedConfig(local.environment.run)
 
     def check_before_start(self, nodes_conf: str) -> None:
@@ -46,7 +48,8 @@ class UpstreamVerifier:
 
     def check(self) -> None:
         """Block replication once the primary is lost, and allow it again when the expected node answers."""
-        state, blocked = self._monitor.state, self._config.is_isolated
+        state = self._monitor.state
+        blocked = self._config.is_isolated
         if not state.serving or not (blocked or state.primary_unreachable):
             return
         expected = self._upstream_is_expected(state)
@@ -61,7 +64,8 @@ class UpstreamVerifier:
             table = node_table(nodes_conf)
         except (ValueError, IndexError, KeyError):
             return True  # a new node, or a corrupt table that prevents the start and is reported there
-        me, primary = table.myself, table.peers.get(table.myself.primary_id)
+        me = table.myself
+        primary = table.peers.get(table.myself.primary_id)
         known = primary is not None and self._is_node(primary.address, primary.port, me.primary_id)
         return known or not me.primary_id
 

@@ -83,10 +83,18 @@ class LeaseController(Routing):
         clock: Clock,
     ) -> None:
         """Create the loop, and the fence file for watchdog.sh if it is missing. Raises OSError."""
-        self._local, self._reporter, self._group, self._peers = local, reporter, group, peers
-        self._lease_client, self._persisted = lease_client, persisted
-        self._monitor, self._log, self._clock, self._now = local.monitor, local.log, clock, clock.now
-        self.me, self.timing = lease_client.me, lease_client.timing
+        self._local = local
+        self._reporter = reporter
+        self._group = group
+        self._peers = peers
+        self._lease_client = lease_client
+        self._persisted = persisted
+        self._monitor = local.monitor
+        self._log = local.log
+        self._clock = clock
+        self._now = clock.now
+        self.me = lease_client.me
+        self.timing = lease_client.timing
         self.fence = Fence(local.environment.run)
         self._server = FencedServer(local, self.fence, clock)
         self.in_sync: frozenset[Member] = frozenset()
@@ -120,7 +128,8 @@ class LeaseController(Routing):
             action = rules.decide(lease_state)
             if isinstance(action, HoldLease | ReportPartition) and not lease_state.own.is_primary:
                 # Reuse these statuses after the write: querying dead peers again would cost another timeout.
-                self._queried_at, self._peer_statuses = lease_state.now, statuses
+                self._queried_at = lease_state.now
+                self._peer_statuses = statuses
         self._log_action(action)
         self._execute(action, lease_state)
         yielding = lease_state.lease is not None and lease_state.lease.previous_holder is not None
@@ -216,7 +225,8 @@ class LeaseController(Routing):
 
     def _replicas(self, state: ServerState) -> dict[Member, ListedReplica]:
         """Return the members that the local server lists as online replicas."""
-        spec, at = self._group.spec, {replica.at: replica for replica in state.online_replicas}
+        spec = self._group.spec
+        at = {replica.at: replica for replica in state.online_replicas}
         if spec is None:
             return {}
         replicas: dict[Member, ListedReplica] = {}
@@ -265,7 +275,8 @@ class LeaseController(Routing):
             )
 
     def _status(self, state: ServerState) -> LeaseSection:
-        until, now = self.fence.until, self._now()
+        until = self.fence.until
+        now = self._now()
         observed = self._lease_client.observed
         holder = observed.lease.holder if observed is not None else None
         remaining_s = 0.0 if until is None else min(MAX_WRITABLE_S, max(0.0, until - now))
@@ -383,12 +394,15 @@ class LeaseController(Routing):
 
     def _hold_lease(self, lease_state: LeaseState, action: HoldLease) -> None:
         """Write the Lease with this Pod as the holder, and arm the fence if the write succeeds."""
-        lease, spec, after = lease_state.lease, lease_state.spec, action.previous_holder
+        lease = lease_state.lease
+        spec = lease_state.spec
+        after = action.previous_holder
         if lease_state.replacement is not None and lease_state.own.is_primary and lease_state.remaining_s > 0:
             # Only a primary within its deadline recreates a deleted Lease, because no other server can be writable
             # then. The request could be applied after that deadline, when another primary exists. Naming this Pod as
             # the yielding holder makes it wait in that case, as a switchover target does.
-            lease, after = lease_state.replacement, self.me
+            lease = lease_state.replacement
+            after = self.me
         if lease is None:
             return
         alone = frozenset({self.me.member})
@@ -419,7 +433,8 @@ class LeaseController(Routing):
 
     def _transfer(self, lease_state: LeaseState, action: TransferLease) -> None:
         """Transfer the Lease. Except in a switchover, first confirm that the local server is demoted or down."""
-        lease, spec = lease_state.lease, lease_state.spec
+        lease = lease_state.lease
+        spec = lease_state.spec
         if lease is None or spec is None:
             return
         if not action.stay_primary:
@@ -463,7 +478,8 @@ class LeaseController(Routing):
         replicas = {member: at for member, at in self._in_sync_replicas(state).items() if member in responsive}
         until = self.fence.until
         within_s = 0.0 if until is None else until - DEMOTE_MARGIN_S - self._now() - 0.5
-        can_start, connect = to in replicas and within_s > 0, self._peers.connect_to
+        can_start = to in replicas and within_s > 0
+        connect = self._peers.connect_to
         if not (can_start and drive_switchover(self._local, connect, self, to, replicas, within_s, self._clock)):
             self._retry_switchover_at = self._now() + SWITCHOVER_RETRY_S
         elif self._local.disk_error(state):

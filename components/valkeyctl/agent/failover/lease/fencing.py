@@ -241,7 +241,9 @@ class FencedServer:
     """Role changes of the local server, kept consistent with the fence. Thread-safe."""
 
     def __init__(self, local: LocalMember, fence: Fence, clock: Clock) -> None:
-        self._local, self._fence, self._clock = local, fence, clock
+        self._local = local
+        self._fence = fence
+        self._clock = clock
         self._unconfirmed_run_id = ""
 
     def promote(self, allowed: Callable[[], bool]) -> bool:

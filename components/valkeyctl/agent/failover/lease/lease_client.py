@@ -66,10 +66,14 @@ class LeaseClient:
     """
 
     def __init__(self, local: LocalMember, me: HolderIdentity, timing: Timing, clock: Clock) -> None:
-        self.me, self.timing = me, timing
+        self.me = me
+        self.timing = timing
         self.changed = threading.Event()
         """Set after each change of the attributes. The HA loop waits for it, and clears it."""
-        self._local, self._env, self._log, self._now = local, local.environment, local.log, clock.now
+        self._local = local
+        self._env = local.environment
+        self._log = local.log
+        self._now = clock.now
         self._api: Api | None = None
         self._path = primary_lease_path(self._env.namespace, self._env.instance)
         self._lock = threading.RLock()
@@ -136,7 +140,8 @@ class LeaseClient:
                 self._write(write)
             finally:
                 with self._lock:
-                    self._pending, self.busy = None, False
+                    self._pending = None
+                    self.busy = False
                 self.changed.set()
         elif self._now() >= self._next_poll_at():
             self._poll()
@@ -174,7 +179,8 @@ class LeaseClient:
         return max(self._polled_at + pause_s, quiet_until)
 
     def _poll(self) -> None:
-        api, before = self._connected(), self.observed
+        api = self._connected()
+        before = self.observed
         self._polled_at = self._now()
         if api is None:
             return
@@ -232,7 +238,8 @@ class LeaseClient:
         means that the API server's store was restored from a backup. That version is accepted, and `rolled_back_until`
         blocks promotion until the deadline of any later holder has passed.
         """
-        now, lease = self._now(), parse_primary_lease(obj, self._env.instance)
+        now = self._now()
+        lease = parse_primary_lease(obj, self._env.instance)
         with self._lock:
             self._record_response()
             self.replacement, last = None, self.observed

@@ -50,9 +50,11 @@ class LeaseFailover(FailoverMode):
     def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
         """Wire up the HA loop. Raises OSError if the fence file or the state file cannot be read or written."""
         super().__init__(local, reporter, group)
-        self._env, self._monitor = local.environment, local.monitor
+        self._env = local.environment
+        self._monitor = local.monitor
         assert self._env.automatic_failover_s is not None  # noqa: S101 - the setting that selects this mode
-        persisted, clock = PersistentState(self._env.run), BootClock()
+        persisted = PersistentState(self._env.run)
+        clock = BootClock()
         me = HolderIdentity(self._env.member, persisted.token)
         self._peers = LeasePeers(local, group)
         self._lease_client = LeaseClient(local, me, Timing(int(self._env.automatic_failover_s)), clock)
@@ -76,7 +78,8 @@ class LeaseFailover(FailoverMode):
     @property
     def is_primary(self) -> bool:
         """Return whether the local server is serving as a primary and its hard deadline has not passed."""
-        until, state = self._controller.fence.until, self._monitor.state
+        until = self._controller.fence.until
+        state = self._monitor.state
         return until is not None and boot_time() < until and state.serving and not state.is_replica
 
     @property
@@ -121,7 +124,8 @@ class LeaseFailover(FailoverMode):
         `deadline` is a `time.monotonic` value. Returns immediately if the server is not a primary. A primary that is
         briefly unresponsive, as during the fork for a full sync, still counts as one while its fence is armed.
         """
-        began_at, was_primary = time.monotonic(), False
+        began_at = time.monotonic()
+        was_primary = False
         for _ in Poll("the switchover", deadline - began_at, BUSY_INTERVAL_S / 2):
             now = time.monotonic()
             state = self._monitor.refresh(POLL_TIMEOUT_S)

@@ -36,7 +36,9 @@ class LeasePeers:
     _sent_status: MemberStatus
 
     def __init__(self, local: LocalMember, group: ReplicationGroup) -> None:
-        self._local, self._group, self._env = local, group, local.environment
+        self._local = local
+        self._group = group
+        self._env = local.environment
         self.api = PeerApi(self._env, local.files.passwords, PATH, TOPIC)
         self.wanted: Collection[Member] = ()
         self._agents = Peers(self._env, self.api, lambda: self._sent_status, local.log)

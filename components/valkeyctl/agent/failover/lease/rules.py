@@ -261,7 +261,8 @@ def transfer_on_partition(state: LeaseState) -> Action | None:
     The local server must have had too few replicas for a full Lease duration. The reporting replica must not have
     disconnected earlier than the others (`ACK_TOLERANCE_S`).
     """
-    target, required = state.lease.unreachable_from if state.lease is not None else None, state.min_replicas
+    target = state.lease.unreachable_from if state.lease is not None else None
+    required = state.min_replicas
     if target is None or not state.holds or state.replacement is not None or target.member not in state.acked_at:
         return None
     if int(state.own.fields.get("min_slaves_good_slaves", "0")) >= required or len(state.acked_at) < required:

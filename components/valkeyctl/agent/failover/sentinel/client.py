@@ -154,7 +154,8 @@ def query_all(
     for at in sentinels:
         # A DNS lookup can outlast the timeout, in which case its thread is abandoned.
         threading.Thread(target=query, args=(at,), name="sentinel-query", daemon=True).start()
-    deadline, replies = time.monotonic() + timeout_s, dict[bytes, tuple[Address, SentinelReply]]()
+    deadline = time.monotonic() + timeout_s
+    replies = dict[bytes, tuple[Address, SentinelReply]]()
     for _ in sentinels:
         try:
             at, reply = results.get(timeout=max(0.0, deadline - time.monotonic()))
@@ -195,7 +196,8 @@ def copy_passwords(link: ServerConnection, name: str, hashes: Collection[str]) -
     The Sentinel's own passwords and those of other instances stay valid. Idempotent, also after an interruption. Raises
     as `ServerConnection.execute`.
     """
-    listed, record = listed_hashes(link.execute(("ACL", "LIST"))[0]), COPIES_PREFIX + name
+    listed = listed_hashes(link.execute(("ACL", "LIST"))[0])
+    record = COPIES_PREFIX + name
     accepted, recorded = ({digest for user, digest in listed if user == each} for each in (DEFAULT, record))
     if not accepted:  # With `anonymousDiscovery`, `default` has no password, and must not get one.
         return

@@ -29,7 +29,8 @@ SET_INFO_PERIOD = ("SENTINEL", "DEBUG", "INFO-PERIOD")
 
 def may_force(state: StartupState) -> bool:
     """Return whether the exited primary may need to be replaced, and no peer reports an obstacle. Pure."""
-    me, quorum = state.me, state.quorum
+    me = state.me
+    quorum = state.quorum
     return (
         me.held
         and me.data.kind is not DataKind.COMPLETE_AOF

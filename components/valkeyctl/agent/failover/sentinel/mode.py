@@ -58,7 +58,8 @@ class SentinelMode(FailoverMode):
 
     def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
         super().__init__(local, reporter, group)
-        self._env, self._desired = local.environment, group.desired
+        self._env = local.environment
+        self._desired = group.desired
         self.sentinels = SentinelSet(local, reporter, group)
         self._failovers = StuckFailovers(self.sentinels.connect, local.log)
         self._polled_at = float("-inf")
@@ -84,7 +85,8 @@ class SentinelMode(FailoverMode):
         reported = self.sentinels.reported_primary(self.sentinels.quorum)
         if reported is None or not self.sentinels.quorum.has_majority:
             return None
-        server, own = self._local.monitor.state, self._env.member
+        server = self._local.monitor.state
+        own = self._env.member
         if reported != own and reported in in_sync_replicas(server, self._desired.member_at):
             return own
         if server.is_primary and self._is_successor:
@@ -171,7 +173,8 @@ class SentinelMode(FailoverMode):
 
     def _run(self, worker: Worker) -> None:
         """Keep the local server's role consistent with the Sentinels until the agent stops."""
-        number, pause_s = -1, FAST_POLL_S
+        number = -1
+        pause_s = FAST_POLL_S
         while worker.keep_running():
             server = self._local.monitor.wait(after=number, timeout_s=pause_s)
             number = server.number
@@ -245,7 +248,8 @@ class SentinelMode(FailoverMode):
         """Query the Sentinels if this thread last did `pause_s` ago (`SLOW_POLL_S` in a long change); else None."""
         if time.monotonic() - self._polled_at < (pause_s if self._waited_s < BACKOFF_AFTER_S else SLOW_POLL_S):
             return None
-        quorum, self._polled_at = self.sentinels.query(), time.monotonic()
+        quorum = self.sentinels.query()
+        self._polled_at = time.monotonic()
         return quorum
 
     def _is_settled(self, server: ServerState) -> bool:
@@ -275,7 +279,8 @@ class SentinelMode(FailoverMode):
             self._failovers.start_if_overdue(self.sentinels.name, quorum, lambda: self._may_replace(quorum))
         elif self._may_replace(quorum):
             self._allow_promotion("the primary is down, and no peer reports newer data")
-        env, upstream = self._env, server.upstream
+        env = self._env
+        upstream = server.upstream
         reported = self.sentinels.reported_primary(quorum)
         # The target of a switchover from this server may be lost together with its agent.
         self._abort_if_stuck(quorum, stuck=reported == env.member and quorum.selected_is_down)
@@ -299,7 +304,8 @@ class SentinelMode(FailoverMode):
 
     def _may_replace(self, quorum: SentinelQuorum) -> bool:
         """Query the peers and apply `rules.may_replace`."""
-        states, now = self._query_peers(quorum, 0.0), time.monotonic()
+        states = self._query_peers(quorum, 0.0)
+        now = time.monotonic()
         if any(status.is_primary for status in states[0].peers.values()):
             self._leaderless_since = None
         else:
@@ -365,11 +371,13 @@ class SentinelMode(FailoverMode):
         return current, replace(current, peers=self._recent.with_cached(statuses))
 
     def _find_problems(self, quorum: SentinelQuorum) -> Iterator[str]:
-        env, desired = self._env, self._desired.current
+        env = self._env
+        desired = self._desired.current
         if desired is None or desired.sentinel_config is None:
             return
         for at in desired.sentinel_config.addresses:
-            reply, view = quorum.replies.get(at), quorum.monitoring.get(at)
+            reply = quorum.replies.get(at)
+            view = quorum.monitoring.get(at)
             if reply is None:
                 yield f"Sentinel {at} does not respond"
             elif view is None:
@@ -417,7 +425,8 @@ class SentinelSwitchover(GroupSwitchover, Operation):
 
     def __init__(self, local: LocalMember, group: ReplicationGroup, mode: FailoverMode, sentinels: SentinelSet) -> None:
         super().__init__(local, group)
-        self._mode, self._sentinels = mode, sentinels
+        self._mode = mode
+        self._sentinels = sentinels
         self._target: Member | None = None
 
     def _switch_to(self, replica: ListedReplica, deadline: float) -> None:
@@ -437,7 +446,9 @@ class SentinelSwitchover(GroupSwitchover, Operation):
         from valkeyctl.dataplane.reconcile import loop  # noqa: PLC0415 - not needed for a start
 
         self._target = target
-        env, group, desired = self._local.environment, self._group, self._group.desired
+        env = self._local.environment
+        group = self._group
+        desired = self._group.desired
         if desired.current is None:
             # The mount lags by a minute after a first `pulumi up`.
             api = self._local.api().with_timeout(self._API_TIMEOUT_S)
@@ -450,7 +461,8 @@ class SentinelSwitchover(GroupSwitchover, Operation):
 
     def check_interrupted(self) -> None:
         """End the reconcile once the server has stopped, or is a replica and the Sentinels report its successor."""
-        state, desired = self._monitor.refresh(0.2), self._group.desired
+        state = self._monitor.refresh(0.2)
+        desired = self._group.desired
         if not state.serving or (
             state.is_replica and desired.member_at(self._sentinels.query().certain_host) == self._target
         ):

@@ -27,7 +27,8 @@ def sentinel_reconciler(
     `servers` returns the members' current endpoints, and `primary` is as in `SentinelSpec`. Raises OSError, or
     ValkeyctlError if the desired state has no Sentinels.
     """
-    env, config = local.environment, state.sentinel_config
+    env = local.environment
+    config = state.sentinel_config
     if config is None:
         raise ValkeyctlError("the desired state lists no Sentinels", remedy="Run `pulumi up` to publish it again.")
     by_name = {member: Address(env.host_of(member), state.port) for member in state.members}
@@ -57,7 +58,8 @@ def _resolve(config: SentinelConfig, dns: DnsCache) -> dict[Member, Endpoint]:
     """Resolve the Sentinels' host names to endpoints. Names that do not resolve are omitted."""
     endpoints: dict[Member, Endpoint] = {}
     for ordinal, at in enumerate(config.addresses):
-        member, pod = sentinel(ordinal), at.host.partition(".")[0]
+        member = sentinel(ordinal)
+        pod = at.host.partition(".")[0]
         with suppress(OSError):
             endpoints[member] = Endpoint(member, pod, at.host, dns.resolve(at.host), at.port)
     return endpoints

@@ -132,7 +132,8 @@ def _promotion_delay_s(state: StartupState) -> float:
         return (
             state.timeouts.alive_s if unfinished or any(status.running for status in ahead) else state.timeouts.stuck_s
         )
-    answered, expected = 1 + len(state.peers), len(state.members)
+    answered = 1 + len(state.peers)
+    expected = len(state.members)
     if has_synced or (state.members and answered >= expected):
         return 0.0
     if unfinished:
@@ -160,13 +161,16 @@ def _start_as_replica(state: StartupState, reported: Member) -> StartAs | DelayS
         return as_replica
     primary = state.peers.get(reported)
     if primary is None:
-        why, until_s = f"no status yet from {reported}, which may have newer data", DISCOVERY_S
+        why = f"no status yet from {reported}, which may have newer data"
+        until_s = DISCOVERY_S
     elif primary.stopping or primary.data.kind is DataKind.NONE or _ranking(state).is_ahead(state.me, primary):
         return as_replica
     elif primary.held:
-        why, until_s = f"{reported} is about to start and has newer data", state.timeouts.stuck_s
+        why = f"{reported} is about to start and has newer data"
+        until_s = state.timeouts.stuck_s
     elif primary.running and (state.quorum.primary_down or state.quorum.failing_over):
-        why, until_s = f"the Sentinels have not detected yet that {reported} is back", state.timeouts.absent_s
+        why = f"the Sentinels have not detected yet that {reported} is back"
+        until_s = state.timeouts.absent_s
     else:
         return as_replica
     return DelayStart(why, until_s) if state.waited_s < until_s else as_replica

@@ -43,7 +43,10 @@ class SentinelSet:
     """
 
     def __init__(self, local: LocalMember, reporter: StatusReporter, group: ReplicationGroup) -> None:
-        self._env, self._reporter, self._group, self._desired = local.environment, reporter, group, group.desired
+        self._env = local.environment
+        self._reporter = reporter
+        self._group = group
+        self._desired = group.desired
         self._lock = threading.Lock()
         self._addresses = SentinelAddresses(lambda host: tls_handshake(local.environment, host), group.dns)
         self._mounted: tuple[bytes, ...] = ()
@@ -53,7 +56,8 @@ class SentinelSet:
     def queried_since(self, since: float) -> SentinelQuorum:
         """Return the replies to a query that started after the monotonic time `since`. Queries only if needed."""
         with self._lock:
-            quorum, started_at = self.quorum, self._query_started_at
+            quorum = self.quorum
+            started_at = self._query_started_at
         return self.query() if started_at < since else quorum
 
     def query(self) -> SentinelQuorum:
@@ -150,7 +154,9 @@ class SentinelUserSync:
     """The loop that makes the local server accept the Sentinels' password, and the Sentinels that of applications."""
 
     def __init__(self, local: LocalMember, sentinels: SentinelSet) -> None:
-        self._local, self._environment, self._log = local, local.environment, local.log
+        self._local = local
+        self._environment = local.environment
+        self._log = local.log
         self._sentinels = sentinels
 
     def run(self, worker: Worker) -> None:
@@ -175,7 +181,8 @@ class SentinelUserSync:
 
         Raises OSError.
         """
-        applied, desired = applied_sentinel_hashes(self._environment), desired_sentinel_hashes(self._environment)
+        applied = applied_sentinel_hashes(self._environment)
+        desired = desired_sentinel_hashes(self._environment)
         mounted = mounted_sentinel_hashes(self._environment)
         if desired != applied:
             if self._reload_acl():

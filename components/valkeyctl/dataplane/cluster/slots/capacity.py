@@ -124,7 +124,8 @@ def _transfers(state: ClusterState) -> Iterator[tuple[Member, int, SlotSet]]:
 
 def _net_bytes(state: ClusterState, keys: Mapping[int, int]) -> tuple[Mapping[int, float], Mapping[int, float]]:
     """Return the net bytes that each shard gains: in total, and in keys with a TTL."""
-    total, expiring = defaultdict[int, float](float), defaultdict[int, float](float)
+    total = defaultdict[int, float](float)
+    expiring = defaultdict[int, float](float)
     for member, shard, slots in _transfers(state):
         memory = state.view.nodes[member].memory or _UNKNOWN
         size = memory.data * _fraction(sum(keys.get(slot, 0) for slot in slots), memory.keys)
@@ -155,7 +156,8 @@ def capacity_warning(shards: Sequence[OverfullShard]) -> str:
     """Return a warning about the effect of migrating despite the crowded shards, or "" if there are none."""
     if not shards:
         return ""
-    policy, over = shards[0].policy, sum(entry.needed - entry.limit for entry in shards)
+    policy = shards[0].policy
+    over = sum(entry.needed - entry.limit for entry in shards)
     if shards[0].unevictable < shards[0].needed:
         return f"`{policy}` will evict {format_bytes(over)} of keys: {describe_overfull(shards)}"
     return f"shards will be full, and `{policy}` will reject writes: {describe_overfull(shards)}"
@@ -222,10 +224,12 @@ class CapacityCheck:
             or all(_without_new_slots(step) == step for step in next_plan.actions)
         ):
             return next_plan
-        state, now = ClusterState(spec, view), time.monotonic()
+        state = ClusterState(spec, view)
+        now = time.monotonic()
         self._until = self._until or now + SETTINGS_TIMEOUT_S
         keys = self._count_keys(state, view)
-        crowded_shards, pending = overfull_shards(state, keys, {}), self._pending_setting(state)
+        crowded_shards = overfull_shards(state, keys, {})
+        pending = self._pending_setting(state)
         # If the slots fit with both the live and the desired settings, do not wait: those may need new Pods.
         if (
             pending is not None

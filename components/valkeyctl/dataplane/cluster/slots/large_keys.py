@@ -319,7 +319,8 @@ class LargeKeyCheck:
         self, view: View, move: Move, servers: Mapping[Member, Server], alone: Move | None, builder: PlanBuilder[Action]
     ) -> Move | None:
         """Return the part of `move` to apply now. `alone` is the step with a large key that its target could take."""
-        source, target = servers[move.member], servers[move.to]
+        source = servers[move.member]
+        target = servers[move.to]
         importing = (job.slots for node in view.nodes.values() for job in node.running_jobs if node.member != move.to)
         busy = view.nodes[move.to].is_migrating_slots and any(s in slots for slots in importing for s in self._attempts)
         if target.is_paused or busy:
@@ -331,9 +332,11 @@ class LargeKeyCheck:
             if alone.member != move.member:
                 return None
             self._attempts.setdefault(min(alone.slots), (source.info["run_id"], target.info["run_id"]))
-            step, key = alone, self._large[min(alone.slots)]
+            step = alone
+            key = self._large[min(alone.slots)]
         else:
-            step, key = _only(move, _begun(move) - large if self.refused or large else move.slots), None
+            step = _only(move, _begun(move) - large if self.refused or large else move.slots)
+            key = None
         if not step.slots:
             builder.symptom(move.member, "its large keys can migrate")
             return None
@@ -415,7 +418,8 @@ class LargeKeyCheck:
         now = time.monotonic()
         pending = [SlotSet.of(slot for slot in slots if self._valid_until.get(slot, 0.0) <= now)]
         while pending:
-            part, started_at = pending.pop(), time.monotonic()
+            part = pending.pop()
+            started_at = time.monotonic()
             found = find_large_keys(session, keys_by_database(source.info), part, small_bytes)
             now = time.monotonic()
             until = now + _RESCAN_FACTOR * (now - started_at)

@@ -31,7 +31,8 @@ class SlotSet:
                 raise InvalidSlotsError(
                     f"{part.strip()!r} is not a slot or a range of slots", remedy='Use the format "0-5460,7000".'
                 )
-            low, high = int(first), int(last or first)
+            low = int(first)
+            high = int(last or first)
             if high >= SLOTS or low >= SLOTS:
                 raise InvalidSlotsError(f"{part.strip()!r} exceeds the last slot, {SLOTS - 1}")
             if high < low:
@@ -64,7 +65,8 @@ class SlotSet:
     def ranges(self) -> tuple[tuple[int, int], ...]:
         """Return the set as a minimal, sorted sequence of inclusive ranges."""
         ranges: list[tuple[int, int]] = []
-        rest, base = self.bits, 0
+        rest = self.bits
+        base = 0
         while rest:
             gap = (rest & -rest).bit_length() - 1
             rest >>= gap
@@ -81,7 +83,8 @@ class SlotSet:
 
     def lowest(self, count: int) -> SlotSet:
         """Return the `count` lowest slots, or the whole set if it has fewer."""
-        taken, left = 0, count
+        taken = 0
+        left = count
         for first, last in self.ranges:
             if left <= 0:
                 break

@@ -435,7 +435,8 @@ def find_large_keys(session: Client, databases: Iterable[str], slots: SlotSet, s
         for start, end in slots.ranges
         for first in range(start, end + 1, _SLOTS_PER_SCAN)
     )
-    total, found = 0, dict[int, tuple[int, int]]()
+    total = 0
+    found = dict[int, tuple[int, int]]()
     while scans:
         batch = [scans.popleft() for _ in range(min(_SCANS_PER_PIPELINE, len(scans)))]
         replies = session.execute([("EVAL_RO", _SCAN_SLOTS, 0, *scan, small_bytes) for scan in batch])

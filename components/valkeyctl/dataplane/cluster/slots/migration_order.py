@@ -107,7 +107,8 @@ def _transfers(state: ClusterState, shards: Sequence[Shard]) -> Iterator[Transfe
     for member in sorted(state.owned):
         source = state.nodes[member]
         for shard, wanted in enumerate(state.target):
-            slots, target = state.owned[member] & wanted, targets.get(shard)
+            slots = state.owned[member] & wanted
+            target = targets.get(shard)
             if slots and target is not None and target is not source:
                 yield Transfer(source, target, slots, slots_in_transit(state, source, target) & slots)
 
@@ -180,7 +181,8 @@ def _version_conflict(state: ClusterState, transfer: Transfer) -> Blocked | None
     An upgrade migrates no slots until the rollout has finished (`Spec.keep_slots`), so this happens only if the spec
     has the older version.
     """
-    source, target = transfer.source, transfer.target
+    source = transfer.source
+    target = transfer.target
     if not source.supports_atomic_migration or target.supports_atomic_migration:
         return None
     return Blocked(
@@ -198,7 +200,8 @@ def _atomic_step(transfer: Transfer, builder: PlanBuilder[Action]) -> Action | N
     The server rejects a migration while it has open slots. It also rejects slots that are part of another running
     migration, which may be to a node whose failure it has not detected yet.
     """
-    source, target = transfer.source, transfer.target
+    source = transfer.source
+    target = transfer.target
     if any(job.other_id == target.node_id for job in source.running_jobs):
         return None
     if source.migrating or target.importing or source.importing:
@@ -231,7 +234,8 @@ def _floor_power_of_two(count: int) -> int:
 
 def _key_by_key_step(state: ClusterState, transfer: Transfer, *, open_only: bool) -> Action:
     """Return a `MigrateKeys` step for the open slots and, unless `open_only` is set, a limited number of new ones."""
-    source, target = transfer.source, transfer.target
+    source = transfer.source
+    target = transfer.target
     limit_by_keys = _floor_power_of_two(MAX_OPEN_KEYS * max(1, len(source.slots)) // max(1, source.keys))
     limit = min(MAX_OPEN_SLOTS, max(MIN_OPEN_SLOTS, limit_by_keys)) if target.slots else 1
     more = 0 if open_only else max(0, limit - len(transfer.begun))

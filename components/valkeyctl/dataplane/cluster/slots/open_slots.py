@@ -42,7 +42,8 @@ def close_open_slots(state: ClusterState, shards: Sequence[Shard], builder: Plan
             finish.setdefault(pair, []).append(slot)
     roles = MigrationRoles.of(state, builder)
     for (owner, pair), slots in finish.items():
-        source, target = state.nodes[owner], state.nodes[pair]
+        source = state.nodes[owner]
+        target = state.nodes[pair]
         batch = _to_finish_first(state, source, target, SlotSet.of(slots))
         if not batch:
             builder.symptom(

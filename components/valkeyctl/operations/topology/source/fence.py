@@ -88,7 +88,8 @@ class Fence:
 
     def _await_members(self) -> ServerView | None:
         """Return the only primary, or None if an interrupted fence has demoted it. Any silent member may be one."""
-        session, problem = self.session, ""
+        session = self.session
+        problem = ""
         if outdated := [pod.pod for pod in read_pod_states(session.discovery, session.members) if pod.outdated]:
             raise self._error(
                 f"{join_names(outdated)} must be replaced, and could not sync until the other instance is promoted",
@@ -107,7 +108,8 @@ class Fence:
 
     def _stop_writes(self, primary: ServerView, published: DesiredState) -> bool:
         """Do steps 1 to 3, and return whether this is a switchover rather than a failback."""
-        session, desired = self.session, self.session.desired
+        session = self.session
+        desired = self.session.desired
         write_desired_state(session.api, desired.namespace, published.with_source(self.source))
         report = self._check_source(primary)
         self.context.reporter.record_steps(
@@ -122,7 +124,8 @@ class Fence:
 
     def _check_source(self, primary: ServerView) -> SourceReport:
         """Return the report on a source that is this instance's standby and nearly current, or that may replace it."""
-        session, problem = self.session, ""
+        session = self.session
+        problem = ""
         poller = ReportPoller(session.discovery, session.ref.transport)
         for _ in Poll(f"the state of {self.source.address}", STEP_TIMEOUT_S, _POLL_S, self.context):
             if (report := poller.poll()) is None:
@@ -152,14 +155,16 @@ class Fence:
 
     def _lag(self, report: SourceReport | None, member: Member) -> int | None:
         """Return the bytes that the source lacks, or None unless it replicates `member`, which is the only primary."""
-        primaries, history = self._observe().primaries, report and report.history
+        primaries = self._observe().primaries
+        history = report and report.history
         if [node.member for node in primaries] != [member] or history is None:
             return None
         own = primaries[0].history
         return own.offset - history.offset if own.replication_id == history.replication_id else None
 
     def _drain(self, primary: ServerView) -> None:
-        session, lag = self.session, None
+        session = self.session
+        lag = None
         # The pause outlasts the demotion. If the update is killed, it ends by itself, and the standby still follows.
         for error in pause_writes(session.dialer, _endpoints(primary), for_s=2 * DRAIN_TIMEOUT_S).values():
             raise error
@@ -177,7 +182,8 @@ class Fence:
 
     def _demote(self) -> ReplicationView:
         """Demote the primary and vacate the Lease. Return an observation without a primary or a silent member."""
-        session, ref = self.session, self.session.ref
+        session = self.session
+        ref = self.session.ref
         for _ in Poll("the demotion of the primary", STEP_TIMEOUT_S, _POLL_S, self.context):
             view = self._observe()
             execute_on(session.dialer, _endpoints(*view.primaries), [("REPLICAOF", NO_PRIMARY.host, NO_PRIMARY.port)])
@@ -193,7 +199,8 @@ class Fence:
 
     def _revert(self, primary: ServerView, published: DesiredState) -> None:
         """Restore the previous state as far as possible. The agents register with the Sentinels again."""
-        session, ref = self.session, self.session.ref
+        session = self.session
+        ref = self.session.ref
         unpause_writes(session.dialer, _endpoints(primary))
         with suppress(ValkeyctlError):  # A failed cleanup must not hide the original error.
             write_lockout(session.api, ref.namespace, ref.instance, locked=False)

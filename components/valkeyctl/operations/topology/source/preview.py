@@ -52,7 +52,8 @@ class LiveSource:
 
 def preview_source(desired: AssignmentInputs, log: Engine) -> None:
     """Log the planned steps. Raises BlockedError for a promotion or a failback that needs consent."""
-    live, source = _observe(desired), desired.source
+    live = _observe(desired)
+    source = desired.source
     if live is None and source is not None and source != desired.previous_source:
         preview_first_sync(desired, source, log)
         end = "it is promoted" if source.standby else "`bootstrap` is removed, which is the cutover"
@@ -80,7 +81,8 @@ def _observe(desired: AssignmentInputs) -> LiveSource | None:
 
 def describe_changes(desired: AssignmentInputs, live: LiveSource) -> Lines:
     """Yield the lines for an instance that has been Ready. Pure. Raises like `preview_source`."""
-    before, after = live.current, desired.source
+    before = live.current
+    after = desired.source
     if after is None and before is not None:
         yield from (_describe_promotion if before.standby else _describe_cutover)(desired, before, live)
     elif after is None and (previous := desired.previous_source) is not None:
@@ -102,7 +104,8 @@ def describe_changes(desired: AssignmentInputs, live: LiveSource) -> Lines:
 
 
 def _describe_fence(desired: AssignmentInputs, source: SourceConfig, live: LiveSource) -> Lines:
-    view, address = live.view, source.address
+    view = live.view
+    address = source.address
     has_standby = any(view.member_at(one.at) is None for node in view.nodes.values() for one in node.replicas)
     if has_standby:
         steps = f"pause writes until {address} has them all, become read-only, and output `promotionToken`"

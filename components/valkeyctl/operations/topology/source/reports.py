@@ -69,7 +69,8 @@ class ReportPoller:
     """The latest report of an observation that began after `restart` was last called."""
 
     def __init__(self, discovery: MemberDiscovery, transport: str) -> None:
-        self._discovery, self._transport = discovery, transport
+        self._discovery = discovery
+        self._transport = transport
         self.restart()
 
     def restart(self) -> None:
@@ -94,7 +95,8 @@ class ReportPoller:
         if now - self._requested_at >= _REQUEST_INTERVAL_S:
             report = request_report(self._discovery, self._transport)
             is_fresh = report is not None and now - report.age_s > self._began_at
-            self._requested_at, self.latest = time.monotonic(), report if is_fresh else None
+            self._requested_at = time.monotonic()
+            self.latest = report if is_fresh else None
             has_problem = self.latest is not None and self.latest.problem is not None
             self._problem_since = (self._problem_since or now) if has_problem else None
         return self.latest

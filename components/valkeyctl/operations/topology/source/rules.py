@@ -54,7 +54,8 @@ def promotion_obstacle(
     if not token:
         return "`standby.promotionToken` is not set"
     stream, _, digits = token.partition(":")
-    offset, is_own = int(digits) if digits.isdecimal() else -1, record is not None and token == record.promotion_token
+    offset = int(digits) if digits.isdecimal() else -1
+    is_own = record is not None and token == record.promotion_token
     offsets = [node.history.offset for node in view.nodes.values() if node.history.replication_id == stream]
     if not is_own and (not offsets or offset < max(offsets)):
         return "`standby.promotionToken` is not from the last fence of the instance that this standby replicates"
@@ -113,7 +114,8 @@ def describe_contact(record: SourceRecord | None) -> str:
     """Return when the standby last heard from its source, and how old its data is, as a clause."""
     if record is None or not record.heard_at:
         return "the standby has no record of a contact with the source"
-    now, heard = time.time(), datetime.fromtimestamp(record.heard_at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    now = time.time()
+    heard = datetime.fromtimestamp(record.heard_at, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     current = (
         f", and has the source's writes up to {format_age(now - record.current_at)} ago" if record.current_at else ""
     )

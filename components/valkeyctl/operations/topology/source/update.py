@@ -48,8 +48,11 @@ class SourceUpdate:
     """
 
     def __init__(self, session: ReplicationSession, context: UpdateContext, loop: GroupLoop) -> None:
-        self._session, self._context, self._loop = session, context, loop
-        self._desired, self._source = session.desired, session.desired.source
+        self._session = session
+        self._context = context
+        self._loop = loop
+        self._desired = session.desired
+        self._source = session.desired.source
         self._reports = reports.ReportPoller(session.discovery, session.ref.transport)
         self._previous: SourceConfig | None = None
         self._is_synced = self._has_consented = False
@@ -65,7 +68,8 @@ class SourceUpdate:
 
         Call it before the desired state is published. Raises ChangeRefusedError, BlockedError, JobError or KubeError.
         """
-        session, source = self._session, self._source
+        session = self._session
+        source = self._source
         current = reports.current_source(session.api, session.ref, self._desired.previous_source)
         self._previous = previous = current or self._withdraw_unfinished_promotion()
         if source is not None and source.standby and self._context.formed:
@@ -126,7 +130,8 @@ class SourceUpdate:
         elif report is not None and report.linked:
             if (source != self._previous or self._has_consented) and not self._is_synced:
                 self._context.log(f"synchronized with {source.address} ({report.contents})")
-            self._is_synced, self.record = True, None
+            self._is_synced = True
+            self.record = None
             return None
         return _waiting(member, f"it is in sync with {source.address} ({_describe_sync(report)})")
 
@@ -144,16 +149,17 @@ class SourceUpdate:
         The other instance may have canceled the switchover since, so the promotion must be checked again. Raises
         BlockedError if the members do not show whether one was promoted.
         """
-        session, desired, source = self._session, self._desired, self._desired.previous_source
+        session = self._session
+        desired = self._desired
+        source = self._desired.previous_source
         if source is None or not source.standby:
             return None
-        view, ref = observe(session.spec, session.discovery(), session.dialer), session.ref
+        view = observe(session.spec, session.discovery(), session.dialer)
+        ref = session.ref
         # A promotion changes the replication ID of every member that is linked.
         streams = {node.history.replication_id for node in view.nodes.values() if node.has_offset}
-        lease, published = (
-            read_primary_lease(session.api, ref.namespace, ref.instance),
-            read_published_state(session.api, ref),
-        )
+        lease = read_primary_lease(session.api, ref.namespace, ref.instance)
+        published = read_published_state(session.api, ref)
         before = {desired.promotion_token.partition(":")[0], self.record and self.record.replication_id}
         if view.primaries or (lease is not None and lease.holder is not None) or streams - before or published is None:
             return None
@@ -195,7 +201,8 @@ class SourceUpdate:
         """Return Done once the standby may disconnect from the source. Raises BlockedError."""
         if view.primaries or not self._may_have_data(view) or reverts_fence(self._desired, self.record):
             return Done()  # A member was promoted by hand, or the instance has never been a complete standby.
-        token, has_timed_out = self._desired.promotion_token, self._reports.waited_s >= reports.PROBLEM_TIMEOUT_S
+        token = self._desired.promotion_token
+        has_timed_out = self._reports.waited_s >= reports.PROBLEM_TIMEOUT_S
         if not (obstacle := promotion_obstacle(token, self.record, view, self._reports.poll())):
             self._context.log(f"verified that {source.address} is read-only, and has no write after the token")
             return Done()
