@@ -27,6 +27,7 @@ from valkeyctl.kube.labels import (
     selector,
     service_host,
 )
+from valkeyctl.kube.pods.volumes import read_claims
 from valkeyctl.kube.pods.workloads import (
     identity_of,
     is_deployment_pod,
@@ -70,6 +71,14 @@ class PodDiscovery(ABC, Generic[M]):
         if identity is None or (member := self._member_named(identity.member_name)) is None:
             return None
         return member if identity.workload == self.workload_of(member, identity.kind) else None
+
+    def terminating_claims(self) -> frozenset[str]:
+        """Return the names of the namespace's PVCs that are being deleted, or none if RBAC forbids listing them."""
+        try:
+            claims = read_claims(self.api, self.namespace)
+        except ApiForbiddenError:
+            return frozenset()
+        return frozenset(name for name, claim in claims.items() if claim.terminating)
 
     @abstractmethod
     def pods(self) -> list[Object]:
@@ -315,6 +324,10 @@ class NamedMemberDiscovery(MemberDiscovery):
             pod for pod in self.pods() if terminating(pod) and is_server_running(pod.get("status") or {})
         )
         return frozenset(member for pod in terminating_pods if (member := self.member_of(pod)) is not None)
+
+    def terminating_claims(self) -> frozenset[str]:
+        """Return no names, because agents may not read PVCs."""
+        return frozenset()
 
     def workloads(self) -> list[Object]:
         """Read the existing workloads of the members."""

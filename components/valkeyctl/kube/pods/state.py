@@ -23,6 +23,7 @@ from valkeyctl.kube.labels import (
     WorkloadKind,
 )
 from valkeyctl.kube.pods.discovery import M, MemberDiscovery, PodDiscovery, is_ready, is_server_running, server_variable
+from valkeyctl.kube.pods.volumes import claim_name
 from valkeyctl.kube.pods.workloads import (
     ChangedImage,
     changed_images,
@@ -132,6 +133,8 @@ class PodState:
         unready_sidecars: The names of the containers other than `CORE_CONTAINERS` that are not ready.
         data_on: The Pod of another member that serves this member's data, or "" if unknown. See `mark_served_data`.
         has_claim: The Pod's data directory is on a PVC.
+        volume_terminating: That PVC has been deleted, and Kubernetes removes it as soon as the Pod is gone. Only
+            `read_pod_states` sets it, and not for agents, which may not read PVCs.
         workload: The name of the member's workload, or "" if that does not exist. `workload_storage` is its storage.
         volume_change: Set only by `VolumeReplacer`, which knows the spec.
     """
@@ -169,6 +172,7 @@ class PodState:
     unready_sidecars: tuple[str, ...] = ()
     data_on: str = ""
     has_claim: bool = False
+    volume_terminating: bool = False
     workload: str = field(default="", compare=False)
     workload_storage: Storage | None = field(default=None, compare=False)
     volume_change: VolumeChange | None = None
@@ -195,12 +199,15 @@ def read_pod_states(discovery: PodDiscovery[M], members: Iterable[M]) -> list[Po
     workloads = {name_of(workload): workload for workload in discovery.workloads()}
     kind = next(map(kind_of, workloads.values()), WorkloadKind.STATEFULSET)
     members = list(members)
+    deleted_claims = discovery.terminating_claims() if any(map(has_claim, pods.values())) else ()
     states: list[PodState] = []
     for member in members:
         name = discovery.workload_of(member, kind)
         workload = workloads.get(name)
         pod = pods.get(member)
         state = pod_state_of(member, pod, workload) if pod else _absent(discovery, member, members, kind, workload)
+        if state.has_claim and claim_name(state.pod) in deleted_claims:
+            state = replace(state, volume_terminating=True)
         states.append(replace(state, workload=name, workload_storage=storage_of(workload)) if workload else state)
     return states
 
