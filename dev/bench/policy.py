@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from dev.bench.namespaces import temporary_sandbox
 from dev.bench.record import argument_parser, print_sample, save
 from dev.bench.table import Row, report
-from tests.e2e.deployment.test_policies_environments import Environment
+from tests.e2e.deployment.example_environment import Environment
 from tests.e2e.harness.kube import Kube
 from tests.e2e.harness.program import Stack
 

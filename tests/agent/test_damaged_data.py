@@ -9,8 +9,8 @@ import pytest
 
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD, GroupPods
+from tests.agent.persistent_cluster import AOF, PRIMARY, REPLICA, SPEC, aof_rewrite_done
 from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
-from tests.agent.test_full_restart import AOF, PRIMARY, REPLICA, SPEC, aof_rewrite_done
 from tests.agent.topologies import LEASE, MANUAL, SENTINEL, formed_group
 from tests.core import each_version
 from valkeyctl.dataplane.model import Member

@@ -7,25 +7,17 @@ import time
 from dataclasses import replace
 
 from tests.agent import cluster
-from tests.agent.pods import NODE_TIMEOUT_MS, Pods, eventually
+from tests.agent.persistent_cluster import AOF, OTHER, OTHER_REPLICA, PRIMARY, REPLICA, SPEC, aof_rewrite_done
+from tests.agent.pods import Pods, eventually
 from tests.dataplane import cluster_helpers as dataplane
 from tests.dataplane.servers import new_address
 from valkeyctl.dataplane.model import Member
 
-SPEC = dataplane.spec_of(3, 1, node_timeout_ms=NODE_TIMEOUT_MS, formed=True, persistent=True)
-AOF = {"appendonly": "yes", "appendfsync": "always"}
-PRIMARY, REPLICA, OTHER, OTHER_REPLICA = Member(0, 0), Member(0, 1), Member(1, 0), Member(2, 1)
 START_DELAY_S = 20.0
 DOWNTIME_S = 3.0
 """The minimum downtime of a Kubernetes node."""
 SYNC_S = 5.0
 """Longer than a replica needs to sync from whichever server is at its primary's address."""
-
-
-def aof_rewrite_done(pods: Pods, member: Member) -> bool:
-    """Return whether the server has no AOF rewrite running or scheduled."""
-    info = str(pods.execute(member, "INFO", "persistence"))
-    return "aof_rewrite_in_progress:0" in info and "aof_rewrite_scheduled:0" in info
 
 
 def wipe_volumes(pods: Pods, member: Member, *volumes: str) -> None:

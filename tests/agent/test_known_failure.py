@@ -6,8 +6,8 @@ import pytest
 
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, group_pods
 from tests.agent.group_sentinels import sentinel_group
+from tests.agent.lease_group import form
 from tests.agent.pods import eventually
-from tests.agent.test_lease_failover import form
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state

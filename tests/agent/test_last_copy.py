@@ -10,7 +10,7 @@ import pytest
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, PODS, SECOND, THIRD
 from tests.agent.pods import Pods, eventually
-from tests.agent.test_prestop import run_prestop_hook
+from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.topologies import LEASE, formed_group
 from tests.dataplane.servers import NEWEST
 from tests.timeouts import TIMEOUT_S

@@ -3,29 +3,19 @@
 from __future__ import annotations
 
 import time
-from dataclasses import replace
 
 import pytest
 
-from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, GroupPods, group_pods, seconds_until
+from tests.agent.group_pods import FIRST, INSTANCE, OWNER, THIRD, group_pods, seconds_until
+from tests.agent.lease_group import ALL
 from tests.agent.pods import NAMESPACE, eventually
-from tests.agent.test_prestop import run_prestop_hook
+from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.topologies import LEASE, LEASE_DURATION_S, formed_group
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
 from valkeyctl.kube.leases.primary import assign_holder, record_data_loss_consent, request_switchover
 
-ALL = (FIRST, SECOND, THIRD)
 AOF = {"appendonly": "yes", "appendfsync": "always"}
-
-
-def form(pods: GroupPods) -> dict[str, str]:
-    """Start the Pods and assign the Lease to s0-0 as `pulumi up` does. Then write test keys and return them."""
-    pods.start()
-    assert assign_holder(pods.api, NAMESPACE, INSTANCE, FIRST, candidates=ALL)
-    eventually(lambda: pods.settled(FIRST), pods)
-    pods.publish_state(replace(pods.desired, formed=True))
-    return pods.fill()
 
 
 @pytest.mark.core

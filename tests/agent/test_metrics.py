@@ -8,26 +8,11 @@ from dataclasses import replace
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND
 from tests.agent.pods import NAMESPACE, Pods, eventually
+from tests.agent.scraping import metrics, promotions, total
 from tests.agent.topologies import LEASE, LEASE_DURATION_S, formed_group
-from tests.metrics import Scrape, scrape
-from valkeyctl.agent.env import METRICS_PORT
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import request_switchover
 from valkeyctl.kube.records.status import InstanceStatus, write_status
-
-
-def metrics(pods: Pods, member: Member) -> Scrape:
-    return scrape(pods.pods[member].address, METRICS_PORT)
-
-
-def total(pods: Pods, name: str, **labels: str) -> float:
-    """Return the sum of a metric over the running Pods."""
-    running = (member for member, pod in pods.pods.items() if not pod.stopped)
-    return sum(sum(metrics(pods, member).values(f"valkey_agent_{name}", **labels)) for member in running)
-
-
-def promotions(pods: Pods) -> tuple[float, float]:
-    return total(pods, "failovers_total"), total(pods, "switchovers_total")
 
 
 def test_cluster_counts_switchover_crash_and_lost_pod() -> None:

@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import itertools
 import time
 from collections.abc import Callable, Generator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, contextmanager
 
 import pytest
 from valkey import Valkey
@@ -14,16 +13,16 @@ from valkey import Valkey
 from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, GroupPods, group_pods, run_prestop
 from tests.agent.group_sentinels import NAME, SENTINEL_PORT, Sentinels, sentinel_group
-from tests.agent.pods import NAMESPACE, PASSWORD, Pods, eventually
-from tests.agent.test_lease_failover import form
-from tests.agent.test_metrics import promotions
-from tests.agent.test_prestop import run_prestop_hook
+from tests.agent.lease_group import form
+from tests.agent.pods import NAMESPACE, Pods, eventually
+from tests.agent.prestop_hook import run_prestop_hook
+from tests.agent.reconnecting_client import Client, writer
+from tests.agent.scraping import promotions
 from tests.core import core_on
-from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT
 from tests.desired_states import group_state
-from valkeyctl.agent.server.client import Command, RawErrorReply, connect_authenticated
-from valkeyctl.dataplane.auth.acl import DEFAULT, OPERATOR
+from valkeyctl.agent.server.client import Command
+from valkeyctl.dataplane.auth.acl import OPERATOR
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.leases.primary import request_switchover
 
@@ -50,33 +49,6 @@ def running(mode: str, version: str) -> Generator[tuple[GroupPods, Sentinels | N
         yield pods, None
 
 
-class Client(Background):
-    """A client that repeats a command, and connects to the address that `find` returns whenever it is closed."""
-
-    def __init__(self, find: Callable[[], str], command: Callable[[int], Command]) -> None:
-        super().__init__()
-        self._find, self._command = find, command
-        self.errors: list[str] = []
-        self.addresses: list[str] = []
-        self.acknowledged: dict[int, float] = {}
-
-    @property
-    def gap_s(self) -> float:
-        return max(later - earlier for earlier, later in itertools.pairwise(self.acknowledged.values()))
-
-    def _run(self) -> None:
-        numbers = itertools.count()
-        while not self._ending.wait(0.005):
-            self.addresses.append(address := self._find())
-            with suppress(OSError), connect_authenticated(address, PORT, (PASSWORD,), 30.0, user=DEFAULT) as link:
-                while not self._ending.wait(0.005):
-                    reply = link.execute(self._command(number := next(numbers)))[0]
-                    if isinstance(reply, RawErrorReply):
-                        self.errors.append(reply.text)
-                    else:
-                        self.acknowledged[number] = time.monotonic()
-
-
 def through_service(pods: GroupPods, lag_s: float) -> Callable[[], str]:
     """Return a function that gives the address behind `-rw`, but the first one until `lag_s` after a change is seen."""
     (first,), changed_at = pods.addresses_behind_rw(), list[float]()
@@ -99,10 +71,6 @@ def through_sentinel(pods: GroupPods, sentinels: Sentinels) -> Callable[[], str]
         return next(pod.address for pod in pods.pods.values() if pod.host == host)
 
     return find
-
-
-def writer(find: Callable[[], str], name: str) -> Client:
-    return Client(find, lambda number: ("SET", f"{name}:{number}", "1"))
 
 
 def assert_nothing_lost(pods: GroupPods, primary: Member, client: Client, name: str) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -11,7 +10,8 @@ from contextlib import suppress
 import valkey
 
 from tests.agent import cluster
-from tests.agent.pods import CHECKOUT, Pod, Pods, eventually
+from tests.agent.pods import Pods, eventually
+from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.writer import Writer
 from tests.core import core_on, each_version
 from tests.dataplane.cluster_helpers import spec_of
@@ -20,19 +20,6 @@ from valkeyctl.dataplane.model import Member
 
 SPEC = cluster.SPEC
 PRIMARY, REPLICA = Member(0, 0), Member(0, 1)
-
-
-def run_prestop_hook(pod: Pod, timeout_s: int = 2) -> str:
-    """Run the preStop hook as the kubelet does, and return its output."""
-    result = subprocess.run(
-        ["sh", str(CHECKOUT / "components" / "valkey_components" / "scripts" / "prestop.sh")],
-        env={**pod.environment, "VALKEY_PRESTOP_S": str(timeout_s)},
-        capture_output=True,
-        text=True,
-        timeout=timeout_s + TIMEOUT_S,
-        check=True,
-    )
-    return result.stdout.strip()
 
 
 def epoch(pods: Pods) -> str:

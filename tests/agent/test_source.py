@@ -12,6 +12,7 @@ import valkey
 
 from tests.agent.following import SOURCE_PASSWORD, FollowingPods, new_instance, source_input, source_server
 from tests.agent.group_pods import FIRST, INSTANCE, SECOND, THIRD
+from tests.agent.killed_update import KilledError
 from tests.agent.pods import NAMESPACE, eventually
 from tests.certificates import Authority
 from tests.dataplane.background import Background
@@ -26,10 +27,6 @@ from valkeyctl.providers.assignment import PrimaryAssignmentProvider
 
 LIBRARY = """#!lua name=lib
 redis.register_function{function_name='one', callback=function() return 1 end, flags={'no-writes'}}"""
-
-
-class KilledError(BaseException):
-    """The simulated death of `pulumi up`, which no handler of the update catches."""
 
 
 class SourceWriter(Background):

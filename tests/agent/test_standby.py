@@ -13,8 +13,8 @@ import valkey
 
 from tests.agent.following import FollowingPods, LoadBalancer, new_instance
 from tests.agent.group_pods import FIRST, INSTANCE, SECOND
+from tests.agent.killed_update import KilledError
 from tests.agent.pods import NAMESPACE, PASSWORD, eventually
-from tests.agent.test_source import KilledError
 from tests.dataplane.background import Background
 from tests.dataplane.servers import PORT
 from tests.metrics import scrape

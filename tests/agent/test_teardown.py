@@ -12,7 +12,7 @@ from tests.agent import cluster
 from tests.agent.group_pods import FIRST, INSTANCE, OWNER, SECOND, THIRD, GroupPods, run_prestop
 from tests.agent.group_sentinels import sentinel_group
 from tests.agent.pods import NAMESPACE, Pod, Pods, eventually
-from tests.agent.test_prestop import run_prestop_hook
+from tests.agent.prestop_hook import run_prestop_hook
 from tests.agent.topologies import LEASE, formed_group
 from tests.timeouts import TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi

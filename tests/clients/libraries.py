@@ -18,6 +18,7 @@ from dev.local.progress import Progress
 
 HERE = Path(__file__).parent
 INSTALL_TIMEOUT_S = 280
+CHECK_TIMEOUT_S = 90
 JAVA_PACKAGES = (packages.Requirement("default-jdk-headless", ("javac",)), packages.Requirement("maven", ("mvn",)))
 
 Command = list[str | Path]

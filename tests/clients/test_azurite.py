@@ -22,7 +22,7 @@ from tests.dataplane.replication_group import FIRST
 from tests.dataplane.servers import NEWEST
 from tests.integration.backup.conftest import fake, s3
 from tests.integration.backup.instances import assert_exact_copy
-from tests.integration.backup.test_job import MODULE, JobPod, job
+from tests.integration.backup.job_pod import MODULE, JobPod, job
 from valkeyctl.backup.manifest import find_backup, list_backups
 from valkeyctl.backup.report import EXIT_PERMANENT
 from valkeyctl.backup.storage import (

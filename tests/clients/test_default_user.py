@@ -10,10 +10,9 @@ import pytest
 import valkey
 
 from tests.clients.deployment import PASSWORD, Deployment
-from tests.clients.libraries import Command, go, node, python
+from tests.clients.libraries import CHECK_TIMEOUT_S, Command, go, node, python
 from tests.dataplane.servers import PORT
 
-CHECK_TIMEOUT_S = 90
 TOPOLOGIES = ("standalone", "cluster", "sentinel")
 CHECKS = (
     (python, "check_valkey_py.py", TOPOLOGIES),

@@ -9,8 +9,7 @@ import subprocess
 import pytest
 
 from tests.clients.deployment import PASSWORD, ZONES, Deployment, execute
-from tests.clients.libraries import python
-from tests.clients.test_default_user import CHECK_TIMEOUT_S
+from tests.clients.libraries import CHECK_TIMEOUT_S, python
 from tests.dataplane.servers import PORT
 
 

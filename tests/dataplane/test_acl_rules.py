@@ -10,8 +10,8 @@ import valkey
 from tests.core import each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
+from tests.dataplane.scaling import LIBRARY, each_migration_method, fill, formed_spec, scale
 from tests.dataplane.servers import PORT, Fleet
-from tests.dataplane.test_scale import LIBRARY, each_migration_method, fill, formed_spec, scale
 from valkeyctl.dataplane.auth import acl
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Credentials

@@ -7,8 +7,9 @@ from dataclasses import replace
 import pytest
 
 from tests.dataplane import cluster_helpers
+from tests.dataplane.memory_fill import VALUE, fill
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout, union
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout, union
 from valkeyctl.dataplane.cluster.slots.migrate import measure_slots, outgoing_slots
 from valkeyctl.dataplane.cluster.state import ClusterState
 from valkeyctl.dataplane.connection.pool import ConnectionPool
@@ -17,21 +18,10 @@ from valkeyctl.dataplane.reconcile.progress import SlotSizes
 
 THREE = Spec("t", 3, 0, planned_layout(3), formed=True, node_timeout_ms=NODE_TIMEOUT_MS)
 FOUR = replace(THREE, shards=4, layout=planned_layout(4, THREE.layout))
-VALUE = b"x" * 10_000
 #: Bounds for the ratio of estimate to payload, which allow for allocator and hash table overhead.
 MIN_RATIO, MAX_RATIO = 0.9, 1.3
 #: A timeout for thousands of pipelined commands on a machine that also runs other tests.
 LONG_TIMEOUT_S = 8.0
-
-
-def fill(fleet: Fleet, shard: int, slots: SlotSet, count: int) -> None:
-    """Write `count` keys, spread over the first range of `slots`."""
-    first, last = slots.ranges[0]
-    with fleet.client(Member(shard, 0)) as client, client.pipeline(transaction=False) as pipe:
-        for number in range(count):
-            slot = first + number * 37 % (last - first + 1)
-            pipe.set(f"{cluster_helpers.key_in(SlotSet.span(slot, slot), 0)}:{number}", VALUE)
-        pipe.execute()
 
 
 def measure(fleet: Fleet, spec: Spec) -> SlotSizes:

@@ -13,8 +13,8 @@ import pytest
 
 from tests.core import each_version
 from tests.dataplane import cluster_helpers
+from tests.dataplane.memory_fill import fill
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from tests.dataplane.test_capacity import fill
 from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.plan import plan

@@ -9,8 +9,8 @@ import pytest
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
+from tests.dataplane.scaling import LAYOUTS, assert_no_write_lost, fill, formed_spec, start_new_members
 from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
-from tests.dataplane.test_scale import LAYOUTS, assert_no_write_lost, fill, formed_spec, start_new_members
 from valkeyctl.dataplane.cluster.membership import knows
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster

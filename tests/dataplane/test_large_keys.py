@@ -16,8 +16,8 @@ import pytest
 import valkey
 
 from tests.dataplane import cluster_helpers
+from tests.dataplane.scaling import formed_spec, meet_all, start_new_members
 from tests.dataplane.servers import Fleet, peak_resident_kb
-from tests.dataplane.test_scale import formed_spec, meet_all, start_new_members
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import reconcile
 from valkeyctl.dataplane.cluster.slots import large_keys

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import re
 from dataclasses import replace
 
@@ -11,96 +10,29 @@ import pytest
 from tests.core import core_on, each_version
 from tests.dataplane import cluster_helpers
 from tests.dataplane.killer import Killed
-from tests.dataplane.redirecting_client import WriteLog, writing
-from tests.dataplane.servers import NODE_TIMEOUT_MS, PORT, Fleet
+from tests.dataplane.redirecting_client import writing
+from tests.dataplane.scaling import (
+    LAYOUTS,
+    LIBRARY,
+    LONG_TIMEOUT_S,
+    assert_no_write_lost,
+    each_migration_method,
+    fill,
+    formed_spec,
+    meet_all,
+    scale,
+    start_new_members,
+)
+from tests.dataplane.servers import PORT, Fleet
 from tests.operation import ProgressLog
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.slots import migrate
-from valkeyctl.dataplane.cluster.slots.layout import Layout, parse_layout, planned_layout, slots_moved
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.model import Member, Migration, Spec
-from valkeyctl.dataplane.view import View
-
-LONG_TIMEOUT_S = 120.0
-#: Pairs of minor version and slot migration method.
-MIGRATION_CASES = [("9.1", "auto"), ("9.1", "keys"), ("8.1", "auto")]
-each_migration_method = pytest.mark.parametrize(
-    ("version", "method"), MIGRATION_CASES, ids=["9.1 atomic", "9.1 key by key", "8.1"]
-)
-
-
-def formed_spec(shards: int, replicas: int = 0, layout: Layout | None = None, method: str = "auto") -> Spec:
-    """Return the spec of a formed cluster."""
-    return Spec(
-        "t",
-        shards,
-        replicas,
-        layout or planned_layout(shards),
-        explicit=False,
-        formed=True,
-        node_timeout_ms=NODE_TIMEOUT_MS,
-        migration=Migration(method=method),  # type: ignore[arg-type]
-    )
-
 
 THREE = formed_spec(3)
 FOUR = formed_spec(4, 0, planned_layout(4, THREE.layout))
-
-
-def start_new_members(fleet: Fleet, spec: Spec) -> Spec:
-    """Start the servers of new members, as Kubernetes would. Return `spec` with surplus members marked as leaving."""
-    new = [member for member in spec.members if member not in fleet.servers]
-    if new:
-        fleet.start(*new)
-    return replace(spec, leaving=tuple(sorted(set(fleet.directory()) - set(spec.members))))
-
-
-def remove_leaving(fleet: Fleet, spec: Spec) -> None:
-    """Assert that the leaving members are empty and remove them, as Pulumi does by deleting their StatefulSets."""
-    assert all(fleet.execute(member, "DBSIZE") == 0 for member in spec.leaving)
-    if spec.leaving:
-        fleet.stop(*spec.leaving)
-    for member in spec.leaving:
-        del fleet.servers[member]
-    fleet.spec = replace(spec, leaving=())
-
-
-def scale(fleet: Fleet, spec: Spec, progress: ProgressLog | None = None) -> View:
-    """Scale the cluster to `spec`. Unless the layout is explicit, assert that the minimum number of slots moved."""
-    before = cluster_helpers.layout_of(cluster_helpers.observe_once(fleet))
-    spec = start_new_members(fleet, spec)
-    view = cluster_helpers.run(fleet, spec, progress=progress, deadline_s=LONG_TIMEOUT_S)
-    cluster_helpers.assert_ready(fleet, view, spec)
-    remove_leaving(fleet, spec)
-    after = cluster_helpers.layout_of(view)
-    assert after == dict(enumerate(spec.layout))
-    old_layout = tuple(before[shard] for shard in sorted(before))
-    fewest = slots_moved(old_layout, planned_layout(spec.shards, old_layout))
-    assert slots_moved(old_layout, tuple(after[shard] for shard in sorted(after))) == fewest or spec.explicit
-    return view
-
-
-def meet_all(fleet: Fleet, spec: Spec) -> None:
-    """Join new members to the cluster without migrating slots."""
-    with contextlib.suppress(errors.BlockedError):
-        cluster_helpers.run(fleet, replace(spec, allow_migration=False))
-
-
-def assert_no_write_lost(fleet: Fleet, written: WriteLog, keys: dict[str, str]) -> None:
-    assert written.errors == []
-    assert written.count > 0
-    assert cluster_helpers.read(fleet, list(written.keys)) == written.keys
-    assert cluster_helpers.read(fleet, list(written.deleted)) == dict.fromkeys(written.deleted)
-    assert cluster_helpers.read(fleet, list(keys)) == keys
-
-
-def fill(fleet: Fleet, count: int = 60) -> dict[str, str]:
-    """Write `count` keys to every shard, and return them."""
-    keys: dict[str, str] = {}
-    view = cluster_helpers.observe_once(fleet)
-    for member in cluster_helpers.primaries(view).values():
-        keys |= cluster_helpers.write(fleet, member, view.nodes[member].slots, count)
-    return keys
 
 
 @each_migration_method
@@ -169,13 +101,6 @@ def test_keep_slots_completes_slot_already_sent_to_newer_server(monkeypatch: pyt
             error = cluster_helpers.expect_blocked(fleet, start_new_members(fleet, THREE))
             assert "cannot read the keys of a newer server" in str(error)
             assert '`version: "9.1"` and `shards: 3`' in str(error)
-
-
-#: The fourth shard is small, because the slot count affects only the duration and not which steps occur.
-LAYOUTS = {
-    3: planned_layout(3),
-    4: parse_layout({0: "40-5460", 1: "5501-10921", 2: "10962-16383", 3: "0-39,5461-5500,10922-10961"}),
-}
 
 
 @pytest.mark.parametrize("revert", [False, True], ids=["resumed", "reverted"])
@@ -311,7 +236,6 @@ def test_migrate_batch_size_respects_pipeline_setting() -> None:
         assert cluster_helpers.read(fleet, list(keys)) == keys
 
 
-LIBRARY = "#!lua name=lib\nserver.register_function('answer', function(keys, args) return 42 end)"
 OLD_LIBRARY = LIBRARY.replace("42", "41")
 
 

@@ -11,9 +11,9 @@ from typing import Any, Literal, get_args, get_origin, get_type_hints
 from unittest import mock
 
 from tests.golden.render import record_config
-from tests.unit.agent.test_peers import environment
+from tests.unit.agent.environments import environment
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.providers.test_provider_paths import CHECKOUT, pickled_paths
+from tests.unit.providers.pickles import CHECKOUT, pickled_paths
 from valkeyctl.agent import http
 from valkeyctl.agent.failover.lease import peers as lease_peers
 from valkeyctl.agent.member_status import MemberStatus

@@ -1,5 +1,6 @@
-"""The rules of tests/conftest.py, checked in a nested pytest run."""
+"""The rules of the test suite. Those of tests/conftest.py are checked in a nested pytest run."""
 
+import ast
 import os
 import re
 import subprocess
@@ -72,3 +73,26 @@ def test_hypothesis_profiles_are_deterministic(tmp_path: Path, options: tuple[st
 def test_no_property_test_has_the_same_number_of_examples_in_both_profiles() -> None:
     files = (CHECKOUT / "tests" / "unit").rglob("*.py")
     assert [str(file) for file in files if re.search(r"max_examples=\d", file.read_text())] == []
+
+
+def imported_test_modules(source: str) -> list[str]:
+    """Return the `test_*` names in the import statements of `source`."""
+    # Parsing every file would take seconds.
+    if not re.search(r"(?<!def )\btest_", source):
+        return []
+    imports = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Import | ast.ImportFrom)]
+    return [name for node in imports for name in re.findall(r"\btest_\w+", ast.unparse(node))]
+
+
+@pytest.mark.parametrize(
+    "source",
+    ["import a.test_b", "from a.test_b import c", "from a import (\n test_b as b)", "def f(): from . import test_b"],
+)
+def test_import_of_a_test_module_is_found_in_every_form(source: str) -> None:
+    assert imported_test_modules(source) == ["test_b"]
+
+
+def test_nothing_imports_a_test_module() -> None:
+    files = [*CHECKOUT.glob("tests/**/*.py"), *CHECKOUT.glob("dev/**/*.py")]
+    found = [f"{file}: {name}" for file in files for name in imported_test_modules(file.read_text())]
+    assert found == [], "move what is shared to a support module or a conftest.py"

@@ -18,7 +18,7 @@ import pytest
 from tests.agent.cluster import run_id
 from tests.agent.group_pods import AGENT_TOKEN, FIRST, THIRD, GroupPods
 from tests.agent.pods import eventually
-from tests.agent.test_planned_change import writer
+from tests.agent.reconnecting_client import writer
 from tests.agent.topologies import LEASE, LEASE_DURATION_S, formed_group
 from valkeyctl.dataplane.model import Member
 

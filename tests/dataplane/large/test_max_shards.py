@@ -6,8 +6,8 @@ import pytest
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.redirecting_client import writing
+from tests.dataplane.scaling import assert_no_write_lost, fill, formed_spec, scale
 from tests.dataplane.servers import Fleet
-from tests.dataplane.test_scale import assert_no_write_lost, fill, formed_spec, scale
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import MAX_SHARDS, Spec
 

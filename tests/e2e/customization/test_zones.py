@@ -14,7 +14,7 @@ from tests.e2e.harness.kube import Kube, eventually
 from tests.e2e.harness.program import Stack
 from tests.e2e.harness.replication import FAILOVER, RECOVERY_TIMEOUT_S, REPLICA
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox, tiny
-from tests.e2e.security.test_agent_writes import policy_objects
+from tests.e2e.security.admission_policies import policy_objects
 
 pytestmark = pytest.mark.xdist_group("zones")
 

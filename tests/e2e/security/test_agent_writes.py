@@ -16,10 +16,10 @@ from tests.e2e.harness.kube import Kube, Object, eventually
 from tests.e2e.harness.replication import FAILOVER, RECOVERY_TIMEOUT_S, ReplicationGroup
 from tests.e2e.harness.sandbox import INSTANCE, Sandbox
 from tests.e2e.harness.webhook import patching_pods
+from tests.e2e.security.admission_policies import policy_objects
 
 pytestmark = pytest.mark.xdist_group("agent-writes")
 
-ADMISSION = "/apis/admissionregistration.k8s.io/v1"
 OTHER_PYTHON = "python:3.13-slim"
 
 
@@ -28,16 +28,6 @@ def qualify_image(pod: Object) -> list[Object]:
     image = pod["spec"]["containers"][0]["image"]
     patch = [{"op": "replace", "path": "/spec/containers/0/image", "value": f"docker.io/{image}"}]
     return patch if image.startswith("valkey/") else []
-
-
-def policy_objects(kube: Kube, namespace: str) -> list[str]:
-    """Return the API paths of the admission policies and bindings for a namespace."""
-    return [
-        f"{ADMISSION}/{plural}/{item['metadata']['name']}"
-        for plural in ("validatingadmissionpolicies", "validatingadmissionpolicybindings")
-        for item in kube.request("GET", f"{ADMISSION}/{plural}")["items"]
-        if item["metadata"]["name"].startswith(f"valkey.{namespace}.")
-    ]
 
 
 @pytest.fixture(scope="module")

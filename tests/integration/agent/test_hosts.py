@@ -11,8 +11,8 @@ from unittest.mock import Mock
 import pytest
 
 from tests.dataplane.servers import binary
-from tests.integration.components.test_sentinel_names import HostsScript
-from tests.integration.components.test_sentinel_script import HOST, NAME, SentinelPod, wait_until
+from tests.integration.components.hosts_script import HostsScript
+from tests.integration.components.sentinel_pod import HOST, NAME, SentinelPod, wait_until
 from tests.unit.agent.fakes import fake_local, make_environment
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.agent.log import Log

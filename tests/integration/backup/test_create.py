@@ -13,8 +13,8 @@ import pytest
 from tests.core import core_on
 from tests.dataplane import cluster_helpers
 from tests.dataplane.replication_group import FIRST, SECOND, THIRD
+from tests.dataplane.scaling import LIBRARY, fill, formed_spec, scale
 from tests.dataplane.servers import NEWEST, PORT, Fleet
-from tests.dataplane.test_scale import LIBRARY, fill, formed_spec, scale
 from tests.integration.backup.instances import assert_exact_copy, backup_run, cluster, group, loaded
 from tests.timeouts import wait_until
 from valkeyctl.backup import create

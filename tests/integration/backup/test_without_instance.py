@@ -10,7 +10,7 @@ from typer.testing import CliRunner
 
 from dev.local.toolchain import rclone
 from tests.s3 import ACCESS_KEY_ID, BUCKET, SECRET_ACCESS_KEY, S3Server
-from tests.unit.backup.test_stored_backups import store_of
+from tests.unit.backup.stored_backups import store_of
 from valkeyctl.backup.storage import CA_FILE_VARIABLE, DirectoryStorage
 from valkeyctl.cli.main import app
 

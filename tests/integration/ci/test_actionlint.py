@@ -7,7 +7,7 @@ import pytest
 
 from dev.local.progress import Progress
 from dev.local.toolchain import build, golang, recipes
-from tests.unit.ci.test_examples import CHECKOUT, GITHUB
+from tests.unit.ci.pipelines import CHECKOUT, GITHUB
 
 
 @pytest.fixture(scope="module")

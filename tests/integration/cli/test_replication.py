@@ -8,13 +8,13 @@ from pathlib import Path
 import pytest
 from typer.testing import CliRunner
 
+from tests.integration.cli.overview import collect_overview
 from tests.integration.providers.replication_env import FIRST, PASSWORD, SECOND, SLICES, THIRD, GroupEnv, group_env
-from tests.integration.providers.test_failover_sentinel import Sentinels, monitored_by_sentinels, sentinel
+from tests.integration.providers.sentinel_env import Sentinels, monitored_by_sentinels, sentinel
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, Object, waiting
-from valkeyctl.cli.collect import Overview, find_instances, overview
+from valkeyctl.cli.collect import Overview
 from valkeyctl.cli.main import app
-from valkeyctl.kube.api.client import connect
 
 
 @pytest.fixture
@@ -27,12 +27,6 @@ def stage(fake: FakeApi, monkeypatch: pytest.MonkeyPatch) -> Iterator[GroupEnv]:
 def sentinels(fake: FakeApi, stage: GroupEnv, tmp_path: Path) -> Iterator[Sentinels]:
     with monitored_by_sentinels(fake, stage, tmp_path) as created:
         yield created
-
-
-def collect_overview(stage: GroupEnv) -> Overview:
-    api = connect(stage.fake.kubeconfig, None)
-    (instance,) = find_instances(api, "valkey", "sessions")
-    return overview(instance, "direct")
 
 
 def status_output(stage: GroupEnv, tmp_path: Path) -> str:

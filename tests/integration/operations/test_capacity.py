@@ -10,8 +10,9 @@ from itertools import chain
 import pytest
 
 from tests.dataplane.cluster_helpers import key_in
-from tests.dataplane.test_capacity import fill
-from tests.integration.operations.test_rollout import STATUS, RolloutEnv, rollout_envs
+from tests.dataplane.memory_fill import fill
+from tests.integration.operations.rollout_env import RolloutEnv, rollout_envs
+from tests.integration.providers.replication_env import STATUS
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster.slots import capacity, large_keys
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, describe_layout

@@ -2,67 +2,38 @@
 
 from __future__ import annotations
 
-import base64
-from collections.abc import Iterator
 from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests.dataplane.servers import NEWEST, PORT, VERSIONS, Fleet
+from tests.dataplane.servers import NEWEST, VERSIONS, Fleet
 from tests.example_module import compile_module
+from tests.integration.operations.config_env import (
+    BEFORE,
+    PASSWORD,
+    SPEC,
+    fleet,
+    inputs_with_config,
+    props,
+    servers,
+)
 from tests.integration.operations.dry_run_server import real_server
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import PODS, pod
+from tests.unit.operations.dry_runs import GOOD, dry_run
 from tests.unit.operations.fake_dry_run_node import JOBS, DryRunNode, ended
-from tests.unit.operations.test_config_dry_run import GOOD, dry_run
 from valkey_components import ClusterArgs
 from valkey_components.config.render import settings_input, start_input
 from valkey_components.config.versions import SETTINGS
-from valkeyctl.dataplane.cluster.slots.layout import planned_layout
-from valkeyctl.dataplane.model import Member, Spec
+from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.settings import loadmodule_directive
 from valkeyctl.operations.config.dry_run import ConfigRejectedError, DryRunResult
 from valkeyctl.providers.preflight import PreflightProvider
 
+__all__ = ["fleet", "servers"]  # fixtures
+
 pytestmark = pytest.mark.core
-
-SPEC = Spec("sessions", 1, 1, planned_layout(1))
-PASSWORD = "very-secret-password"  # noqa: S105 - of a test
-SECRET = "/api/v1/namespaces/valkey/secrets/sessions-auth"  # noqa: S105 - a path
-BEFORE = {"hz": "10", "locale-collate": ""}
-
-
-@pytest.fixture(scope="module", params=VERSIONS)
-def fleet(request: pytest.FixtureRequest) -> Iterator[Fleet]:
-    with Fleet(SPEC, request.param, password=PASSWORD) as running:
-        running.start()
-        yield running
-
-
-@pytest.fixture
-def servers(fake: FakeApi, fleet: Fleet) -> Fleet:
-    fake.put(SECRET, {"data": {"password": base64.b64encode(PASSWORD.encode()).decode()}})
-    for member, endpoint in fleet.directory().items():
-        fake.put(f"{PODS}/{endpoint.pod}", pod(member.shard, member.ordinal, podIP=endpoint.address))
-    return fleet
-
-
-def props(fake: FakeApi, minor: str, settings: dict[str, str]) -> dict[str, Any]:
-    return {
-        "kubeconfig": fake.kubeconfig,
-        "transport": "direct",
-        "owner": "acme/valkey/prod/sessions",
-        "namespace": "valkey",
-        "instance": "sessions",
-        "objects": [],
-        "former_owners": [],
-        "settings": settings,
-        "version": f"{minor}.2",
-        "port": float(PORT),
-        "credentials": {"user": None, "secretName": "sessions-auth", "key": "password"},
-    }
 
 
 def update_settings(fake: FakeApi, minor: str, settings: dict[str, str]) -> None:
@@ -106,14 +77,6 @@ def test_directives_with_side_effects_skip_live_dry_run(fake: FakeApi, servers: 
 
 def test_server_of_another_minor_version_is_not_used(fake: FakeApi, servers: Fleet) -> None:
     update_settings(fake, "9.2", {"hz": "50", "locale-collate": "xx_NOWHERE"})
-
-
-def inputs_with_config(
-    fake: FakeApi, version: str = "9.1.2", live: dict[str, str] | None = None, **at_start: str
-) -> dict[str, Any]:
-    """Return the inputs of an instance whose stack config sets directives."""
-    start = {"image": f"valkey/valkey:{version}", "settings": at_start}
-    return {**props(fake, version.rpartition(".")[0], live or BEFORE), "start": start}
 
 
 @pytest.mark.parametrize(

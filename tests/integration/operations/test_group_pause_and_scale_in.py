@@ -14,6 +14,7 @@ import valkey
 
 from tests.dataplane.replication_group import Writer
 from tests.dataplane.servers import PORT
+from tests.integration.operations.group_preflight import preflight_inputs
 from tests.integration.providers.replication_env import (
     DECLARED,
     FIRST,
@@ -24,7 +25,7 @@ from tests.integration.providers.replication_env import (
     group_env,
 )
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.test_objects import owned
+from tests.unit.kube.ownership import owned
 from valkeyctl.dataplane.errors import BlockedError
 from valkeyctl.dataplane.model import Endpoint, Member
 from valkeyctl.kube.api.client import connect
@@ -48,13 +49,6 @@ def create_with_volumes(env: GroupEnv) -> None:
     for path, pod in env.fake.objects.items():
         if "/pods/" in path:
             pod["spec"]["volumes"] = [{"name": "data", "persistentVolumeClaim": {}}]
-
-
-def preflight_inputs(env: GroupEnv, **more: Any) -> dict[str, Any]:
-    keys = ("kubeconfig", "transport", "owner", "namespace", "instance", "architecture", "replicas", "port")
-    inputs = env.inputs()
-    selected = {key: inputs[key] for key in (*keys, "credentials")}
-    return {**selected, "objects": [], "settings": None, "storage": None, "paused": False, **more}
 
 
 def run_preflight(env: GroupEnv, **more: Any) -> bool:

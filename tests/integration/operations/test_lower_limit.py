@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.dataplane.test_capacity import fill
-from tests.integration.operations.test_rollout import RolloutEnv, rollout_envs
+from tests.dataplane.memory_fill import fill
+from tests.integration.operations.rollout_env import RolloutEnv, rollout_envs
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, with_memory_limit
 from tests.unit.operations.changes import change

@@ -2,20 +2,26 @@
 
 from __future__ import annotations
 
-import base64
 import re
 import threading
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Iterator, Sequence
 
 import pytest
 
 from tests.dataplane.cluster_helpers import fail_over
-from tests.dataplane.servers import NODE_TIMEOUT_MS, Fleet
 from tests.dataplane.writer import Writer
-from tests.integration.operations.stateful_sets import StatefulSets
-from tests.integration.providers.replication_env import PASSWORD, SECRET, STATUS, AssignmentEnv
+from tests.integration.operations.rollout_env import (
+    BAD,
+    FIXED,
+    GOOD,
+    RolloutEnv,
+    env,
+    preflight_inputs,
+    remove_last_replicas,
+    rollout_envs,
+    two_replicas,
+)
+from tests.integration.providers.replication_env import PASSWORD, STATUS
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, unschedulable, workload
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
@@ -34,55 +40,10 @@ from valkeyctl.operations.topology import cluster as cluster_topology
 from valkeyctl.providers.assignment import SlotAssignmentProvider
 from valkeyctl.providers.preflight import PreflightProvider
 
-GOOD, BAD, FIXED = "r1", "bad", "r3"
+__all__ = ["env", "two_replicas"]  # fixtures
+
 NO_IMAGE = ("ImagePullBackOff", 'image "valkey:9.9" not found')
 BAD_CONFIG = ("CrashLoopBackOff", "back-off restarting failed container; exited with 1 Error: FATAL CONFIG FILE ERROR")
-
-
-@dataclass
-class RolloutEnv(AssignmentEnv):
-    """A formed cluster."""
-
-    provider = SlotAssignmentProvider()
-    fleet: Fleet
-
-    def inputs(self, **more: Any) -> dict[str, Any]:
-        cluster = {"shards": float(self.fleet.spec.shards), "node_timeout_ms": float(NODE_TIMEOUT_MS)}
-        return super().inputs(**{**cluster, **more})
-
-    def rollout_steps(self) -> list[str]:
-        """Return the Pod replacements and switchovers of the last update, in order."""
-        return [line for line in self.applied_steps() if "replaced Pod" in line or "switch over" in line]
-
-
-def rollout_envs(
-    fake: FakeApi,
-    shards: int,
-    replicas: int,
-    version: str = "9.1",
-    nodes: Mapping[str, str] | None = None,
-    *,
-    volumes: bool = False,
-) -> Iterator[RolloutEnv]:
-    fake.put(SECRET, {"data": {"password": base64.b64encode(PASSWORD.encode()).decode()}})
-    spec = Spec("sessions", shards, replicas, planned_layout(shards))
-    options = {"appendonly": "yes"} if volumes else {}
-    with Fleet(spec, version, options, password=PASSWORD, namespace="valkey") as fleet:
-        fleet.start()
-        sets = StatefulSets(fake, fleet, volumes=volumes)
-        sets.nodes.update(nodes or {})
-        sets.declare(GOOD)
-        for member in fleet.spec.members:
-            sets.publish(member, GOOD)
-        env = RolloutEnv(fake, sets, fleet)
-        env.create()
-        with sets:
-            yield env
-
-
-@pytest.fixture
-def env(fake: FakeApi) -> Iterator[RolloutEnv]:
-    yield from rollout_envs(fake, 3, 1)
 
 
 @pytest.mark.core
@@ -184,20 +145,20 @@ def test_rollout_interrupted_after_each_step_completes(
         if any("replaced Pod" in step.message or "switch over" in step.message for step in steps):
             raise ReconcileInterruptedError("pulumi is gone")
 
-    for env in rollout_envs(fake, 3, 1, version):
-        env.sets.declare("r2")
+    for cluster in rollout_envs(fake, 3, 1, version):
+        cluster.sets.declare("r2")
         stops = 0
-        with Writer(env.fleet) as writer:
+        with Writer(cluster.fleet) as writer:
             monkeypatch.setattr(ProgressReporter, "record_steps", record_and_interrupt)
             while stops < 20:
                 try:
-                    env.update(workload_revision="r2")
+                    cluster.update(workload_revision="r2")
                 except ReconcileInterruptedError:
                     stops += 1
                 else:
                     break
         assert stops == 9, "per shard: the replica, the switchover and the former primary"
-        assert set(env.sets.revisions().values()) == {"r2"}
+        assert set(cluster.sets.revisions().values()) == {"r2"}
         assert writer.lost() == []
 
 
@@ -323,13 +284,13 @@ def test_colocated_primaries_are_no_drift_but_an_update_spreads_them(
 
 def test_primaries_are_spread_on_create_even_without_automatic_switchover(fake: FakeApi) -> None:
     """If a Pod starts late, its replica gets the slots, which can put two primaries on one node."""
-    for env in rollout_envs(fake, 3, 1, nodes=CROWDED):
-        spread = env.outs["primaries"]
+    for cluster in rollout_envs(fake, 3, 1, nodes=CROWDED):
+        spread = cluster.outs["primaries"]
         assert len({CROWDED[pod.removeprefix("sessions-")] for pod in spread.values()}) == 3
-        assert env.changes() is False
+        assert cluster.changes() is False
         moved, primary_pod = next((shard, pod) for shard, pod in spread.items() if pod.endswith("-1"))
-        fail_over(env.fleet, Member(int(moved[1:]), 0))
-        outs = env.update(timeout_s=61.0)
+        fail_over(cluster.fleet, Member(int(moved[1:]), 0))
+        outs = cluster.update(timeout_s=61.0)
         assert outs["primaries"] == {**spread, moved: f"{primary_pod[:-1]}0"}, "the failover is not reverted"
 
 
@@ -354,20 +315,6 @@ def test_spread_falls_back_to_node_names_without_rbac(crowded: RolloutEnv, capsy
     assert len(set(on)) == 3
     assert "RBAC does not allow `get` on `nodes`" in capsys.readouterr().err
     assert crowded.changes(**SPREAD) is False
-
-
-@pytest.fixture
-def two_replicas(fake: FakeApi) -> Iterator[RolloutEnv]:
-    yield from rollout_envs(fake, 3, 2)
-
-
-def preflight_inputs(env: RolloutEnv, **more: Any) -> dict[str, Any]:
-    inputs = {key: value for key, value in env.inputs().items() if key not in ("layout", "workload_revision")}
-    return {**inputs, "objects": [], "storage": None, "settings": None, "version": "9.1.2", **more}
-
-
-def remove_last_replicas(env: RolloutEnv) -> None:
-    PreflightProvider().update("id", preflight_inputs(env, replicas=2.0), preflight_inputs(env, replicas=1.0))
 
 
 @pytest.mark.core

@@ -7,12 +7,7 @@ import time
 import pytest
 
 from tests.dataplane import cluster_helpers
-from tests.integration.operations.test_rollout import (
-    RolloutEnv,
-    env,
-    remove_last_replicas,
-    two_replicas,
-)
+from tests.integration.operations.rollout_env import RolloutEnv, env, remove_last_replicas, two_replicas
 from tests.unit.kube.pod_builders import PODS
 from valkeyctl.dataplane.cluster.plan import ClusterPlan
 from valkeyctl.dataplane.cluster.rollout import plan_roles

@@ -9,7 +9,8 @@ import pytest
 
 from tests.dataplane import cluster_helpers
 from tests.dataplane.writer import Writer
-from tests.integration.operations.test_rollout import GOOD, STATUS, RolloutEnv, preflight_inputs, rollout_envs
+from tests.integration.operations.rollout_env import GOOD, RolloutEnv, preflight_inputs, rollout_envs
+from tests.integration.providers.replication_env import STATUS
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.cluster.plan import ClusterPlan, plan
 from valkeyctl.dataplane.cluster.reconcile import reconcile_cluster

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 
 from tests.dataplane.servers import Fleet
+from tests.integration.operations.config_env import BEFORE, SPEC, fleet, inputs_with_config, props, servers
 from tests.integration.operations.dry_run_server import real_server
-from tests.integration.operations.test_config_dry_run import BEFORE, SPEC, fleet, inputs_with_config, props, servers
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations.fake_dry_run_node import DryRunNode
 from valkeyctl.dataplane.auth.acl import DEFAULT_RULES, password_hash

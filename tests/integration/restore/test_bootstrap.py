@@ -20,7 +20,7 @@ import pytest
 
 from dev.local.toolchain import rclone
 from tests.dataplane.servers import PORT
-from tests.integration.cli.test_replication import collect_overview
+from tests.integration.cli.overview import collect_overview
 from tests.integration.providers import replication_env
 from tests.integration.providers.replication_env import DECLARED, FIRST, STATUS, GroupEnv, group_env
 from tests.integration.restore.conftest import DuringCopy

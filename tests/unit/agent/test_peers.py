@@ -8,9 +8,9 @@ from dataclasses import replace
 
 import pytest
 
+from tests.unit.agent.environments import PORT, environment
 from tests.unit.agent.fakes import Running
 from valkeyctl.agent import http
-from valkeyctl.agent.env import Environment
 from valkeyctl.agent.http import AgentHttpServer
 from valkeyctl.agent.log import Log
 from valkeyctl.agent.member_status import MemberStatus, ProcessState
@@ -20,13 +20,6 @@ from valkeyctl.agent.peers.client import Peers
 from valkeyctl.dataplane.model import Member
 
 ONE, OTHER, THIRD = Member(0, 0), Member(0, 1), Member(1, 0)
-PORT = 19379
-
-
-def environment(member: Member, address: str, instance: str = "t", namespace: str = "n") -> Environment:
-    pod = f"{instance}-{member}"
-    host = f"{pod}.{instance}-headless.{namespace}.svc"
-    return Environment(pod, namespace, instance, address, host, member, agent_port=PORT)
 
 
 def peer_api(member: Member, *passwords: bytes, instance: str = "t") -> PeerApi:

@@ -7,64 +7,36 @@ import io
 import os
 import re
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
-from hashlib import sha256
 from pathlib import Path
 
 import pytest
 
+from tests.unit.backup.stored_backups import DATA, NOW, store, store_of
 from valkeyctl.backup.manifest import (
     Creator,
     InvalidManifestError,
     Manifest,
-    ShardFile,
     download,
     find_backup,
     list_backups,
-    new_name,
     read_listing,
-    write_manifest,
 )
-from valkeyctl.backup.report import PermanentError, Reporter, timestamp
+from valkeyctl.backup.report import PermanentError, Reporter
 from valkeyctl.backup.retention import (
     Retention,
     delete_abandoned,
     delete_backup,
     delete_expired,
     has_shrunk,
-    hold_before_drop,
 )
 from valkeyctl.backup.storage import DirectoryStorage, NotFoundError, StorageDeniedError, StorageError
 
-NOW = datetime(2026, 11, 30, 3, tzinfo=UTC)
-DATA = b"REDIS0011 and the rest"
 REPORT = Reporter(io.StringIO())
 
 
 @pytest.fixture
 def storage(tmp_path: Path) -> DirectoryStorage:
     return DirectoryStorage(tmp_path)
-
-
-def store(
-    storage: DirectoryStorage, days_ago: float, *, instance: str = "sessions", name: str = "", keys: int = 1
-) -> Manifest:
-    start = NOW - timedelta(days=days_ago)
-    shard = ShardFile(shard=0, file="shard-0.rdb", size_bytes=len(DATA), sha256=sha256(DATA).hexdigest(), keys=keys)
-    manifest = Manifest(
-        name=name or new_name(start),
-        instance=instance,
-        namespace="valkey",
-        architecture="replica",
-        version="9.1.2",
-        started_at=timestamp(start),
-        finished_at=timestamp(start),
-        shards=(shard,),
-    )
-    storage.write(manifest.path_of(shard), [DATA])
-    manifest, _ = hold_before_drop(storage, list_backups(storage), manifest, 50)
-    write_manifest(storage, manifest)
-    return manifest
 
 
 def expire(storage: DirectoryStorage, retention: Retention, newest: Manifest) -> None:
@@ -113,12 +85,6 @@ def test_retention_spares_what_is_not_an_older_backup_of_the_instance(storage: D
     expire(storage, Retention(count=1), newest)
     assert list_backups(storage) == spared
     assert list(storage.files(expired.name)) == ["notes.txt"]
-
-
-def store_of(storage: DirectoryStorage, days_ago: float, stack: str) -> Manifest:
-    manifest = replace(store(storage, days_ago), owner=f"acme/valkey/{stack}/sessions", series="")
-    write_manifest(storage, manifest)
-    return manifest
 
 
 def test_retention_spares_the_backups_of_another_stack_with_the_same_names(storage: DirectoryStorage) -> None:

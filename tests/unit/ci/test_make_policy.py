@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.unit.ci.test_examples import CHECKOUT, COMMANDS
+from tests.unit.ci.pipelines import CHECKOUT, COMMANDS
 
 #: A fake `pulumi` that prints the arguments and environment of a preview. Only the stacks in $STACKS exist.
 FAKE_PULUMI = """#!/bin/sh

@@ -4,7 +4,7 @@ import os
 import subprocess
 from pathlib import Path
 
-from tests.unit.ci.test_examples import CHECKOUT
+from tests.unit.ci.pipelines import CHECKOUT
 
 #: A fake `python` that prints the local kubeconfig path, the local environment, or its arguments and KUBECONFIG.
 FAKE_PYTHON = """#!/bin/sh

@@ -14,8 +14,17 @@ import pytest
 from typer.testing import CliRunner, Result
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.pod_builders import PODS, SETS, labels, pod, unschedulable, waiting, with_memory_limit, workload
-from tests.unit.kube.test_discovery import out_of_memory
+from tests.unit.kube.pod_builders import (
+    PODS,
+    SETS,
+    labels,
+    out_of_memory,
+    pod,
+    unschedulable,
+    waiting,
+    with_memory_limit,
+    workload,
+)
 from valkeyctl.agent.files import USERS
 from valkeyctl.cli.collect import Overview, find_instances
 from valkeyctl.cli.main import app

@@ -7,8 +7,9 @@ import pytest
 from pydantic import ValidationError
 
 from dev.local.toolchain import rclone
+from tests.unit.components.input_values import bucket
+from tests.unit.components.network_policies import rules_for, selects
 from tests.unit.components.recording import ARCHITECTURES, Program, declare, record
-from tests.unit.components.test_networking import rules_for, selects
 from valkey_components import ValkeyReplica
 from valkey_components.args.backup import RCLONE_IMAGE, Backup, longest_interval_s
 from valkey_components.args.validation import format_errors
@@ -17,10 +18,6 @@ from valkeyctl.providers.bundle.archive import JOB_BUNDLE_FILE, agent_bundle
 PVC = {"pvc": {"claimName": "backups"}}
 HOUR_S, DAY_S = 3600, 86400
 NIGHTLY = {"schedule": "0 3 * * *", "destination": PVC}
-
-
-def bucket(**more: Any) -> dict[str, Any]:
-    return {"destination": {"s3": {"bucket": "backups", **more}}}
 
 
 def job_of(program: Program, name: str = "sessions-backup") -> dict[str, Any]:

@@ -15,6 +15,7 @@ from pydantic import BaseModel
 import valkey_components
 from dev.tools.reference import type_stub
 from tests.golden.render import settings_of, spec_names
+from tests.unit.components.input_values import unknown
 from tests.unit.components.recording import Program, record
 from valkey_components import (
     ClusterArgs,
@@ -54,10 +55,6 @@ IMMUTABLE = {
 
 def known(value: Any) -> pulumi.Output[Any]:
     return pulumi.Output.from_input(0).apply(lambda _: value)
-
-
-def unknown(_: Any = None) -> pulumi.Output[Any]:
-    return pulumi.Output.from_input(pulumi.UNKNOWN)
 
 
 def with_outputs(model: BaseModel, wrap: Wrap, *, leaves: bool) -> dict[str, Any]:

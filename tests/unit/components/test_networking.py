@@ -4,6 +4,7 @@ from typing import Any
 
 import pytest
 
+from tests.unit.components.network_policies import rules_for, selects
 from tests.unit.components.recording import ARCHITECTURES, Program, declare
 from valkeyctl.kube.labels import ROLE_LABEL
 
@@ -13,17 +14,6 @@ ISSUED = {"certificate": {"issuerRef": {"name": "ca"}}}
 
 def with_networking(architecture: str, **networking: Any) -> Program:
     return declare(architecture, networking=networking)
-
-
-def rules_for(policy: dict[str, Any], direction: str, port: int) -> list[dict[str, Any]]:
-    """Return the rules that allow a TCP port."""
-    allowed = {"port": port, "protocol": "TCP"}
-    return [rule for rule in policy["spec"].get(direction, []) if allowed in rule.get("ports", [allowed])]
-
-
-def selects(peer: dict[str, Any], workload: dict[str, Any]) -> bool:
-    labels = workload["spec"]["template"]["metadata"]["labels"]
-    return "podSelector" in peer and peer["podSelector"]["matchLabels"].items() <= labels.items()
 
 
 @pytest.mark.parametrize("architecture", [*ARCHITECTURES, "sentinel"])

@@ -11,8 +11,8 @@ import pulumi
 import pulumi_kubernetes as kubernetes
 import pytest
 
+from tests.unit.components.input_values import unknown
 from tests.unit.components.recording import Program, record
-from tests.unit.components.test_inputs import unknown
 from valkey_components import Connection, ManagedProvider, ValkeyReplica
 
 OWN, KUBECONFIG = "Provider sessions-kubernetes", "apiVersion: v1\n"

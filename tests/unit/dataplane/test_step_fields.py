@@ -8,7 +8,7 @@ import pytest
 
 from tests.unit.dataplane.cluster import views
 from tests.unit.dataplane.cluster.views import S00, S01, S10, S11, S21
-from tests.unit.dataplane.replication import test_plan_rules as group
+from tests.unit.dataplane.replication import views as group
 from valkeyctl.dataplane.cluster import steps
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.errors import WaitReason

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import datetime
 from collections.abc import Mapping
 from typing import Any
 
@@ -128,3 +129,12 @@ def ensure_job_status(api: Api, namespace: str, instance: str) -> None:
     """Create the Jobs' ConfigMap, as the component does."""
     labels = instance_labels(instance, "cluster")
     upsert_config_map(api, namespace, job_status_name(instance), "owner", labels=labels, data={})
+
+
+def in_seconds(seconds: int) -> str:
+    return f"{datetime.datetime.now(tz=datetime.UTC) + datetime.timedelta(seconds=seconds):%Y-%m-%dT%H:%M:%SZ}"
+
+
+def out_of_memory(**more: Any) -> Object:
+    ended = {"exitCode": 137, "reason": "OOMKilled", "finishedAt": in_seconds(-300)}
+    return {"name": "server", "restartCount": 7, "lastState": {"terminated": ended}, **more}

@@ -1,6 +1,5 @@
 """Tests of Pod discovery by label, and of the diagnosis of Pod problems."""
 
-import datetime
 from typing import Any
 
 import pytest
@@ -10,6 +9,8 @@ from tests.unit.kube.pod_builders import (
     PODS,
     SETS,
     Object,
+    in_seconds,
+    out_of_memory,
     pod,
     store,
     terminating,
@@ -65,10 +66,6 @@ NOT_ENDPOINTS: dict[str, dict[str, Any]] = {
 def test_foreign_or_not_running_pod_is_not_an_endpoint(discovery: MemberDiscovery, fake: FakeApi, case: str) -> None:
     store(fake, NOT_ENDPOINTS[case])
     assert discovery() == {}
-
-
-def in_seconds(seconds: int) -> str:
-    return f"{datetime.datetime.now(tz=datetime.UTC) + datetime.timedelta(seconds=seconds):%Y-%m-%dT%H:%M:%SZ}"
 
 
 @pytest.mark.parametrize(("marked", "left_s", "found"), [("yes", 60, 1), (None, 60, 0), ("yes", -1, 0)])
@@ -149,11 +146,6 @@ def test_missing_pods_report_the_cause(discovery: MemberDiscovery, fake: FakeApi
         "sessions-s0-1: FailedCreate (exceeded quota: few)",
         "sessions-s1-0, sessions-s1-1: NoStatefulSet (StatefulSet sessions-s1 does not exist)",
     ]
-
-
-def out_of_memory(**more: Any) -> Object:
-    ended = {"exitCode": 137, "reason": "OOMKilled", "finishedAt": in_seconds(-300)}
-    return {"name": "server", "restartCount": 7, "lastState": {"terminated": ended}, **more}
 
 
 def test_recent_oom_kill_is_reported_after_restart() -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, promote_manually, unreachable
+from tests.unit.dataplane.replication.views import SPEC, A, B, C, formed, promote_manually, unreachable
 from tests.unit.kube.fake_api import FakeApi
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.kube.api.client import Api

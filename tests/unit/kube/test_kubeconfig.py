@@ -11,7 +11,7 @@ import pytest
 import yaml
 
 from tests.certificates import Authority
-from tests.unit.kube.test_portforward import serving
+from tests.unit.kube.websocket_server import serving
 from valkeyctl.kube.api import kubeconfig
 from valkeyctl.kube.api.credentials import CredentialCache, credentials_of
 from valkeyctl.kube.api.errors import KubeconfigError

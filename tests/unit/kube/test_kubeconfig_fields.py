@@ -13,7 +13,7 @@ from tests.certificates import Authority
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import FakeApi, kubeconfig_for
 from tests.unit.kube.proxy_server import HOST, ProxyServer
-from tests.unit.kube.test_portforward import echo, read_exactly, serving
+from tests.unit.kube.websocket_server import echo, read_exactly, serving
 from valkeyctl.kube.api.client import Api, connect
 from valkeyctl.kube.api.connection import proxy_of
 from valkeyctl.kube.api.errors import ApiUnreachableError, KubeconfigError

@@ -13,7 +13,7 @@ import pytest
 from tests.operation import ProgressLog
 from tests.timeouts import wait_until
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.test_lock_holder import holder_process
+from tests.unit.kube.lock_holders import holder_process
 from valkeyctl.dataplane.errors import ReconcileInterruptedError
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import LeaseHeldError

@@ -1,50 +1,21 @@
 """Detection of a dead Lease holder through its lock file."""
 
 import errno
-import subprocess
-import sys
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
+from tests.unit.kube.lock_holders import holder_process
 from valkeyctl.kube.leases import holder as holder_module
-from valkeyctl.kube.leases.holder import Holder, locked_holder, parse_holder, this_process
-
-ROOT = Path(__file__).resolve().parents[3]
-HOLD_FOREVER = """
-import sys, tempfile
-from valkeyctl.kube.leases.holder import locked_holder
-tempfile.tempdir = sys.argv[1]
-with locked_holder("up") as holder:
-    print(holder.as_json(), flush=True)
-    sys.stdin.read()
-"""
+from valkeyctl.kube.leases.holder import locked_holder, this_process
 
 
 @pytest.fixture
 def lock_folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     return tmp_path
-
-
-@contextmanager
-def holder_process(folder: Path) -> Iterator[Holder]:
-    """Yield a holder in another process, which is killed at the end of the block. It runs with an empty PATH."""
-    command = [sys.executable, "-c", HOLD_FOREVER, str(folder)]
-    with subprocess.Popen(
-        command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT, env={"PATH": ""}
-    ) as process:
-        assert process.stdout is not None
-        try:
-            holder = parse_holder(process.stdout.readline().decode())
-            assert holder is not None
-            yield holder
-        finally:
-            process.kill()
 
 
 def test_a_holder_is_gone_only_after_it_is_killed(lock_folder: Path) -> None:

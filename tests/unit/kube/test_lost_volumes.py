@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.dataplane.replication.test_model import PRIMARY, REPLICA, read
-from tests.unit.operations.test_shard_deletion import node
+from tests.unit.dataplane.replication.replies import PRIMARY, REPLICA, read
+from tests.unit.operations.node_views import node
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.sentinel.model import Sentinel
 from valkeyctl.dataplane.view import Absent

@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.ownership import owned
 from tests.unit.kube.pod_builders import pod, store, terminating, workload
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.operation import SILENT
@@ -33,10 +34,6 @@ NAMESPACE = "/api/v1/namespaces/valkey"
 STATUS = f"{NAMESPACE}/configmaps/sessions-status"
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
 SECRET = f"{NAMESPACE}/secrets/sessions-auth"
-
-
-def owned(owner: str, **more: Any) -> dict[str, Any]:
-    return {"metadata": {"annotations": {"valkeyctl/owner": owner}}, **more}
 
 
 FULL = InstanceStatus(

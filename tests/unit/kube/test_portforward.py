@@ -5,9 +5,8 @@ import socket
 import ssl
 import threading
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -16,7 +15,7 @@ import valkey
 from tests.certificates import Authority
 from tests.timeouts import LONG_WAIT_S, TIMEOUT_S
 from tests.unit.kube.fake_api import kubeconfig_for
-from tests.unit.kube.websocket_server import CLOSE, PING, ForwardServer, Session
+from tests.unit.kube.websocket_server import CLOSE, PING, ForwardServer, Session, echo, read_exactly, serving
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.connection.client import Credentials
 from valkeyctl.dataplane.model import Endpoint, Member
@@ -36,31 +35,6 @@ RIGHT, WRONG = Credentials(password="right"), Credentials(password="wr0ng-secret
 
 def api_of(server: ForwardServer, *, ca: str | None = None) -> Api:
     return connect(kubeconfig_for(server.url, {"certificate-authority": ca}, token="T"), None)  # noqa: S106 - made up
-
-
-def echo(session: Session) -> None:
-    session.greet(6379)
-    while True:
-        opcode, payload = session.receive()
-        if opcode == CLOSE:
-            return
-        session.send(payload)
-
-
-@contextmanager
-def serving(*args: object, **kwargs: object) -> Iterator[ForwardServer]:
-    server = ForwardServer(*args, **kwargs)  # type: ignore[arg-type]
-    try:
-        yield server
-    finally:
-        server.close()
-
-
-def read_exactly(stream: object, size: int) -> bytes:
-    data = b""
-    while len(data) < size:
-        data += stream.recv(1000)  # type: ignore[attr-defined]
-    return data
 
 
 def test_bytes_of_any_size_arrive_in_order() -> None:

@@ -7,8 +7,8 @@ import hashlib
 import socket
 import ssl
 import threading
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 
 GUID = "258EAFA5-E914-47DA-95CA-C5AB0DC85B11"
 BINARY, CLOSE, PING = 2, 8, 9
@@ -139,3 +139,28 @@ class ForwardServer:
         )
         self._behave(session)
         connection.close()
+
+
+def echo(session: Session) -> None:
+    session.greet(6379)
+    while True:
+        opcode, payload = session.receive()
+        if opcode == CLOSE:
+            return
+        session.send(payload)
+
+
+@contextmanager
+def serving(*args: object, **kwargs: object) -> Iterator[ForwardServer]:
+    server = ForwardServer(*args, **kwargs)  # type: ignore[arg-type]
+    try:
+        yield server
+    finally:
+        server.close()
+
+
+def read_exactly(stream: object, size: int) -> bytes:
+    data = b""
+    while len(data) < size:
+        data += stream.recv(1000)  # type: ignore[attr-defined]
+    return data

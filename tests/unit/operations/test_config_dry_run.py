@@ -9,25 +9,18 @@ from typing import Any
 import pytest
 
 from tests.operation import ProgressLog
-from tests.unit.components.test_backup import declare
+from tests.unit.components.recording import declare
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.kube.pod_builders import pod, waiting
 from tests.unit.operations.changes import change
+from tests.unit.operations.dry_runs import dry_run
 from tests.unit.operations.fake_dry_run_node import JOBS, PODS, DryRunNode, ended
-from tests.unit.providers.test_providers import props
+from tests.unit.providers.instance import props
 from valkeyctl.dataplane.errors import ChangeRefusedError, ReconcileInterruptedError
 from valkeyctl.dataplane.model import Member
-from valkeyctl.dataplane.operation import SILENT, Operation
-from valkeyctl.operations.change import parse_preflight
-from valkeyctl.operations.config.dry_run import ConfigRejectedError, DryRunResult, run_dry_run_job
+from valkeyctl.operations.config.dry_run import ConfigRejectedError
 from valkeyctl.operations.preflight import trial
 from valkeyctl.providers.preflight import PreflightProvider
-
-GOOD = 'cluster-enabled "yes"\nproc-title-template "$(HOME) $$ {title}"\nappendonly "yes"\n'
-
-
-def dry_run(fake: FakeApi, text: str = GOOD, operation: Operation = SILENT) -> DryRunResult:
-    return run_dry_run_job(parse_preflight(props(fake)), "valkey/valkey:9.1.2", text, "", operation)
 
 
 def test_job_has_deadline_ttl_and_no_retries(fake: FakeApi) -> None:

@@ -11,7 +11,7 @@ from tests.certificates import Authority
 from tests.desired_states import cluster_state, group_state
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import PODS, SETS, pod, store, workload
-from tests.unit.providers.test_providers import NAMESPACE, OWNER, props
+from tests.unit.providers.instance import NAMESPACE, OWNER, props
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.dataplane.model import Spec

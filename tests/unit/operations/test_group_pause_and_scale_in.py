@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, change, formed, gone
+from tests.unit.dataplane.replication.views import SPEC, A, B, C, change, formed, gone
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
 from valkeyctl.dataplane.replication.model import ReplicationView
 from valkeyctl.dataplane.replication.steps import Switchover

@@ -9,12 +9,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.budget import examples
-from tests.unit.dataplane.replication.test_plan_rules import change, formed, unreachable
+from tests.unit.dataplane.replication.views import change, formed, unreachable
 from tests.unit.dataplane.replication.world import World
+from tests.unit.operations.group_rollout import SPEC, A, B, C, next_step, pods
 from tests.unit.operations.rollout_world import pod_of
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Steps
-from valkeyctl.dataplane.replication.model import ReplicationSpec, ReplicationView
+from valkeyctl.dataplane.replication.model import ReplicationSpec
 from valkeyctl.dataplane.replication.plan import plan
 from valkeyctl.dataplane.replication.steps import Switchover
 from valkeyctl.dataplane.view import Role
@@ -31,17 +32,6 @@ from valkeyctl.operations.rollout.model import (
 )
 from valkeyctl.operations.rollout.plan import plan_rollout
 from valkeyctl.operations.topology.replication import target_disk_problem
-
-SPEC = ReplicationSpec("t", 2, formed=True)
-A, B, C = SPEC.members
-
-
-def pods(*outdated: Member, spec: ReplicationSpec = SPEC) -> dict[Member, PodState]:
-    return {member: pod_of(member, outdated=member in outdated) for member in spec.members}
-
-
-def next_step(view: ReplicationView, states: dict[Member, PodState], spec: ReplicationSpec = SPEC) -> RolloutStep:
-    return plan_rollout(ObservedGroup(spec, view), states, RolloutOptions(version=(9, 1)))
 
 
 def test_switchover_targets_pinned_primary() -> None:

@@ -9,22 +9,22 @@ import pytest
 
 from tests.desired_states import group_state
 from tests.operation import ProgressLog
-from tests.unit.dataplane.cluster.test_properties import finish
-from tests.unit.dataplane.cluster.test_rebalance import formed as world_with_keys
-from tests.unit.dataplane.cluster.test_rebalance import target
+from tests.unit.dataplane.cluster.scenarios import finish, target
+from tests.unit.dataplane.cluster.scenarios import formed as world_with_keys
 from tests.unit.dataplane.cluster.views import absent, add_peer, change, foreign_peer, unreachable
 from tests.unit.dataplane.cluster.views import formed as formed_world
 from tests.unit.dataplane.cluster.world import World
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.ownership import owned
 from tests.unit.kube.pod_builders import PODS, SETS, pod, workload
-from tests.unit.kube.test_objects import owned
+from tests.unit.operations.node_views import node
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import SlotSet, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.model import Endpoint, Member, Spec
 from valkeyctl.dataplane.operation import SILENT
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
-from valkeyctl.dataplane.view import NodeView, Role, View
+from valkeyctl.dataplane.view import Role, View
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.api.errors import ApiUnreachableError
 from valkeyctl.kube.records.desired_state import KEY, SourceConfig, desired_state_path, write_desired_state
@@ -42,23 +42,6 @@ from valkeyctl.operations.scale_in.shards import (
 )
 
 S2_0, S2_1 = Member(2, 0), Member(2, 1)
-
-
-def node(member: Member, slots: str) -> NodeView:
-    return NodeView(
-        endpoint=Endpoint(member, f"i-{member}", "host", "10.0.0.1"),
-        node_id=str(member),
-        role=Role.PRIMARY if slots else Role.REPLICA,
-        primary_id="",
-        slots=SlotSet.parse(slots) if slots else SlotSet(),
-        config_epoch=1,
-        current_epoch=1,
-        state_ok=True,
-        version="9.1.2",
-        keys=0,
-        offset=0,
-        replication_id="x",
-    )
 
 
 @pytest.mark.parametrize(

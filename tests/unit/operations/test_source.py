@@ -9,11 +9,11 @@ from typing import Any
 import pytest
 
 from tests.desired_states import group_state
-from tests.unit.dataplane.replication.test_plan_rules import DOWN, change, formed, gone
+from tests.unit.dataplane.replication.views import DOWN, change, formed, gone
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.operations import changes
-from tests.unit.operations.test_rollout_plan_replication import A, B, C, next_step, pods
-from tests.unit.providers.test_providers import OWNER, props
+from tests.unit.operations.group_rollout import A, B, C, next_step, pods
+from tests.unit.providers.instance import OWNER, props
 from valkeyctl.agent.source.report import SourceProblem, SourceReport
 from valkeyctl.dataplane.errors import BlockedError, ChangeRefusedError
 from valkeyctl.dataplane.model import Address

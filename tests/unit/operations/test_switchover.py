@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, formed, promote_manually
+from tests.unit.dataplane.replication.views import SPEC, A, B, formed, promote_manually
 from tests.unit.dataplane.sentinel import views
 from tests.unit.dataplane.sentinel.world import address
 from tests.unit.dataplane.sentinel.world import formed as watched

@@ -10,7 +10,7 @@ import pytest
 from pulumi.runtime import rpc
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.test_objects import owned
+from tests.unit.kube.ownership import owned
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Plan, PlanLine, Steps

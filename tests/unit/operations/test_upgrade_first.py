@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.budget import examples
-from tests.unit.dataplane.cluster.test_properties import random_subset
+from tests.unit.dataplane.cluster.scenarios import random_subset
 from tests.unit.dataplane.cluster.views import change_all
 from tests.unit.dataplane.cluster.world import PHASES
 from tests.unit.operations.rollout_world import Rollout, pod_of, simulate_rollout, spec_of

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.dataplane.replication.test_plan_rules import change, formed, unreachable
+from tests.unit.dataplane.replication.views import change, formed, unreachable
+from tests.unit.operations.group_rollout import SPEC, A, B, C, next_step
 from tests.unit.operations.rollout_world import simulate_rollout, spec_of
-from tests.unit.operations.test_rollout_plan_replication import SPEC, A, B, C, next_step
 from valkeyctl.dataplane.model import Member
 from valkeyctl.kube.pods.state import PodState, VolumeChange
 from valkeyctl.kube.records.storage import NO_STORAGE, Storage

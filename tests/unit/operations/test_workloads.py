@@ -6,12 +6,12 @@ from typing import Any
 
 import pytest
 
-from tests.unit.dataplane.cluster.test_properties import advance, finish
+from tests.unit.dataplane.cluster.scenarios import advance, finish
 from tests.unit.dataplane.cluster.world import World
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import DEPLOYMENTS, PODS, SETS, Object, deployment, deployment_pod, store, workload
 from tests.unit.operations.changes import change
-from tests.unit.providers.test_providers import props
+from tests.unit.providers.instance import props
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.cluster.state import ClusterState

@@ -7,11 +7,9 @@ from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
 from functools import cache
-from pathlib import Path
 from typing import Any
 
 import pytest
-import yaml
 
 from policies.checks.network import COMPONENT_BUS_PORTS
 from policies.checks.resources import is_persistent
@@ -23,23 +21,16 @@ from policies.server_config import server_config
 from policies.servers import is_sentinel
 from tests.unit.components.recording import record
 from tests.unit.policies.objects import resource
+from tests.unit.policies.stack_files import CHECKOUT, Config, config_of
 from valkey_components import create_instance
 from valkey_components.settings import parse
 from valkeyctl.kube.labels import BUS_PORTS, FIRST_BUS_PORT, bus_port
 
-CHECKOUT = Path(__file__).parents[3]
 ENVIRONMENTS = ("dev", "staging", "prod")
-
-Config = dict[str, Any]
 
 
 def profile(environment: str) -> dict[str, dict[str, Any]]:
     return json.loads((CHECKOUT / "policies" / "profiles" / f"{environment}.json").read_text())
-
-
-def config_of(environment: str) -> Config:
-    """Return the `config` section of the environment's stack file."""
-    return yaml.safe_load((CHECKOUT / "stacks" / f"Pulumi.{environment}.yaml").read_text())["config"]
 
 
 def as_pulumi_config(config: Config) -> dict[str, str]:

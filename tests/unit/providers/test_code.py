@@ -6,7 +6,7 @@ from typing import Any
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.providers.test_providers import OTHER, OWNER, props
+from tests.unit.providers.instance import OTHER, OWNER, props
 from valkeyctl.dataplane.errors import ValkeyctlError
 from valkeyctl.kube.api.errors import OwnershipError
 from valkeyctl.kube.api.objects import path_of

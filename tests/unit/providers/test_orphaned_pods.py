@@ -5,22 +5,12 @@ from typing import Any
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
+from tests.unit.kube.ownership import owned
 from tests.unit.kube.pod_builders import PODS, SETS, pod, without_owner, workload
-from tests.unit.kube.test_objects import owned
-from tests.unit.providers.test_providers import OWNER, STATUS, props
+from tests.unit.providers.instance import OWNER, STATUS
+from tests.unit.providers.preflight_checks import SENTINELS, inputs, refusals
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, SENTINEL_NAME
 from valkeyctl.providers.preflight import PreflightProvider
-
-SENTINELS = "sessions-sentinel"
-
-
-def inputs(fake: FakeApi, shards: int = 2, *, sentinels: int = 0, **more: Any) -> dict[str, Any]:
-    names = [*(f"sessions-s{shard}" for shard in range(shards)), *([SENTINELS] if sentinels else [])]
-    objects = [{"apiVersion": "apps/v1", "kind": "StatefulSet", "name": name} for name in names]
-    sentinel_inputs = (
-        {"name": "valkey.sessions", "set": SENTINELS, "replicas": sentinels, "quorum": 2} if sentinels else None
-    )
-    return props(fake, **{"objects": objects, "replicas": 1.0, "sentinels": sentinel_inputs, **more})
 
 
 def orphan_shard(fake: FakeApi) -> None:
@@ -32,10 +22,6 @@ def orphan_sentinels(fake: FakeApi) -> None:
     labels = {NAME_LABEL: SENTINEL_NAME, INSTANCE_LABEL: "sessions"}
     for ordinal in range(5):
         fake.put(f"{PODS}/{SENTINELS}-{ordinal}", {"metadata": {"generateName": f"{SENTINELS}-", "labels": labels}})
-
-
-def refusals(olds: dict[str, Any], news: dict[str, Any]) -> str:
-    return " ".join(failure.reason for failure in PreflightProvider().check(olds, news).failures)
 
 
 def pods(fake: FakeApi) -> list[str]:

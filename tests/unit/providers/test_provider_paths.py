@@ -5,18 +5,13 @@ existing stacks can be neither updated nor destroyed. After a token has changed,
 Do not edit a released entry of PROVIDERS to make a test pass.
 """
 
-import base64
-import io
-import pickle
 from importlib import import_module
-from pathlib import Path
-from typing import Any
 
 from pulumi import dynamic
 
 from tests.golden.render import resources, spec_names
+from tests.unit.providers.pickles import CHECKOUT, pickled_paths
 
-CHECKOUT = Path(__file__).resolve().parents[3]
 PACKAGES = ("valkey_components", "valkeyctl")
 
 #: Type token -> import path of the provider class.
@@ -38,19 +33,6 @@ PROVIDERS = {
 }
 #: Base classes, which are never stored in state.
 BASE_CLASSES = {"valkeyctl.providers.base.Provider", "valkeyctl.providers.assignment.AssignmentProvider"}
-
-
-def pickled_paths(serialized: str) -> list[str]:
-    """Return the import paths that unpickling a `__provider` property needs."""
-    paths: list[str] = []
-
-    class Recorder(pickle.Unpickler):
-        def find_class(self, module: str, name: str) -> Any:
-            paths.append(f"{module}.{name}")
-            return super().find_class(module, name)
-
-    Recorder(io.BytesIO(base64.b64decode(serialized))).load()
-    return paths
 
 
 def subclass_paths(base: type) -> set[str]:

@@ -9,7 +9,8 @@ from google.protobuf.struct_pb2 import Struct
 from pulumi.runtime import rpc
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.test_objects import owned
+from tests.unit.kube.ownership import owned
+from tests.unit.providers.instance import NAMESPACE, OBJECTS, OTHER, OWNER, SECRET, SET, STATUS, props
 from valkeyctl.dataplane.cluster.slots.layout import describe_layout, planned_layout
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.errors import ApiUnreachableError, OwnershipError
@@ -28,11 +29,6 @@ from valkeyctl.providers.preflight import PreflightProvider
 from valkeyctl.providers.prerequisites import PrerequisiteGuardProvider
 from valkeyctl.providers.sentinels import SentinelMonitorProvider
 
-OWNER, OTHER = "acme/valkey/prod/sessions", "acme/valkey/dev/sessions"
-NAMESPACE = "/api/v1/namespaces/valkey"
-SECRET = f"{NAMESPACE}/secrets/sessions-auth"
-SET = "/apis/apps/v1/namespaces/valkey/statefulsets/sessions-s0"
-STATUS = f"{NAMESPACE}/configmaps/sessions-status"
 DESIRED_STATE = f"{NAMESPACE}/configmaps/sessions-declared"
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/valkey/leases/sessions"
 PROVIDERS: list[type[Provider]] = [
@@ -46,24 +42,6 @@ PROVIDERS: list[type[Provider]] = [
     PrimaryAssignmentProvider,
     SentinelMonitorProvider,
     IssuedCertificateProvider,
-]
-
-
-def props(fake: FakeApi, **more: Any) -> dict[str, Any]:
-    return {
-        "kubeconfig": fake.kubeconfig,
-        "transport": "portForward",
-        "owner": OWNER,
-        "namespace": "valkey",
-        "instance": "sessions",
-        "__provider": "pickled",
-        **more,
-    }
-
-
-OBJECTS = [
-    {"apiVersion": "v1", "kind": "Secret", "name": "sessions-auth"},
-    {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": "sessions-s0"},
 ]
 
 

@@ -7,7 +7,6 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
-from concurrent import futures
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -17,11 +16,11 @@ import grpc
 import pulumi
 import pulumi_kubernetes as kubernetes
 import pytest
-from google.protobuf import empty_pb2
 from pulumi.dynamic.dynamic import serialize_provider
-from pulumi.runtime.proto import engine_pb2, engine_pb2_grpc, provider_pb2, provider_pb2_grpc
+from pulumi.runtime.proto import provider_pb2, provider_pb2_grpc
 
 from tests.unit.components.recording import record
+from tests.unit.providers.fake_engine import ROOT, TIMEOUT_S, FakeEngine
 from tests.unit.providers.scripted_provider import USER_ERROR, ScriptedProvider
 from valkeyctl.providers import pulumi_compat
 from valkeyctl.providers.pulumi_compat import (
@@ -30,32 +29,9 @@ from valkeyctl.providers.pulumi_compat import (
     parse_engine_address,
 )
 
-ROOT = Path(__file__).resolve().parents[3]
 URN = "urn:pulumi:dev::valkey::pulumi-python:dynamic/valkey:SlotAssignment::sessions"
 #: What the engine passes before its address for `--logflow -v=9 --logtostderr --tracing ...`.
 DEBUG_FLAGS = ("--logtostderr", "-v=9", "--tracing", "127.0.0.1:9")
-TIMEOUT_S = 60
-
-
-class FakeEngine(engine_pb2_grpc.EngineServicer):
-    """An engine that records log requests as (message, URN, ephemeral), and the messages above the debug level."""
-
-    def __init__(self) -> None:
-        self.lines: list[tuple[str, str, bool]] = []
-        self.shown: list[str] = []
-        self._server = grpc.server(futures.ThreadPoolExecutor(max_workers=4))
-        engine_pb2_grpc.add_EngineServicer_to_server(self, self._server)
-        self.address = f"127.0.0.1:{self._server.add_insecure_port('127.0.0.1:0')}"
-        self._server.start()
-
-    def Log(self, request: Any, context: object) -> empty_pb2.Empty:  # noqa: ARG002, N802 - gRPC method
-        self.lines.append((request.message, request.urn, request.ephemeral))
-        if request.severity != engine_pb2.DEBUG:
-            self.shown.append(request.message)
-        return empty_pb2.Empty()
-
-    def stop(self) -> None:
-        self._server.stop(0).wait()
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ import pytest
 from typer.testing import CliRunner
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.providers.test_orphaned_pods import inputs, refusals
-from tests.unit.providers.test_providers import OWNER
+from tests.unit.providers.instance import OWNER
+from tests.unit.providers.preflight_checks import inputs, refusals
 from valkeyctl.cli.main import app
 from valkeyctl.kube.api.client import connect
 from valkeyctl.kube.records.compatibility import RELEASE, IncompatibleReleaseError, is_newer

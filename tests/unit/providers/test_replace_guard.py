@@ -9,9 +9,9 @@ import pytest
 from pulumi.runtime import rpc
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.test_objects import owned
+from tests.unit.kube.ownership import owned
 from tests.unit.operations.changes import change
-from tests.unit.providers.test_providers import OBJECTS, OTHER, OWNER, SECRET, SET, STATUS, props
+from tests.unit.providers.instance import OBJECTS, OTHER, OWNER, SECRET, SET, STATUS, props
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.kube.api.errors import KubeError
 from valkeyctl.operations.preflight.immutable import refuse_replaced_provider

@@ -11,7 +11,7 @@ import pytest
 from google.protobuf import empty_pb2
 from pulumi.runtime.proto import resource_pb2, resource_pb2_grpc
 
-from tests.unit.providers.test_pulumi_compat import ROOT, TIMEOUT_S, FakeEngine
+from tests.unit.providers.fake_engine import ROOT, TIMEOUT_S, FakeEngine
 
 #: Like Pulumi's executor, which the SDK does not include: only a RunError is reported without a traceback.
 EXECUTOR = """

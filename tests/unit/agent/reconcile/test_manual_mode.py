@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.dataplane.replication.test_plan_rules import DOWN, SPEC, A, B, C, change, formed, gone, unreachable
+from tests.unit.dataplane.replication.views import DOWN, SPEC, A, B, C, change, formed, gone, unreachable
 from valkeyctl.agent.reconcile.replication import block_unfenced_promotion
 from valkeyctl.dataplane.model import Member
 from valkeyctl.dataplane.reconcile.plan import Blocked, Steps

@@ -9,7 +9,7 @@ from unittest.mock import Mock, patch
 import pytest
 
 from tests.unit.agent.fakes import FakeReporter
-from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, formed, gone, name, promote_manually
+from tests.unit.dataplane.replication.views import SPEC, A, B, C, formed, gone, name, promote_manually
 from valkeyctl.agent.member_status import MemberStatus
 from valkeyctl.agent.reconcile.replication import ReplicationHealer
 from valkeyctl.dataplane.model import Member

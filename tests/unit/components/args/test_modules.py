@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.components.manifests.test_customize import config_problems
+from tests.unit.components.manifests.validation import config_problems
 from tests.unit.components.recording import declare
 from valkey_components.args.modules import bundle_warning
 from valkeyctl.operations.output.preview import describe_config_changes

@@ -6,6 +6,7 @@ from typing import Any
 import pulumi
 import pytest
 
+from tests.unit.components.manifests.validation import config_problems
 from tests.unit.components.recording import Program, declare
 from valkey_components.settings import parse
 
@@ -17,10 +18,6 @@ NO_IDS = dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"))
 def containers(result: Program, workload: str = "sessions-s0") -> dict[str, Any]:
     spec = result.template(workload)["spec"]
     return {container["name"]: container for container in (*spec["initContainers"], *spec["containers"])}
-
-
-def config_problems(instance: dict[str, Any], defaults: dict[str, Any] | None = None) -> list[str]:
-    return parse({"valkey:instances": json.dumps({"a": instance}), "valkey:defaults": json.dumps(defaults or {})})[0]
 
 
 def test_built_in_containers_merge_by_name() -> None:

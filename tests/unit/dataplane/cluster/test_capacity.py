@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.dataplane.cluster.test_properties import finish
+from tests.unit.dataplane.cluster.scenarios import finish
 from tests.unit.dataplane.cluster.views import absent, change, formed
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots.capacity import (

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from tests.unit.dataplane.cluster.test_rebalance import formed, target
+from tests.unit.dataplane.cluster.scenarios import formed, target
 from tests.unit.dataplane.cluster.views import absent, change, endpoint
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane import deadline as deadline_module

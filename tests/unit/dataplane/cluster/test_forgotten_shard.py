@@ -4,8 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.dataplane.cluster.test_properties import finish
-from tests.unit.dataplane.cluster.test_rebalance import formed
+from tests.unit.dataplane.cluster.scenarios import finish, formed
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec

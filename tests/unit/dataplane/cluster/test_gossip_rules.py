@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from tests.unit.dataplane.cluster.test_rebalance import formed, target
+from tests.unit.dataplane.cluster.scenarios import formed, target
 from tests.unit.dataplane.cluster.views import (
     actions,
     actions_of,

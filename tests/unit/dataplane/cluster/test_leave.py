@@ -7,9 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.unit.dataplane.cluster.test_node_reset import drained
-from tests.unit.dataplane.cluster.test_properties import finish
-from tests.unit.dataplane.cluster.test_rebalance import formed, target
+from tests.unit.dataplane.cluster.scenarios import drained, finish, formed, target
 from tests.unit.dataplane.cluster.views import (
     actions,
     actions_of,

@@ -7,8 +7,7 @@ from dataclasses import replace
 import pytest
 
 from tests.unit.dataplane.cluster import views
-from tests.unit.dataplane.cluster.test_properties import finish
-from tests.unit.dataplane.cluster.test_rebalance import formed, target
+from tests.unit.dataplane.cluster.scenarios import FOUR, drained, finish, formed, target
 from tests.unit.dataplane.cluster.views import actions_of, change, described, run_until
 from tests.unit.dataplane.cluster.world import PHASES, World
 from valkeyctl.dataplane.cluster.plan import plan
@@ -27,16 +26,7 @@ from valkeyctl.dataplane.reconcile.plan import Blocked, Done
 from valkeyctl.dataplane.view import Job, JobState, View
 
 THREE = Spec("t", 3, 0, planned_layout(3), formed=True)
-FOUR = Spec("t", 4, 0, planned_layout(4, None), formed=True)
 LEAVING = Member(3, 0)
-
-
-def drained(spec: Spec = FOUR) -> World:
-    """Return a scale-in in which the leaving shard is drained but has not left yet."""
-    world = formed(spec)
-    world.change_spec(target(spec.shards - 1, spec.replicas, spec.layout))
-    run_until(world, lambda: not any(world.at(member).slots for member in world.spec.leaving))
-    return world
 
 
 def forget_on_one_node(world: World, member: Member) -> None:

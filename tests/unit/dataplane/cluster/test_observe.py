@@ -8,7 +8,7 @@ from typing import cast
 
 import pytest
 
-from tests.unit.dataplane.cluster.test_parse import CLUSTER, PRIMARY, A, B
+from tests.unit.dataplane.cluster.replies import CLUSTER, PRIMARY, A, B
 from tests.unit.dataplane.cluster.views import S00, endpoint
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster import parse

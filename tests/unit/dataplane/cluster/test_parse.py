@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import pytest
 
+from tests.unit.dataplane.cluster.replies import CLUSTER, PRIMARY, A, B, C, D
 from tests.unit.dataplane.cluster.views import S00, endpoint
 from valkeyctl.dataplane import errors
 from valkeyctl.dataplane.cluster.parse import is_empty_primary, is_replica, node_table, node_view
@@ -14,13 +15,6 @@ from valkeyctl.dataplane.cluster.slots.layout import SlotSet
 from valkeyctl.dataplane.info import StillLoadingError
 from valkeyctl.dataplane.view import NodeView, Role
 
-A, B, C, D = ("a" * 40, "b" * 40, "c" * 40, "d" * 40)
-CLUSTER = b"cluster_enabled:1\r\ncluster_state:ok\r\ncluster_current_epoch:7\r\ncluster_my_epoch:3\r\n"
-PRIMARY = (
-    b"# Server\r\nredis_version:7.2.4\r\nvalkey_version:9.1.2\r\n\r\n# Persistence\r\nloading:0\r\nasync_loading:0\r\n"
-    b"# Replication\r\nrole:master\r\nmaster_replid:r1\r\nmaster_replid2:0000\r\nmaster_repl_offset:42\r\n"
-    b"second_repl_offset:-1\r\n# Keyspace\r\ndb0:keys=5,expires=1,avg_ttl=0\r\ndb3:keys=2,expires=0,avg_ttl=0\r\n"
-)
 REPLICA = (
     b"redis_version:7.2.4\r\nvalkey_version:8.1.8\r\nloading:0\r\nrole:slave\r\nmaster_host:10.0.0.1\r\nmaster_port:6379\r\n"
     b"master_link_status:down\r\nmaster_sync_in_progress:1\r\nmaster_link_down_since_seconds:3\r\nslave_repl_offset:40\r\n"

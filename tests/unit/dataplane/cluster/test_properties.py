@@ -14,30 +14,16 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from tests.budget import examples
+from tests.unit.dataplane.cluster.scenarios import MAX_PASSES, advance, finish, layouts, random_subset
 from tests.unit.dataplane.cluster.world import World
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import plan
-from valkeyctl.dataplane.cluster.slots.layout import Layout, SlotSet, planned_layout
-from valkeyctl.dataplane.cluster.steps import Action
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout
 from valkeyctl.dataplane.model import Member, Spec
 from valkeyctl.dataplane.reconcile.plan import Blocked, Done, Steps
 from valkeyctl.dataplane.view import Phase, Role
 
-MAX_PASSES = 60
 MAJORITY_LOST = "primaries are permanently gone"
-
-
-@st.composite
-def layouts(draw: st.DrawFn, shards: int) -> Layout:
-    """Generate a layout that covers all slots. Some shards may own none."""
-    owning = sorted(draw(st.sets(st.integers(0, shards - 1), min_size=1)))
-    cuts = sorted(draw(st.sets(st.integers(1, 16383), min_size=len(owning) - 1, max_size=len(owning) + 4)))
-    bounds = list(zip([0, *cuts], [*cuts, 16384], strict=True))
-    owners = [*owning, *(draw(st.sampled_from(owning)) for _ in bounds[len(owning) :])]
-    layout = [SlotSet()] * shards
-    for (first, result), owner in zip(bounds, owners, strict=True):
-        layout[owner] |= SlotSet.span(first, result - 1)
-    return tuple(layout)
 
 
 @st.composite
@@ -46,31 +32,6 @@ def specs(draw: st.DrawFn) -> Spec:
     if draw(st.booleans()):
         return Spec("t", shards, replicas, draw(layouts(shards)), explicit=True)
     return Spec("t", shards, replicas, planned_layout(shards))
-
-
-def random_subset(data: st.DataObject, next_plan: Steps[Action]) -> Steps[Action]:
-    """Return a random, ordered subset of the steps, as an interrupted run would have applied."""
-    picked = data.draw(st.lists(st.booleans(), min_size=len(next_plan.actions), max_size=len(next_plan.actions)))
-    return Steps(tuple(step for step, keep in zip(next_plan.actions, picked, strict=True) if keep))
-
-
-def advance(world: World, next_plan: Steps[Action]) -> None:
-    for step in next_plan.actions:
-        world.apply(step)
-        world.check()
-
-
-def finish(world: World) -> Done | Blocked:
-    """Start a new run, and reconcile until the plan is done or blocked."""
-    world.new_run()
-    for _ in range(MAX_PASSES):
-        next_plan = plan(world.spec, world.view())
-        if not isinstance(next_plan, Steps):
-            return next_plan
-        advance(world, next_plan)
-        world.settle()
-        world.check()
-    raise AssertionError(f"not converged after {MAX_PASSES} passes: {plan(world.spec, world.view())}")
 
 
 def take_over(world: World) -> None:

@@ -14,13 +14,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from tests.budget import examples
-from tests.unit.dataplane.cluster.test_properties import advance, finish, layouts, random_subset
+from tests.unit.dataplane.cluster.scenarios import advance, finish, formed, layouts, random_subset, target
 from tests.unit.dataplane.cluster.views import actions_of, change, passes, run_until, waits
 from tests.unit.dataplane.cluster.world import PHASES, World
 from valkeyctl.dataplane.cluster.conditions import report
 from valkeyctl.dataplane.cluster.plan import plan
 from valkeyctl.dataplane.cluster.slots import migration_order
-from valkeyctl.dataplane.cluster.slots.layout import Layout, planned_layout, slots_moved, union
+from valkeyctl.dataplane.cluster.slots.layout import planned_layout, slots_moved, union
 from valkeyctl.dataplane.cluster.steps import Action, MigrateKeys, MigrateSlots
 from valkeyctl.dataplane.model import Member, Migration, Spec
 from valkeyctl.dataplane.reconcile.plan import Done, Steps
@@ -44,21 +44,6 @@ def partial_plan(data: st.DataObject, next_plan: Steps[Action]) -> Steps[Action]
     if len(next_plan.actions) < 50:
         return random_subset(data, next_plan)
     return Steps(next_plan.actions[: data.draw(st.integers(0, len(next_plan.actions)))])
-
-
-def formed(spec: Spec, *, writes: int = 2, atomic: bool = True) -> World:
-    """Return a converged model with keys in every shard. `atomic` selects Valkey 9.1 instead of 8.1."""
-    world = World(spec, "9.1.2" if atomic else "8.1.8")
-    assert finish(world) == Done()
-    for member in spec.members * writes:
-        world.write(member)
-    world.settle()
-    return world
-
-
-def target(shards: int, replicas: int, before: Layout, **fields: object) -> Spec:
-    """Return the spec that `pulumi up` would derive from the layout `before`."""
-    return Spec("t", shards, replicas, planned_layout(shards, before), formed=True, **fields)  # type: ignore[arg-type]
 
 
 def assert_converged(world: World) -> None:

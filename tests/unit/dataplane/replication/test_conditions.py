@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from tests.unit.dataplane.replication.test_plan_rules import SPEC, A, B, C, change, formed, gone
+from tests.unit.dataplane.replication.views import SPEC, A, B, C, change, formed, gone
 from tests.unit.dataplane.sentinel.views import FOREIGN_ADDRESS, monitoring, unreachable_sentinel, with_sentinel
 from tests.unit.dataplane.sentinel.views import SPEC as SENTINEL_SPEC
 from tests.unit.dataplane.sentinel.world import formed as formed_sentinels

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.unit.dataplane.sentinel.replies import MASTER, REPLICA
 from valkeyctl.dataplane.errors import ReplyError
 from valkeyctl.dataplane.model import Address, Endpoint
 from valkeyctl.dataplane.sentinel import observe
@@ -13,15 +14,6 @@ from valkeyctl.dataplane.sentinel.parse import sentinel_reply
 ENDPOINT = Endpoint(sentinel(0), "t-sentinel-0", "t-sentinel-0.t", "10.1.0.1", 26379)
 ID, OTHER = b"a" * 40, b"b" * 40
 INFO = b"# Server\r\nredis_version:7.2.4\r\nvalkey_version:9.1.2\r\n# Sentinel\r\nsentinel_tilt:0\r\n"
-MASTER = (
-    b"name orders ip t-s0-0.t port 6379 runid x flags s_down,o_down,master,failover_in_progress,disconnected "
-    b"failover-state reconf_slaves down-after-milliseconds 2000 config-epoch 7 quorum 2 failover-timeout 9000 "
-    b"parallel-syncs 3 last-ok-ping-reply 20 info-refresh 80"
-).split()
-REPLICA = (
-    b"ip t-s0-1.t port 6379 runid y flags slave,s_down last-ok-ping-reply 30 last-ping-reply 35 info-refresh 40 "
-    b"slave-priority 100 slave-repl-offset 55 master-link-down-time 60"
-).split()
 PEER = (
     b"ip 10.1.0.2 port 26379 runid %b flags sentinel last-ok-ping-reply 10 last-ping-reply 10 last-hello-message 70"
     % OTHER

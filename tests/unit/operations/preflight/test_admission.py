@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from tests.unit.components.recording import Engine, Program
-from tests.unit.components.test_backup import bucket, declare
+from tests.unit.components.input_values import bucket
+from tests.unit.components.recording import Engine, Program, declare
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.changes import change
-from tests.unit.operations.preflight.test_storage import storage_inputs
+from tests.unit.operations.preflight.inputs import storage_inputs
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.operations.change import parse_preflight
 from valkeyctl.operations.preflight.pod_templates import check_restricted_endpoints, find_mutations

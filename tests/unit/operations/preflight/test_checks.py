@@ -5,10 +5,10 @@ from typing import Any
 
 import pytest
 
-from tests.unit.components.test_backup import declare
+from tests.unit.components.recording import declare
 from tests.unit.kube.fake_api import DISCOVERY, FakeApi
-from tests.unit.operations.preflight.test_storage import storage_inputs
-from tests.unit.providers.test_providers import OBJECTS, props
+from tests.unit.operations.preflight.inputs import storage_inputs
+from tests.unit.providers.instance import OBJECTS, props
 from valkeyctl.kube.api.client import Api
 from valkeyctl.kube.labels import WorkloadKind
 from valkeyctl.kube.ownership import ObjectRef, delete_owned

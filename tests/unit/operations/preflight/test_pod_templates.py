@@ -11,7 +11,7 @@ import pytest
 
 from tests.unit.kube.fake_api import FakeApi, Object
 from tests.unit.operations.changes import change
-from tests.unit.operations.preflight.test_storage import storage_inputs
+from tests.unit.operations.preflight.inputs import storage_inputs
 from valkeyctl.kube.labels import OWNER_ANNOTATION
 from valkeyctl.operations.preflight.pod_templates import PodRejectedError
 from valkeyctl.operations.preflight.steps import delete_replaced_budgets

@@ -8,9 +8,9 @@ import pytest
 
 from tests.unit.kube import pod_builders
 from tests.unit.kube.fake_api import FakeApi, Object
-from tests.unit.kube.test_objects import owned
+from tests.unit.kube.ownership import owned
 from tests.unit.operations.changes import change
-from tests.unit.providers.test_providers import NAMESPACE, OWNER, STATUS, props
+from tests.unit.providers.instance import NAMESPACE, OWNER, STATUS, props
 from valkeyctl.dataplane.errors import ChangeRefusedError
 from valkeyctl.operations.preflight import chain
 

@@ -1,39 +1,21 @@
 """Tests of how `Preflight` validates storage changes against the existing PVCs at preview."""
 
-from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from tests.unit.kube.fake_api import FakeApi
-from tests.unit.kube.test_objects import owned
+from tests.unit.kube.ownership import owned
 from tests.unit.operations.changes import change
-from tests.unit.providers.test_providers import NAMESPACE, OWNER, STATUS, props
+from tests.unit.operations.preflight.inputs import SENTINELS, SERVERS, Object, storage_inputs
+from tests.unit.providers.instance import NAMESPACE, OWNER, STATUS
 from valkeyctl.kube.labels import INSTANCE_LABEL, NAME_LABEL, OUTDATED_ANNOTATION, SHARD_LABEL
 from valkeyctl.operations.preflight.storage import warn_of_missing_classes
 from valkeyctl.operations.preflight.volumes import mark_outdated, plan_volumes
 from valkeyctl.providers.preflight import PreflightProvider
 
-Object = dict[str, Any]
 SETS, CLAIMS = "/apis/apps/v1/namespaces/valkey/statefulsets", f"{NAMESPACE}/persistentvolumeclaims"
-SERVERS, SENTINELS = "sessions-s0", "sessions-sentinel"
 GI = 2**30
-
-
-def storage_inputs(fake: FakeApi, size: int, *, key: str = "storage", storage_class: str | None = None) -> Object:
-    """Return inputs of a replication group with Sentinels, in which the storage under `key` has `size` Gi."""
-    named = {"storageClassName": storage_class} if storage_class else {}
-    objects = [
-        {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": SERVERS},
-        {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": SENTINELS},
-        *(
-            {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "name": f"data-{statefulset}-{ordinal}"}
-            for statefulset in (SERVERS, SENTINELS)
-            for ordinal in range(2)
-        ),
-    ]
-    storage = {"size": f"{size}Gi", "retain": False, **named}
-    return props(fake, objects=objects, **{"sentinel_storage": False, key: storage})
 
 
 def spec(size: int | str, **more: str) -> Object:

@@ -9,7 +9,7 @@ from tests.certificates import Authority
 from tests.unit.kube.fake_api import FakeApi
 from tests.unit.kube.pod_builders import pod, store
 from tests.unit.operations.changes import change
-from tests.unit.providers.test_providers import NAMESPACE, props
+from tests.unit.providers.instance import NAMESPACE, props
 from valkeyctl.dataplane.connection.tls import Certificates
 from valkeyctl.dataplane.errors import ChangeRefusedError, ValkeyctlError
 from valkeyctl.operations.preflight.tls import refuse_issuer_change, trust_problem

@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests.unit.agent.sentinel_replies import quorum_from, reply
-from tests.unit.dataplane.sentinel.test_parse import MASTER, REPLICA
+from tests.unit.dataplane.sentinel.replies import MASTER, REPLICA
 from valkeyctl.agent.failover.sentinel import client as sentinel_client
 from valkeyctl.agent.failover.sentinel.client import SentinelAddresses
 from valkeyctl.dataplane.model import Address

@@ -1,0 +1,13 @@
+"""The data of `valkeyctl status` for a replication group of Valkey processes."""
+
+from __future__ import annotations
+
+from tests.integration.providers.replication_env import GroupEnv
+from valkeyctl.cli.collect import Overview, find_instances, overview
+from valkeyctl.kube.api.client import connect
+
+
+def collect_overview(stage: GroupEnv) -> Overview:
+    api = connect(stage.fake.kubeconfig, None)
+    (instance,) = find_instances(api, "valkey", "sessions")
+    return overview(instance, "direct")
